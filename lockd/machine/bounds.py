@@ -1,8 +1,8 @@
 """What ends when the clock has passed it: leases, waits, delays, records."""
 
-from collections.abc import Iterable
-from heapq import heapify, heappop, heappush
 from typing import Generic, TypeVar
+
+from .sorted_set import SortedSet
 
 KeyT = TypeVar("KeyT")
 
@@ -11,44 +11,36 @@ NEVER = 2**63
 
 
 class Bounds(Generic[KeyT]):
-    """Keys by their bound on the clock, the earliest first. A key has one bound or none."""
+    """Keys by their bound on the clock, the earliest first. A key has one bound or none.
 
-    def __init__(self, bounds: Iterable[tuple[int, KeyT]] = ()) -> None:
-        self._of = {key: bound for bound, key in bounds}
-        self._heap = [(bound, key) for key, bound in self._of.items()]
-        heapify(self._heap)
+    This is no heap: a heap keeps the bounds that were moved, and to clear a million of them stops a node for seconds.
+    """
+
+    def __init__(self) -> None:
+        self._of: dict[KeyT, int] = {}
+        self._sorted: SortedSet[tuple[int, KeyT]] = SortedSet()
 
     def __len__(self) -> int:
         return len(self._of)
 
     def put(self, key: KeyT, bound: int) -> None:
-        if self._of.get(key) == bound:
+        before = self._of.get(key)
+        if before == bound:
             return
+        if before is not None:
+            self._sorted.remove((before, key))
         self._of[key] = bound
-        heappush(self._heap, (bound, key))
-        if len(self._heap) > 2 * len(self._of) + 64:  # what was moved or dropped leaves its old bound behind
-            self._heap = [(bound, key) for key, bound in self._of.items()]
-            heapify(self._heap)
+        self._sorted.add((bound, key))
 
     def drop(self, key: KeyT) -> None:
-        self._of.pop(key, None)
+        before = self._of.pop(key, None)
+        if before is not None:
+            self._sorted.remove((before, key))
 
     def next(self) -> int:
         """The earliest bound; NEVER where there is none."""
-        heap = self._heap
-        while heap:
-            bound, key = heap[0]
-            if self._of.get(key) == bound:
-                return bound
-            heappop(heap)
-        return NEVER
+        return self._sorted.parts[0][0][0] if self._of else NEVER
 
     def due(self, clock: int) -> KeyT | None:
         """The first key whose bound the clock has passed. It stays until it is dropped or moved."""
-        heap = self._heap
-        while heap and heap[0][0] < clock:
-            bound, key = heap[0]
-            if self._of.get(key) == bound:
-                return key
-            heappop(heap)
-        return None
+        return self._sorted.parts[0][0][1] if self.next() < clock else None

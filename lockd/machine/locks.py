@@ -4,6 +4,7 @@ from collections import OrderedDict
 from typing import TypeVar
 
 from .commands import Key, Mode
+from .names import Names
 
 KeyT = TypeVar("KeyT")
 
@@ -56,6 +57,39 @@ class Lock:
     def admits(self, mode: Mode) -> bool:
         """Whether holds and delays leave room for one more in this mode."""
         return not self.is_exclusive if mode is Mode.SHARED else not self.holders and not self.delays
+
+
+class Locks:
+    """All names on which something stands."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[str, Lock] = {}
+        self.names = Names()
+        self._others: dict[str, Lock] = {}
+        """Those on which anything but one hold has stood. Each of the rest has one hold, and no waiter."""
+
+    def taken(self, name: str, *, by_hold: bool = False) -> Lock:
+        """The lock on which a hold, a waiter or a delay is about to be put. It is made where there is none."""
+        lock = self.by_name.get(name)
+        if lock is None:
+            lock = self.by_name[name] = Lock()
+            self.names.add(name)
+            if by_hold:
+                return lock
+        self._others[name] = lock
+        return lock
+
+    def forget_if_idle(self, name: str) -> None:
+        if self.by_name[name].is_idle:
+            del self.by_name[name]
+            self._others.pop(name, None)
+            self.names.remove(name)
+
+    def count(self, prefix: str) -> tuple[int, int]:
+        """The holds and the waiters of all names with this prefix, without a look at each name."""
+        others = [lock for name, lock in self._others.items() if name.startswith(prefix)]
+        holds = self.names.count(prefix) + sum(len(lock.holders) - 1 for lock in others)
+        return holds, sum(len(lock.queue) for lock in others)
 
 
 class Use:

@@ -2,12 +2,13 @@
 
 Each name counts once for each request that holds it or waits for it. So a set of three names counts three times, a lock
 that two share counts twice, and a lock that was taken again re-entrantly still counts once. All of it is derived from
-the holds and waiters, and nothing is counted while there is no quota.
+the holds and waiters.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from .commands import Bound, Counted, Want
@@ -18,18 +19,12 @@ if TYPE_CHECKING:
     from .state import State
 
 
+@dataclass(slots=True)
 class Tally:
     """Names under a prefix, or of an identity."""
 
-    __slots__ = ("holds", "waiters")
-
-    def __init__(self) -> None:
-        self.holds = self.waiters = 0
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Tally) and (self.holds, self.waiters) == (other.holds, other.waiters)
-
-    __hash__ = None  # type: ignore[assignment]  # it changes
+    holds: int = 0
+    waiters: int = 0
 
 
 class Tallies:
@@ -48,19 +43,9 @@ class Tallies:
     def __getitem__(self, key: QuotaKey) -> Tally:
         return self._of[key]
 
-    def begin(self, key: QuotaKey, holds: Iterable[Hold], waiters: Iterable[Waiter]) -> None:
-        """Of a new quota. holds, waiters: all that there are."""
-        alone = Tallies()
-        alone._add(key)
-        for hold in holds:
-            alone.add_hold(hold)
-        for waiter in waiters:
-            alone.add_waiter(waiter)
-        self._add(key)
-        self._of[key] = alone[key]
-
-    def _add(self, key: QuotaKey) -> None:
-        self._of[key] = Tally()
+    def begin(self, key: QuotaKey, tally: Tally) -> None:
+        """Counts for a new quota from now on. tally: what there is already."""
+        self._of[key] = tally
         self._lengths = sorted({len(prefix) for prefix, _ in self._of if prefix})
 
     def end(self, key: QuotaKey) -> None:
@@ -128,5 +113,10 @@ def recounted(state: State) -> Tallies:
     """The tallies as the locks have them now."""
     fresh = Tallies()
     for key in state.quotas:
-        fresh.begin(key, state.holds.values(), state.waiters.values())
+        fresh.begin(key, Tally())
+    if state.quotas:
+        for hold in state.holds.values():
+            fresh.add_hold(hold)
+        for waiter in state.waiters.values():
+            fresh.add_waiter(waiter)
     return fresh

@@ -9,7 +9,7 @@ import pytest
 
 from tests.house.sources import ROOT, place, python_files, tree
 
-MACHINE_MAY_IMPORT = {"__future__", "bisect", "collections", "dataclasses", "enum", "heapq", "msgspec", "typing"}
+MACHINE_MAY_IMPORT = {"__future__", "bisect", "collections", "dataclasses", "enum", "itertools", "msgspec", "typing"}
 THIRD_PARTIES = {
     "click",
     "cryptography",

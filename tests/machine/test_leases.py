@@ -129,7 +129,7 @@ def test_a_lease_that_is_renewed_for_long_takes_no_room_for_its_old_deadlines(ma
     token = machine.hold("jobs", ttl_ms=100_000)
     for at in range(1, 500):
         machine.run(renew(token, 100_000), at=at)
-    assert len(machine.state.lease_ends._heap) < 100
+    assert len(list(machine.state.lease_ends._sorted)) == 1
     assert machine.state.next_bound_ms() == 499 + 100_000
 
 

@@ -5,13 +5,14 @@ from itertools import islice
 
 import pytest
 
-from lockd.machine import names
+from lockd.machine import names, sorted_set
 from lockd.machine.names import Names
 
 
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.2], ids=["as many come as go", "it grows", "it is mostly empty"])
 def test_they_are_in_order_whatever_comes_and_goes(monkeypatch: pytest.MonkeyPatch, share: float):
-    monkeypatch.setattr(names, "PART", 4)
+    monkeypatch.setattr(sorted_set, "PART", 4)
+    monkeypatch.setattr(names, "UNSORTED_MAX", 4)
     chance, known = random.Random(1), Names()
     plain: set[str] = set()
     for _ in range(2_000):
@@ -26,4 +27,6 @@ def test_they_are_in_order_whatever_comes_and_goes(monkeypatch: pytest.MonkeyPat
         for after in (True, False):
             expected = [each for each in sorted(plain) if each > start or (each == start and not after)]
             assert list(islice(known.beginning(start, after=after), 9)) == expected[:9]
+        prefix = start[: chance.randrange(4)]
+        assert known.count(prefix) == sum(each.startswith(prefix) for each in plain)
     assert list(known) == sorted(plain) == list(Names(plain))

@@ -230,3 +230,15 @@ def test_a_restart_has_the_counts(machine):
     machine.restart()
     assert listed(machine) == before
     assert list(machine.state.invariants()) == []
+
+
+@pytest.mark.parametrize(("whose", "holds", "waiters"), [({"prefix": "ci/"}, 5, 2), ({"identity": "ann"}, 5, 3)])
+def test_a_new_quota_counts_names_with_one_hold_with_several_and_with_none(machine, whose, holds, waiters):
+    machine.hold("ci/one", "ci/awaited", "db")
+    machine.hold("ci/other", **of("bob"))
+    readers = [machine.hold("ci/shared", mode=SHARED) for _ in range(3)]
+    machine.run(unlock(readers[0]))
+    machine.wait("ci/awaited", "ci/free", "db")
+    machine.run(break_lock(machine.hold("ci/delayed", ttl_ms=10_000, lock_delay_ms=5_000)))
+    machine.run(quota(**whose, holds=10, waiters=10))
+    assert (used(machine), used(machine, WAITERS)) == (holds, waiters)

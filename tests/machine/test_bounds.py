@@ -1,0 +1,27 @@
+"""Bounds on the clock, beside a plain dict."""
+
+import random
+
+import pytest
+
+from lockd.machine import sorted_set
+from lockd.machine.bounds import NEVER, Bounds
+
+
+def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(sorted_set, "PART", 2)
+    chance, bounds, plain = random.Random(1), Bounds[int](), dict[int, int]()
+    for clock in range(3_000):
+        key = chance.randrange(60)
+        if chance.random() < 0.7:
+            plain[key] = (clock + chance.randrange(100)) // 10 * 10
+            bounds.put(key, plain[key])
+        else:
+            plain.pop(key, None)
+            bounds.drop(key)
+        for _, due in sorted((bound, key) for key, bound in plain.items() if bound < clock):
+            assert bounds.due(clock) == due
+            bounds.drop(due)
+            del plain[due]
+        assert bounds.due(clock) is None
+        assert bounds.next() == min(plain.values(), default=NEVER)
