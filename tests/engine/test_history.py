@@ -318,6 +318,21 @@ def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
         assert sum(key.startswith(b"p/") for key in member.disk.records) < 3 * 70
 
 
+@pytest.mark.parametrize("bounds", [{"a_name": 1}, {"a_name": 100, "rows": 1}], ids=["thinned", "forgotten"])
+def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds):
+    monkeypatch.setattr(pruning, "AT_ONCE", 20)
+    locks, names = small(window=40, recent=1, **bounds), [f"lock{number}" for number in range(10)]
+    for _ in range(70):
+        locks.free(locks.take(*names))
+    locks.cluster.run(2.0)
+    dropped = [
+        sum(key.startswith(b"p/r") and row is None for key, row in batch.items())
+        for batch in locks.cluster.leader.disk.batches
+    ]
+    assert sum(dropped) > 300
+    assert max(dropped) < 20 + len(names)
+
+
 def test_what_is_old_goes(locks, monkeypatch):
     monkeypatch.setattr(pruning, "KEPT_MS", 60_000)
     monkeypatch.setattr(reading, "KEPT_MS", 60_000)

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import groupby, islice, takewhile
+from itertools import groupby, takewhile
 from typing import TypeVar, cast
 
 from .keeping import History
@@ -32,8 +32,8 @@ from .records import (
 KEPT_MS = 30 * 24 * 3_600_000
 DAY_MS = 24 * 3_600_000
 
-AT_ONCE = 500
-"""Entries whose rows change in one write."""
+AT_ONCE = 1_000
+"""A write takes the rows of no further entry once so many records change in it."""
 
 T = TypeVar("T")
 Changes = dict[bytes, bytes | None]
@@ -117,17 +117,15 @@ class Pruning:
         seen: Counter[bytes] = Counter()
         changes: list[Changes] = []
         left = 0
-        for at in range(len(times), 0, -AT_ONCE):
-            step: Changes = {}
-            for key, data in reversed(times[max(0, at - AT_ONCE) : at]):
-                clock_ms, rows = decode_time(data)
-                kept = self._kept(rows, seen)
-                left += len(kept)
-                if len(kept) < len(rows):
-                    step[key] = encode_time(clock_ms, kept) if kept else None
-                    step.update(_without(picture, [row for row in rows if row not in kept]))
-            if step:
-                changes.append(step)
+        for key, data in reversed(times):
+            clock_ms, rows = decode_time(data)
+            kept = self._kept(rows, seen)
+            left += len(kept)
+            if len(kept) < len(rows):
+                if not changes or len(changes[-1]) >= AT_ONCE:
+                    changes.append({})
+                changes[-1][key] = encode_time(clock_ms, kept) if kept else None
+                changes[-1].update(_without(picture, sorted({*rows} - {*kept})))
         return Thinned(window, changes, left)
 
     def _kept(self, rows: list[tuple[int, bytes]], seen: Counter[bytes]) -> list[tuple[int, bytes]]:
@@ -137,8 +135,8 @@ class Pruning:
             names = [key[:-8] for _, key in same]
             if any(seen[name] < self._bounds.a_name for name in names):
                 seen.update(names)
-                kept = same + kept
-        return kept
+                kept += reversed(same)
+        return kept[::-1]
 
     def _first(self, picture: Picture) -> tuple[int, Changes]:
         """The lowest revision that stays, by the number of rows; and the sizes of windows that are gone."""
@@ -159,9 +157,9 @@ def _outdated(picture: Picture) -> Changes:
     head = picture.head
     since_ms = head.clock_ms - KEPT_MS
     gone: Changes = {}
-    for key, data in islice(picture.scan(TIMES), AT_ONCE):
+    for key, data in picture.scan(TIMES):
         clock_ms, rows = decode_time(data)
-        if number_of(key) >= head.first and clock_ms >= since_ms:
+        if len(gone) >= AT_ONCE or (number_of(key) >= head.first and clock_ms >= since_ms):
             break
         gone[key] = None
         gone.update(_without(picture, rows))
