@@ -12,7 +12,7 @@ from typing import Any
 
 from tests.eventually import eventually
 from tests.integration.cluster import Cluster
-from tests.promises.released import RELEASES, as_released
+from tests.promises.released import RELEASES, as_released, extract
 from tests.promises.rich import DELAYED, FREE, fill
 from tests.promises.wire import Wire, deadlines, everything
 
@@ -39,7 +39,7 @@ class Kept:
     def unpack(self, cluster: Cluster) -> None:
         """Into the data directories of nodes that were never started."""
         with tarfile.open(self.archive) as tar:
-            tar.extractall(cluster.folder, filter="data")
+            extract(tar, cluster.folder)
 
 
 def cluster_for(kind: str, folder: Path, **options: Any) -> Cluster:

@@ -1,5 +1,6 @@
 """The releases that promises are kept to: a folder each in releases/, named after its commit, and its code from git."""
 
+import compileall
 import io
 import os
 import subprocess
@@ -23,7 +24,8 @@ def releases() -> list[str]:
 
 def unpack_code(commit: str, folder: Path) -> Path:
     """Puts the code of the daemon and the client, as they were, into the folder. Raises NoHistory."""
-    return unpack(commit, folder, *CODE)
+    compileall.compile_dir(unpack(commit, folder, *CODE), quiet=1)  # once, and not by each process that runs it
+    return folder
 
 
 def unpack(commit: str, folder: Path, *paths: str) -> Path:
@@ -40,8 +42,14 @@ def unpack(commit: str, folder: Path, *paths: str) -> Path:
         ) from error
     folder.mkdir(parents=True, exist_ok=True)
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as tar:
-        tar.extractall(folder, filter="data")
+        extract(tar, folder)
     return folder
+
+
+def extract(tar: tarfile.TarFile, folder: Path) -> None:
+    """Newer Pythons warn unless a filter is named. Debian 12's has no filters."""
+    tar.extraction_filter = getattr(tarfile, "data_filter", None)
+    tar.extractall(folder)
 
 
 def as_released(code: Path) -> list[str]:
