@@ -2,7 +2,7 @@
 
 Starts two clusters of three nodes on free ports of loopback. One holds the locks, in sessions. The other one is empty,
 for comparison. In the end the sessions are no longer kept alive, and another client, which locks and unlocks all the
-time, measures how long it has to wait. Stops what it started.
+time, measures how long it has to wait. The leader's pauses are measured at each step. Stops what it started.
 """
 
 import argparse
@@ -17,6 +17,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -31,6 +32,7 @@ import psutil  # noqa: E402  # they are found through the lines before
 from bench.figures import Series, load, machine, table  # noqa: E402
 from bench.pipeline import Pipeline  # noqa: E402
 from lockd_client import LockdClient, LockdError  # noqa: E402
+from lockd_client.operating import backup  # noqa: E402
 from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
 from tests.eventually import eventually  # noqa: E402
 from tests.integration.cluster import Cluster, running  # noqa: E402
@@ -41,7 +43,7 @@ CALL_S = 15.0
 QUIET_S = 5.0
 """How long the other client's calls are measured before anything expires."""
 
-WITHIN_S = 120.0
+WITHIN_S = 600.0
 PAUSE_S = 0.01
 MIB = 1024 * 1024
 
@@ -60,7 +62,12 @@ class Measured:
     longest_page_s: float = 0.0
     pairs: list[Series] = field(default_factory=list)
     expiry_s: float = 0.0
-    pause_s: float = 0.0
+    backup_s: float = 0.0
+    backup_bytes: int = 0
+    pauses_s: dict[str, float] = field(default_factory=dict)
+    """The leader's longest, by what happened meanwhile."""
+    deposed: list[str] = field(default_factory=list)
+    """The steps during which the leader lost its lead."""
     gaps_before: list[float] = field(default_factory=list)
     gaps: list[float] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
@@ -164,6 +171,38 @@ def longest_pause(endpoint: str, over: threading.Event) -> float:
     return longest
 
 
+@contextmanager
+def watched(cluster: Cluster, seen: Measured, step: str) -> Iterator[None]:
+    """Notes the leader's longest pause during a step, and whether it kept its lead."""
+    endpoint, over = cluster.nodes[cluster.wait_for_leader()].endpoint, threading.Event()
+    with cluster.client(timeout=CALL_S) as client, ThreadPoolExecutor(1, "pauses") as pool:
+        term = client.status(endpoint).term
+        pause = pool.submit(longest_pause, endpoint, over)
+        try:
+            yield
+        finally:
+            over.set()
+        seen.pauses_s[step] = pause.result()
+        if client.status(endpoint).term != term:
+            seen.deposed.append(step)
+
+
+def back_up(cluster: Cluster, seen: Measured) -> None:
+    with cluster.client(cluster.wait_for_leader(), timeout=CALL_S) as client:
+        began = time.monotonic()
+        seen.backup_bytes = sum(len(part.data) for part in backup(client))
+        seen.backup_s = time.monotonic() - began
+
+
+def set_quota(cluster: Cluster, locks: int) -> None:
+    """Sets one that has to count all locks, and removes it."""
+    with cluster.client(timeout=CALL_S) as client:
+        counted = client.set_quota(prefix="many/", holds=locks).holds
+        assert counted is not None
+        assert counted.used == locks, counted
+        client.remove_quota(prefix="many/")
+
+
 def resident(cluster: Cluster) -> dict[int, int]:
     """The resident memory of each node, in bytes."""
     return {id: psutil.Process(node.pid).memory_info().rss for id, node in cluster.nodes.items()}
@@ -254,23 +293,27 @@ def measured(folder: Path, locks: int, sessions: int, rounds: int, calls: int, t
         with Pipeline(endpoint) as pipeline, Pipeline(endpoint) as listing:
             before = resident(full)
             own = Sessions(pipeline, sessions, ttl_s)
-            over = threading.Event()
-            with ThreadPoolExecutor(1, "pauses") as pool:
-                pause = pool.submit(longest_pause, endpoint, over)
+            with watched(full, seen, "they are taken"):
                 began = time.monotonic()
-                try:
-                    own.acquire(locks)
-                finally:
-                    over.set()
-                seen.acquired_s, seen.pause_s = time.monotonic() - began, pause.result()
+                own.acquire(locks)
+                seen.acquired_s = time.monotonic() - began
             seen.rss = resident(full)
             seen.bytes_each = {id: (seen.rss[id] - before[id]) / locks for id in before}
-            pages = list(list_all(listing, locks))
+            with watched(full, seen, "they are listed"):
+                pages = list(list_all(listing, locks))
             seen.listed_s, seen.longest_page_s = sum(pages), max(pages)
             seen.pairs = in_turns(full, empty, rounds, calls)
-            seen.startup_s, seen.startup_empty_s = start_up(full, through), start_up(empty, through)
-            seen.fetched_s = start_up(full, through, has_disk=False)
-            expire(full, own, seen)
+            with watched(full, seen, "a backup is taken"):
+                back_up(full, seen)
+            with watched(full, seen, "a quota is set"):
+                set_quota(full, locks)
+            seen.startup_empty_s = start_up(empty, through)
+            with watched(full, seen, "a node starts from disk"):
+                seen.startup_s = start_up(full, through)
+            with watched(full, seen, "a node starts with an empty disk"):
+                seen.fetched_s = start_up(full, through, has_disk=False)
+            with watched(full, seen, "they expire"):
+                expire(full, own, seen)
     return seen
 
 
@@ -279,13 +322,13 @@ def rows(seen: Measured, locks: int) -> Iterator[tuple[str, str]]:
         "time to take them, one client on one stream",
         f"{seen.acquired_s:.1f} s, {locks / seen.acquired_s:.0f} a second",
     )
-    yield "the leader's longest pause meanwhile", f"{1000 * seen.pause_s:.0f} ms"
     each = ", ".join(f"{size:.0f}" for size in seen.bytes_each.values())
     yield "memory for each lock, by node", f"{each} bytes"
     yield "memory of each node with them", ", ".join(f"{size / MIB:.0f} MiB" for size in seen.rss.values())
     yield "start of a node from disk, until it has caught up", f"{seen.startup_s:.2f} s"
     yield "the same without them", f"{seen.startup_empty_s:.2f} s"
     yield "start of a node with an empty disk, which fetches a snapshot", f"{seen.fetched_s:.2f} s"
+    yield "a backup from the leader", f"{seen.backup_s:.2f} s, {seen.backup_bytes / MIB:.0f} MiB"
     yield (
         f"List of all locks, {PAGE} a page",
         f"{seen.listed_s:.2f} s, the longest page {1000 * seen.longest_page_s:.0f} ms",
@@ -298,6 +341,9 @@ def rows(seen: Measured, locks: int) -> Iterator[tuple[str, str]]:
     for title, gaps in (("before they expire", seen.gaps_before), ("while they expire", seen.gaps)):
         yield f"its longest wait for an answer, {title}", f"{1000 * max(gaps):.0f} ms"
         yield f"its median wait for an answer, {title}", f"{1000 * statistics.median(gaps):.1f} ms"
+    for step, pause_s in seen.pauses_s.items():
+        yield f"the leader's longest pause while {step}", f"{1000 * pause_s:.0f} ms"
+    yield "the leader lost its lead", ", ".join(f"while {step}" for step in seen.deposed) or "never"
 
 
 def main() -> int:
