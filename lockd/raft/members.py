@@ -33,12 +33,13 @@ from lockd.machine.state import State
 from lockd.machine.tables import GONE, LEARNS, VOTES
 
 from . import codec
-from .engine import Engine, Timing
+from .engine import Engine
 from .envelopes import Ask, Content, Envelope, Gone, Report
 from .errors import Removed
 from .joining import ASK_EVERY_S
 from .journal import Journal
 from .proposals import Proposal
+from .settings import Timing
 
 log = structlog.get_logger(__name__)
 

@@ -6,8 +6,16 @@ from dataclasses import dataclass, field
 
 from lockd.machine.constants import VERSION
 
-from .engine import Timing
 from .history.pruning import Bounds
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """Seconds. heartbeat * 3 < election_min < election_max."""
+
+    election_min: float = 0.4
+    election_max: float = 1.0
+    heartbeat: float = 0.1
 
 
 @dataclass(frozen=True, slots=True)

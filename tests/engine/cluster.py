@@ -11,13 +11,13 @@ from lockd.machine.constants import VERSION
 from lockd.machine.outcomes import Applied, Outcome
 from lockd.persistence.memory import MemoryShelf, MemoryView
 from lockd.raft import envelopes
-from lockd.raft.engine import Timing
 from lockd.raft.envelopes import Content, Envelope
 from lockd.raft.errors import LinkError, RaftError
 from lockd.raft.journal import Journal, OpenBatch
 from lockd.raft.ports import LinkEvents
 from lockd.raft.proposals import Judge, allow
 from lockd.raft.replica import Replica, Settings
+from lockd.raft.settings import Timing
 from tests.simulation.world import Process, World
 
 HOP_S = 0.001

@@ -1,4 +1,4 @@
-"""Faults 11, 12, 13, 15, 16 and 17 of docs/engine.md: what becomes of a command. The plain library first, then ours, on
+"""Faults 11, 12, 13, 15 to 19 of docs/engine.md: what becomes of a command. The plain library first, then ours, on
 the same schedule."""
 
 from pathlib import Path
@@ -14,9 +14,10 @@ from lockd.machine import commands as c
 from lockd.machine.apply import apply as plain_apply
 from lockd.machine.outcomes import Granted
 from lockd.raft import codec, replica
-from lockd.raft.engine import REGULAR, Timing
+from lockd.raft.engine import REGULAR
 from lockd.raft.envelopes import Content, Envelope, Propose
 from lockd.raft.errors import NoLeader, OutcomeUnknown
+from lockd.raft.settings import Timing
 from tests.engine.cluster import Cluster, Member, Proposal
 from tests.engine.rig import HandClock, Ours, Plain, acknowledgement, append, entries, entry, vote
 from tests.engine.test_faults_of_disks import send_snapshot, snapshot_hooks
@@ -415,3 +416,40 @@ def test_17_heartbeats_of_the_leader_that_hands_over_postpone_nothing(clock: Han
     ours.receives(2, append(1, 1, 0, []))
     ours.ticks()
     assert ours.engine.role == "candidate"
+
+
+# -- 19: a follower that stood still
+
+
+def test_19_the_plain_library_stands_for_election_as_soon_as_it_goes_on(clock: HandClock):
+    plain = Plain()
+    assert heartbeats_keep_it_still(plain, clock, 1)
+    clock.go(5.0)
+    plain.doTick(0.0)
+    assert "request_vote" in [message["type"] for _, message in plain.sends()]
+
+
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_19_ours_listens_first(seed: int):
+    cluster = Cluster(seed=seed)
+    leader, follower = cluster.leader, cluster.followers[0]
+    cluster.settle()
+    term = leader.replica.engine.term
+    cluster.isolate(follower)  # so its own turn comes before the next heartbeat
+    follower.process.pause(5.0)
+    cluster.run(5.01)
+    cluster.heal()
+    cluster.run(3.0)
+    assert (cluster.leader, leader.replica.engine.term) == (leader, term)
+
+
+def test_19_nodes_that_stand_still_again_and_again_do_elect_a_leader():
+    cluster = Cluster()
+    leader, followers = cluster.leader, cluster.followers
+    cluster.settle()
+    leader.process.pause(60.0)
+    for _ in range(30):
+        for follower in followers:
+            follower.process.pause(0.3)
+        cluster.run(0.301)
+    assert any(follower.replica.engine.is_leader for follower in followers)

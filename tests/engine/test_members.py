@@ -8,10 +8,10 @@ import pytest
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted, MemberChanged
 from lockd.machine.tables import GONE, LEARNS
-from lockd.raft.engine import Timing
 from lockd.raft.errors import Fatal, Removed
 from lockd.raft.journal import _JOINED, _MEMBERS
 from lockd.raft.members import REPLACED_AFTER_S
+from lockd.raft.settings import Timing
 from tests.engine.cluster import Cluster, Member
 from tests.engine.rig import HandClock, Ours
 from tests.simulation.mutants_of_members import a_number_is_enough

@@ -20,7 +20,7 @@ from pysyncobj import SyncObj
 from pysyncobj.transport import Transport
 
 from lockd.raft import engine
-from lockd.raft.engine import Timing
+from lockd.raft.settings import Timing
 from tests.engine.rig import HandClock, Ours, Plain, append, entries
 
 SOURCE = inspect.getsource(engine)

@@ -19,8 +19,8 @@ from lockd.access.unsent import Unsent
 from lockd.clock import SystemClock
 from lockd.config import Auth, Limits
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.raft.engine import Timing
 from lockd.raft.replica import Replica, Settings
+from lockd.raft.settings import Timing
 from lockd.server.backups import Backups
 from lockd.server.callers import Callers
 from lockd.server.cluster import ClusterService
