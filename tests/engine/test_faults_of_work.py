@@ -453,3 +453,15 @@ def test_19_nodes_that_stand_still_again_and_again_do_elect_a_leader():
             follower.process.pause(0.3)
         cluster.run(0.301)
     assert any(follower.replica.engine.is_leader for follower in followers)
+
+
+def test_19_a_node_that_stood_still_does_not_wait_for_a_leader_that_is_known_dead():
+    cluster = Cluster()
+    leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)
+    cluster.settle()
+    term = leader.replica.engine.term
+    first.process.pause(5.0)
+    first.process.call(first.replica.link_refused, leader.id)
+    cluster.isolate(first)
+    cluster.run(5.05)
+    assert first.replica.engine.term > term
