@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from lockd.machine.commands import ChangeMember
 from lockd.machine.versions import SINCE
 from tests.cli.command import run
@@ -11,11 +13,11 @@ from tests.integration.checks import held_through
 from tests.integration.cluster import Cluster
 from tests.integration.scenarios import take
 from tests.operations.callers import Callers
-from tests.promises.data import cluster_for
+from tests.promises.data import Kept, cluster_for
 from tests.promises.released import as_released
 
-COMMIT = "ba60fd5"
-"""The last release that does not know quotas. test_one_cluster.py upgrades from the others."""
+COMMITS = ("aaf61ce", "ba60fd5")
+"""The first release, and the last one that does not know quotas. `make trial` goes back to the later ones."""
 
 A_SECOND = 60
 HELD = 100
@@ -59,11 +61,16 @@ class Upgrade:
         self.callers.check()
 
 
-def test_nodes_are_upgraded_and_go_back_while_callers_work(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
-    code, released = code_of(COMMIT), {1, 2, 3}
+@pytest.mark.parametrize("commit", COMMITS)
+def test_nodes_are_upgraded_and_go_back_while_callers_work(
+    commit: str, tmp_path: Path, code_of: Callable[[str], Path]
+) -> None:
+    code, released = code_of(commit), {1, 2, 3}
     with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
+        Kept(commit, "three-nodes").unpack(cluster)
         cluster.start()
-        cluster.wait_until_whole()
+        stored = held_through(cluster, cluster.wait_until_whole())
+        assert stored
         with cluster.client() as client:
             held = take(client, [f"before/{number}" for number in range(HELD)])
         with Callers(cluster, cluster.endpoints(), A_SECOND) as callers:
@@ -80,4 +87,4 @@ def test_nodes_are_upgraded_and_go_back_while_callers_work(tmp_path: Path, code_
                 upgrade.change(3, 2, 1, to_released=False)
             callers.stop()
             for id in cluster.nodes:
-                assert held_through(cluster, id) == {**held, **callers.kept}
+                assert held_through(cluster, id) == {**stored, **held, **callers.kept}
