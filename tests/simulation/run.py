@@ -433,7 +433,7 @@ def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulat
         results.close()
         found &= caught is not None
         seed, what = (str(caught.seed), caught.failure.splitlines()[0]) if caught else ("-", "NOT FOUND")
-        click.echo(f"{number:<10}{off.__name__:<46}{nodes:<7}{seed:<7}{what[what.find(' s: ') + 4 :][:120]}")
+        click.echo(f"{number:<10}{off.__name__:<46}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
     return found
 
 

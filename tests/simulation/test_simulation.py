@@ -16,17 +16,17 @@ SEEDS_TO_MISS_IT = 100
 QUICK = {
     "3": 4,
     "5": 2,
-    "8": 2,
+    "8": 4,
     "9": 1,
     "lost": 8,
     "remaining": 7,
-    "triple": 1,
-    "base": 2,
+    "triple": 4,
+    "base": 19,
     "head": 1,
     "set": 6,
-    "record": 3,
+    "record": 7,
     "quota": 10,
-    "sent": 19,
+    "sent": 27,
 }
 """Faults that few seeds are enough to notice (docs/simulation.md marks them), and the first seed that does. When lockd
 changes it may be a later one. `make mutants` tries the other faults.
@@ -57,7 +57,7 @@ def test_a_defence_that_is_switched_off_is_missed(number: str, first: int) -> No
 
 def test_a_removed_leader_that_leads_on_is_noticed() -> None:
     """One of the rules of membership; `--hunt` tries the others."""
-    first = 12  # as in QUICK
+    first = 6  # as in QUICK
     results = many(range(first, first + SEEDS_TO_MISS_IT), nodes=3, jobs=2, mutant="reign", simulate=members.simulate)
     assert any(result.failure for result in results)
 
