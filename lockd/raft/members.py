@@ -15,6 +15,8 @@ Rules, each with what went wrong without it:
   others may wait for its vote for ever.
 - It tells the others what is committed. Its log may be longer than theirs, and then they cannot have its vote: so they
   learn that they do without it.
+- A candidate gives up when it applies a change of the voters: else it wins by the vote of a node that was removed,
+  which may be itself.
 - Once a disk is gone it is answered nothing else: else it deposes leaders.
 - Disks that are not in the table are heard: a node that lags must be able to vote for a newer member.
 """
@@ -145,7 +147,8 @@ class Members:
                 log.warning(self.complaint)
         if now.is_listed and self.is_member and not self.journal.joined:
             self.engine.join()
-        if self.engine.is_leader and not self.engine.may_stand:
+        has_old_votes = self.engine.role == "candidate" and now.voters != before.voters
+        if has_old_votes or (self.engine.is_leader and not self.engine.may_stand):
             self.engine.lay_down()
 
     def _is(self, node: int, disk: int, among: Iterable[int]) -> bool:

@@ -8,12 +8,13 @@ import pytest
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted, MemberChanged
 from lockd.machine.tables import GONE, LEARNS
+from lockd.raft.envelopes import Content, Envelope
 from lockd.raft.errors import Fatal, Removed
 from lockd.raft.journal import _JOINED, _MEMBERS
 from lockd.raft.members import REPLACED_AFTER_S
 from lockd.raft.settings import Timing
 from tests.engine.cluster import Cluster, Member
-from tests.engine.rig import HandClock, Ours
+from tests.engine.rig import HandClock, Ours, vote
 from tests.simulation.mutants_of_members import a_number_is_enough
 
 
@@ -352,3 +353,26 @@ def test_what_a_lost_disk_had_acknowledged_counts_no_more(make: Callable[[], Clu
     assert proposal.outcome is None, "only the leader's disk has it"
     cluster.heal()
     cluster.until(lambda: isinstance(proposal.outcome, Granted))
+
+
+@pytest.mark.parametrize("is_itself", [True, False], ids=["its own", "another node's"])
+def test_a_candidate_that_hears_of_a_removal_does_not_win_by_the_removed_vote(is_itself: bool):
+    cluster = grown(5)
+    leader, (candidate, first, second, _) = cluster.leader, cluster.followers
+    engine, journal = candidate.replica.engine, candidate.replica.journal
+    removed = candidate if is_itself else first
+
+    def cut_off_once_it_has_the_entry(_source: int, _target: int, envelope: Envelope) -> Content:
+        if removed.id not in leader.replica.members.roster.voters:
+            cluster.isolate(candidate)
+        return envelope.content
+
+    cluster.taps.append(cut_off_once_it_has_the_entry)
+    assert ask(cluster, GONE, removed.id) == ""
+    cluster.until(lambda: engine.role == "candidate")
+    assert removed.id in candidate.replica.members.roster.voters
+    engine.deliver(first.id, engine.term, vote(engine.term))
+    engine.hear_committed(journal.last, journal.term_of(journal.last))
+    cluster.until(lambda: removed.id not in candidate.replica.members.roster.voters)
+    engine.deliver(second.id, engine.term, vote(engine.term))
+    assert not engine.is_leader, "it has the votes of two of the four that remain"

@@ -423,7 +423,7 @@ def many(
 
 def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulate: Simulate) -> bool:
     """Switches off each defence, and prints the first seed that notices. Returns whether all were noticed."""
-    click.echo(f"{'fault':<10}{'switched off':<46}{'nodes':<7}{'seed':<7}what the simulator saw")
+    click.echo(f"{'fault':<10}{'switched off':<48}{'nodes':<7}{'seed':<7}what the simulator saw")
     found = True
     for number, (off, nodes) in mutants.items():
         if only not in ("", number):
@@ -433,7 +433,7 @@ def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulat
         results.close()
         found &= caught is not None
         seed, what = (str(caught.seed), caught.failure.splitlines()[0]) if caught else ("-", "NOT FOUND")
-        click.echo(f"{number:<10}{off.__name__:<46}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
+        click.echo(f"{number:<10}{off.__name__:<48}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
     return found
 
 
