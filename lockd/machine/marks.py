@@ -15,7 +15,7 @@ def covers(answered: Answered, sequence: int) -> bool:
 
 def union(one: Answered, other: Answered, ranges_max: int) -> Answered:
     """What either says. Where that takes more than ranges_max ranges, other's are left out: it will repeat them."""
-    if other == one or (not other.ranges and other.below <= one.below):
+    if other == one:
         return one
     below = max(one.below, other.below)
     merged = _merged(below, sorted((*one.ranges, *other.ranges)))
