@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from click.testing import CliRunner
 
@@ -22,6 +23,9 @@ from lockd.config import Flags, load
 LEFT_OUT = ("warnings", "peer_secret", "sha256")
 """Messages, and what is made anew each time."""
 
+MEMORY_BYTES = 25_276_125_184
+"""A default follows from the machine's memory. So all releases are asked, on any machine, as if it had this much."""
+
 ALONE = "no file"
 
 Settings = Mapping[str, Mapping[str, Any]]
@@ -30,7 +34,8 @@ Settings = Mapping[str, Mapping[str, Any]]
 def described(files: Path) -> Settings:
     """By file, each setting by its place. Paths in it begin with FOLDER."""
     found = {}
-    with tempfile.TemporaryDirectory() as name:
+    memory = patch.object(sys.modules[load.__module__], "memory_bytes", lambda: MEMORY_BYTES, create=True)
+    with memory, tempfile.TemporaryDirectory() as name:
         folder = Path(name).resolve()
         environment = {"HOME": str(folder)}
         found[ALONE] = _leaves(load(Flags(), environment), folder)
