@@ -88,8 +88,10 @@ def native(value: Any) -> Any:
 
 
 def _hint(text: str, mark: Any) -> str:
+    """The cause is in the line at which the parser gave up, or in the last one before it that says something."""
     lines = text.split("\n")[: mark.line + 1] if mark else [""]
-    pasted = saved.pasted("\n".join(lines[-2:]))
+    before = [line for line in lines[:-1] if line.lstrip(" ")[:1] not in ("", "#")]
+    pasted = saved.pasted("\n".join([*before[-1:], lines[-1]]))
     return pasted or ("; indent with blanks, not with tabs" if "\t" in lines[-1] else "")
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd_client import saved
+from lockd_client import plain_yaml, saved
 from lockd_client.saved import BadFile, load_chain
 from tests.certificates import Authority
 
@@ -74,3 +74,10 @@ def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch:
     load_chain(context, cert, key)
     with pytest.raises(ssl.SSLError):
         load_chain(context, key, cert)
+
+
+@pytest.mark.parametrize("between", ["", "\n", "\n# a comment\n\n"])
+@pytest.mark.parametrize("before", ["", "first: 1\n"])
+def test_a_no_break_space_in_yaml_is_named_however_much_later_the_parser_gives_up(before: str, between: str):
+    with pytest.raises(BadFile, match="no-break space"):
+        plain_yaml.load(f"{before}data_dir:\u00a0data\n{between}last: 2\n")
