@@ -159,6 +159,7 @@ def test_lost_while_it_was_stopped_the_command_does_not_go_on(node: FakeNode, en
     run = lockd_run(until(end, f"echo >> {went_on};"), "--ttl", "2", "--timeout", "3")
     with in_background_then_foreground(node, quoted(run), end) as terminal:
         command, _ = processes(end)
+        eventually(went_on.exists, WITHIN_S)
         terminal.type(CTRL_Z)
         terminal.sees("lockd: sh is stopped, and nobody renews a: it is lost at ")
         terminal.sees("Stopped")
