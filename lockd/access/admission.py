@@ -7,6 +7,7 @@ what may have been done is never said to have failed.
 import asyncio
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
 
 from lockd.config import Limits
 from lockd.machine import commands as c
@@ -25,6 +26,7 @@ from .quotas import over_quota
 from .refusal import Reason, Refused
 from .rules import Rule, rule_of
 from .strays import Strays
+from .unrepeatable import Unrepeatable
 
 REFUSALS = {
     o.Refusal.TOO_OLD: Reason.TOO_OLD,
@@ -68,6 +70,7 @@ class Admission:
     def __init__(self, replica: Replica, limits: Limits, authority: Authority) -> None:
         self.replica, self.limits, self.authority = replica, limits, authority
         self.is_stopping = False
+        self.unrepeatable = Unrepeatable()
         self.allowance = Allowance(replica, limits)
         self.parked: dict[Pending, asyncio.Future[o.Outcome]] = {}
         """Those of commit() that wait for locks."""
@@ -82,7 +85,10 @@ class Admission:
 
     async def commit(self, command: c.Command, caller: Caller, patience: Patience) -> o.Outcome:
         """The command's outcome. Raises Refused. A caller that is cancelled has broken off."""
-        pending = self.admit(command, caller, patience)
+        with self.unrepeatable.call() if has_own_id(command) else nullcontext():
+            return await self._outcome(self.admit(command, caller, patience), caller)
+
+    async def _outcome(self, pending: Pending, caller: Caller) -> o.Outcome:
         ended: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
 
         def hear(told: Sequence[Told]) -> None:

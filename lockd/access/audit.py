@@ -46,6 +46,8 @@ def note(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity
     if isinstance(outcome, o.CredentialCreated):
         said = {"id": outcome.id, **said}
     result = "done" if done else outcome.name if isinstance(outcome, o.Refusal) else type(outcome).__name__
+    if isinstance(outcome, o.MemberChanged) and outcome.refused:
+        result, said["why"] = "refused", outcome.refused
     log.info(event, outcome=result, identity=identity, credential=credential, peer=peer, **said)
 
 

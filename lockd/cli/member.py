@@ -144,7 +144,9 @@ def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -
         if not _is_member(status, node):
             known = _named(member.node_id for member in status.members if member.part != "waits")
             exits.fail(f"node {node} is no member; {known}", exits.ANSWER_IS_NO)
-        _change(client, node, until, lambda status: not _is_member(status, node), lets_in=False)
+        _ask_to_leave(client, status, node, until)
+        if _is_member(_status(client), node):
+            _change(client, node, until, lambda status: not _is_member(status, node), lets_in=False)
         _await(
             client,
             until,
@@ -191,6 +193,23 @@ def _change(
         if now > until or not (done.is_passing or now < may_appear_until):
             exits.fail(f"nothing was changed: {escaped(done.refused)}", exits.ANSWER_IS_NO)
         time.sleep(_LOOK_EVERY_S)
+
+
+def _ask_to_leave(client: "LockdClient", status: "Status", node: int, until: float) -> None:
+    """Asks the node for its own removal, so that it sends its callers away first. Whether that worked is not told."""
+    from lockd_client import LockdError
+
+    member = next(each for each in status.members if each.node_id == node)
+    if not member.connected:
+        return
+    with suppress(LockdError):  # it may be out of reach from here, or stop before it answers
+        own = client.status(member.address)
+        if (own.node_id, own.term, own.leader_address) != (node, status.term, status.leader_address):
+            return  # from here the address may lead to another cluster
+        while client.change_member(node, lets_in=False, endpoint=member.address).is_passing:
+            if time.monotonic() > until:
+                return
+            time.sleep(_LOOK_EVERY_S)
 
 
 def _came(node: int) -> "Callable[[Status], bool]":

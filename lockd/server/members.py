@@ -32,10 +32,25 @@ class MemberService:
         if not admission.replica.journal.joined:
             raise Refused(Reason.NO_LEADER, "this node is new, and does not know yet what the members know")
         if not is_in_force(admission.replica.state, c.ChangeMember):
-            asked = c.ChangeMember(call=admission.replica.calls.new_call(), part=GONE, node=message.node_id)
-            admission.authority.check(caller.credential, asked)
+            self._check_caller(message, caller)
             return pb.ChangeMemberResponse(refused=TOO_OLD, clock_ms=admission.clock_ms)
+        if message.change == pb.REMOVE and message.node_id == admission.replica.me and admission.replica.others:
+            return await self._leave(message, caller)
         return await answer(admission, CHANGE_MEMBER, message, caller)
+
+    async def _leave(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:
+        """This node's own removal. Afterwards it hears no outcomes, so it ends the calls without ids first."""
+        self._check_caller(message, caller)
+        await self._admission.unrepeatable.turn_away()
+        response: Any = await answer(self._admission, CHANGE_MEMBER, message, caller)
+        if response.refused and not response.passing:
+            self._admission.unrepeatable.take_again()
+        return response
+
+    def _check_caller(self, message: pb.ChangeMemberRequest, caller: Caller) -> None:
+        """Raises Refused unless the caller may change members."""
+        asked = c.ChangeMember(call=self._admission.replica.calls.new_call(), part=GONE, node=message.node_id)
+        self._admission.authority.check(caller.credential, asked)
 
 
 def _command(message: pb.ChangeMemberRequest, call: c.Call, _asker: Asker) -> c.ChangeMember:

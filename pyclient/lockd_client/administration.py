@@ -5,6 +5,8 @@
 from collections.abc import Iterable
 
 from lockd_client import members, quotas, tokens
+from lockd_client.credentials import Credentials
+from lockd_client.endpoints import parse_endpoint
 from lockd_client.transport import Transport
 from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role
 
@@ -13,6 +15,7 @@ class _Administration:
     """A part of the client, which has the transport."""
 
     _transport: Transport
+    _credentials: Credentials
 
     # ---- who may do what: for admins whose own token is for all names
 
@@ -52,9 +55,16 @@ class _Administration:
         """
         return self._transport.ask(tokens.revoke(id))
 
-    def change_member(self, node_id: int, *, lets_in: bool) -> MemberChange:
-        """Lets a node in that waits to be a member, or removes one. status() says who is, and what has settled."""
-        return self._transport.ask(members.change(node_id, lets_in=lets_in))
+    def change_member(self, node_id: int, *, lets_in: bool, endpoint: str | None = None) -> MemberChange:
+        """Lets a node in that waits to be a member, or removes one. status() says who is, and what has settled.
+
+        endpoint: ask this node, once. A node that is asked for its own removal first sends away the callers that use no
+        request ids. It may stop before it answers.
+        """
+        if endpoint is not None:
+            endpoint = parse_endpoint(endpoint)
+            self._credentials.check(endpoint)
+        return self._transport.ask(members.change(node_id, lets_in=lets_in, endpoint=endpoint or ""))
 
     def set_quota(
         self,

@@ -4,6 +4,8 @@ from collections.abc import Iterable
 
 from lockd_client import members, quotas, tokens
 from lockd_client.aio_transport import AioTransport
+from lockd_client.credentials import Credentials
+from lockd_client.endpoints import parse_endpoint
 from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role
 
 
@@ -11,6 +13,7 @@ class _Administration:
     """A part of the client, which has the transport."""
 
     _transport: AioTransport
+    _credentials: Credentials
 
     # ---- who may do what: for admins whose own token is for all names
 
@@ -50,9 +53,16 @@ class _Administration:
         """
         return await self._transport.ask(tokens.revoke(id))
 
-    async def change_member(self, node_id: int, *, lets_in: bool) -> MemberChange:
-        """Lets a node in that waits to be a member, or removes one. status() says who is, and what has settled."""
-        return await self._transport.ask(members.change(node_id, lets_in=lets_in))
+    async def change_member(self, node_id: int, *, lets_in: bool, endpoint: str | None = None) -> MemberChange:
+        """Lets a node in that waits to be a member, or removes one. status() says who is, and what has settled.
+
+        endpoint: ask this node, once. A node that is asked for its own removal first sends away the callers that use no
+        request ids. It may stop before it answers.
+        """
+        if endpoint is not None:
+            endpoint = parse_endpoint(endpoint)
+            self._credentials.check(endpoint)
+        return await self._transport.ask(members.change(node_id, lets_in=lets_in, endpoint=endpoint or ""))
 
     async def set_quota(
         self,

@@ -7,7 +7,7 @@ from lockd_client.proto import lockd_pb2
 from lockd_client.values import MemberChange
 
 
-def change(node_id: int, *, lets_in: bool) -> Call[MemberChange]:
+def change(node_id: int, *, lets_in: bool, endpoint: str = "") -> Call[MemberChange]:
     with arguments():
         message = lockd_pb2.ChangeMemberRequest(
             node_id=node_id, change=lockd_pb2.LET_IN if lets_in else lockd_pb2.REMOVE
@@ -17,4 +17,5 @@ def change(node_id: int, *, lets_in: bool) -> Call[MemberChange]:
         message=message,
         decode=lambda answer, _: MemberChange(refused=answer.refused, is_passing=answer.passing),
         repeat=Repeat.SAFE,
+        endpoint=endpoint,
     )
