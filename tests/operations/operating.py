@@ -290,10 +290,10 @@ class Operator:
     # -- between them
 
     def look(self) -> None:
-        """The cluster is whole. Its doctor finds nothing but that this machine is slow, or an even number of nodes."""
+        """The cluster is whole, and its doctor finds only what the trial itself brings about."""
         self.cluster.wait_until_whole()
         self.lockd("status", "--wait", "120")
-        wrong = [each for each in self._findings() if each["about"] != "disks" and "odd number" not in each["what"]]
+        wrong = [each for each in self._findings() if not _is_expected(each)]
         assert not wrong, wrong
 
     def _findings(self) -> list[dict[str, str]]:
@@ -344,3 +344,8 @@ def done(*arguments: str) -> str:
 
 def nodes(ids: Collection[int]) -> str:
     return f"node{'s' if len(ids) > 1 else ''} {', '.join(map(str, ids))}"
+
+
+def _is_expected(finding: dict[str, str]) -> bool:
+    """This machine is slow, the number of nodes may be even, and the quotas are tight on purpose."""
+    return finding["about"] in ("disks", "quotas") or "odd number" in finding["what"]
