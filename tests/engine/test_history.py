@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -331,6 +332,27 @@ def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds
     ]
     assert sum(dropped) > 300
     assert max(dropped) < 20 + len(names)
+
+
+def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
+    monkeypatch.setattr(pruning, "AT_ONCE", 20)
+    locks, names = small(window=40, recent=1, a_name=100), [f"lock{number}" for number in range(10)]
+    history, decode, steps = locks.cluster.leader.replica.history, Mock(wraps=pruning.decode_time), []
+    monkeypatch.setattr(pruning, "decode_time", decode)
+
+    def counted(work):
+        decode.reset_mock()
+        result = work()
+        steps.append(decode.call_count * len(names))
+        return result
+
+    offload = history.offload
+    history.offload = lambda work: offload(lambda: counted(work))
+    for _ in range(70):
+        locks.free(locks.take(*names))
+    locks.cluster.run(2.0)
+    assert sum(steps) > 300
+    assert max(steps) == 20
 
 
 def test_what_is_old_goes(locks, monkeypatch):

@@ -8,7 +8,7 @@ What stays follows from the rows alone, so that all nodes keep the same. When it
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, takewhile
@@ -33,7 +33,9 @@ KEPT_MS = 30 * 24 * 3_600_000
 DAY_MS = 24 * 3_600_000
 
 AT_ONCE = 1_000
-"""A write takes the rows of no further entry once so many records change in it."""
+"""A write takes the rows of no further entry once so many records change in it. Also the rows of a step of
+the worker.
+"""
 
 T = TypeVar("T")
 Changes = dict[bytes, bytes | None]
@@ -87,7 +89,7 @@ class Pruning:
         """Prunes. Each step is to be written before the next one begins."""
         self._done = self._now
         history = self._history
-        while thinned := await self._in_worker(self._thin):
+        while thinned := await self._thinned():
             for changes in thinned.changes:
                 history.put(changes, history.head)
                 yield
@@ -105,20 +107,37 @@ class Pruning:
         with Picture(self._history) as picture:
             return cast(T, await self._history.offload(partial(work, picture)))
 
-    def _thin(self, picture: Picture) -> Thinned | None:
-        """The next window that has rows and is no longer recent."""
+    async def _thinned(self) -> Thinned | None:
+        """The next window that has rows and is no longer recent.
+
+        The worker gets it in short steps. A write gives up Python's lock for each record, and may stand still for as
+        long as the worker computes.
+        """
+        with Picture(self._history) as picture:
+            steps = self._thin(picture)
+            while True:
+                found = await self._history.offload(partial(next, steps, None))
+                if found is None or isinstance(found, Thinned):
+                    return found
+
+    def _thin(self, picture: Picture) -> Iterator[int | Thinned]:
+        """Yields the number of rows of each step, and last the result. Nothing where no window is to be thinned."""
         size, head = self._bounds.window, picture.head
         start = next(picture.scan(TIMES, number_key(TIMES, head.thinned * size)), None)
         if start is None or number_of(start[0]) // size >= head.revision // size - self._bounds.recent:
-            return None
+            return
         window = number_of(start[0]) // size
         end = number_key(TIMES, (window + 1) * size)
         times = list(takewhile(lambda item: item[0] < end, picture.scan(TIMES, start[0])))
         seen: Counter[bytes] = Counter()
         changes: list[Changes] = []
-        left = 0
+        left = in_step = 0
         for key, data in reversed(times):
+            if in_step >= AT_ONCE:
+                yield in_step
+                in_step = 0
             clock_ms, rows = decode_time(data)
+            in_step += len(rows)
             kept = self._kept(rows, seen)
             left += len(kept)
             if len(kept) < len(rows):
@@ -126,7 +145,7 @@ class Pruning:
                     changes.append({})
                 changes[-1][key] = encode_time(clock_ms, kept) if kept else None
                 changes[-1].update(_without(picture, sorted({*rows} - {*kept})))
-        return Thinned(window, changes, left)
+        yield Thinned(window, changes, left)
 
     def _kept(self, rows: list[tuple[int, bytes]], seen: Counter[bytes]) -> list[tuple[int, bytes]]:
         """Of one entry's rows those of names that were seldom seen in later ones. A set stays whole."""
