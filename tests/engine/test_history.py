@@ -18,7 +18,7 @@ from lockd.raft.history.inheriting import handed_on, inherit
 from lockd.raft.history.keeping import History
 from lockd.raft.history.pruning import Bounds
 from lockd.raft.history.reading import Ask, Page, Past, read
-from lockd.raft.history.records import HEAD, Head
+from lockd.raft.history.records import HEAD, Head, decode_time
 from lockd.raft.ports import Link
 from tests.engine.cluster import Cluster, Member
 
@@ -337,7 +337,7 @@ def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds
 def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
     monkeypatch.setattr(pruning, "AT_ONCE", 20)
     locks, names = small(window=40, recent=1, a_name=100), [f"lock{number}" for number in range(10)]
-    history, decode, steps = locks.cluster.leader.replica.history, Mock(wraps=pruning.decode_time), []
+    history, decode, steps = locks.cluster.leader.replica.history, Mock(wraps=decode_time), []
     monkeypatch.setattr(pruning, "decode_time", decode)
 
     def counted(work):

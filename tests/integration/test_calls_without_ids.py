@@ -2,7 +2,6 @@
 
 import contextlib
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,8 +16,6 @@ from tests.integration.cluster import Cluster, running
 CALLERS = 16
 ROUNDS = 3
 WITHIN_S = 60.0
-SILENT_AFTER_S = 2.0
-"""More than an election timeout, after which the leader no longer counts on a node."""
 
 
 @contextlib.contextmanager
@@ -67,7 +64,8 @@ def test_a_node_whose_removal_is_refused_takes_calls_again(tmp_path: Path) -> No
     with running(tmp_path) as cluster:
         stays, down = cluster.others(cluster.wait_for_leader())
         cluster.kill(down)
-        time.sleep(SILENT_AFTER_S)
+        with cluster.client() as client:
+            eventually(lambda: "answers on its disk" not in client.change_member(down, lets_in=True).refused, WITHIN_S)
         removed = run(None, "member", "remove", str(stays), "--cluster", str(cluster.file))
         assert removed.exit_code == 1, removed.output
         with grpc.insecure_channel(cluster.nodes[stays].endpoint) as channel:
