@@ -348,4 +348,6 @@ def nodes(ids: Collection[int]) -> str:
 
 def _is_expected(finding: dict[str, str]) -> bool:
     """This machine is slow, the number of nodes may be even, and the quotas are tight on purpose."""
-    return finding["about"] in ("disks", "quotas") or "odd number" in finding["what"]
+    if finding["about"] == "quotas":  # callers fill that of KEPT alone
+        return "is nearly used up" in finding["what"] or f"{KEPT} is used up: {PROCESSES} of" in finding["what"]
+    return finding["about"] == "disks" or "odd number" in finding["what"]
