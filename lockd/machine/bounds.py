@@ -1,10 +1,11 @@
 """What ends when the clock has passed it: leases, waits, delays, records."""
 
+from bisect import bisect_left, insort
 from typing import Generic, TypeVar
 
-from .sorted_set import SortedSet
+from .sorted_set import Ordered, SortedSet
 
-KeyT = TypeVar("KeyT")
+KeyT = TypeVar("KeyT", bound=Ordered)
 
 NEVER = 2**63
 """Beyond every clock."""
@@ -18,29 +19,40 @@ class Bounds(Generic[KeyT]):
 
     def __init__(self) -> None:
         self._of: dict[KeyT, int] = {}
-        self._sorted: SortedSet[tuple[int, KeyT]] = SortedSet()
+        self._keys: dict[int, list[KeyT]] = {}
+        """Sorted, by their bound. What one entry puts has mostly the same one."""
+        self._sorted: SortedSet[int] = SortedSet()
+        self.first = NEVER
+        """The earliest bound; NEVER where there is none."""
 
     def __len__(self) -> int:
         return len(self._of)
 
     def put(self, key: KeyT, bound: int) -> None:
-        before = self._of.get(key)
-        if before == bound:
-            return
-        if before is not None:
-            self._sorted.remove((before, key))
+        if key in self._of:
+            self.drop(key)
         self._of[key] = bound
-        self._sorted.add((bound, key))
+        keys = self._keys.get(bound)
+        if keys is None:
+            self._keys[bound] = [key]
+            self._sorted.add(bound)
+            self.first = self._sorted.parts[0][0]
+        elif keys[-1] < key:
+            keys.append(key)
+        else:
+            insort(keys, key)
 
     def drop(self, key: KeyT) -> None:
-        before = self._of.pop(key, None)
-        if before is not None:
-            self._sorted.remove((before, key))
-
-    def next(self) -> int:
-        """The earliest bound; NEVER where there is none."""
-        return self._sorted.parts[0][0][0] if self._of else NEVER
+        bound = self._of.pop(key, None)
+        if bound is None:
+            return
+        keys = self._keys[bound]
+        del keys[0 if keys[0] == key else bisect_left(keys, key)]
+        if not keys:
+            del self._keys[bound]
+            self._sorted.remove(bound)
+            self.first = self._sorted.parts[0][0] if self._of else NEVER
 
     def due(self, clock: int) -> KeyT | None:
         """The first key whose bound the clock has passed. It stays until it is dropped or moved."""
-        return self._sorted.parts[0][0][1] if self.next() < clock else None
+        return self._keys[self.first][0] if self.first < clock else None

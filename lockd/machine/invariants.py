@@ -21,7 +21,8 @@ def broken(state: State) -> Iterator[str]:
     wants = [want for hold in state.holds.values() for want in hold.wants]
     wants += [want for waiter in state.waiters.values() for want in waiter.wants]
     names = {want.name for want in wants} | {delay.name for delay in state.delays.values()}
-    if list(state._locks.names) != sorted(names) or set(state._locks.by_name) != names:
+    locks = state._claims.index().locks
+    if list(locks.names) != sorted(names) or set(locks.by_name) != names:
         yield "the name index differs from the locks"
     if state.tallies != recounted(state):
         yield "the quotas' tallies differ from the locks"
@@ -37,7 +38,7 @@ def _holds_invariants(state: State) -> Iterator[str]:
             yield f"hold {token} names lease {hold.lease}, which is of another kind"
         if hold.count < 1:
             yield f"hold {token} has a count of {hold.count}"
-    for name, lock in state._locks.by_name.items():
+    for name, lock in state._claims.index().locks.by_name.items():
         modes = list(lock.holders.values())
         if Mode.EXCLUSIVE in modes and len(modes) > 1:
             yield f"{name!r} is held exclusively and once more"
@@ -54,7 +55,7 @@ def _waiters_invariants(state: State) -> Iterator[str]:
         record = state.records.get(key)
         if record is None or record.outcome != "Queued" or record.until_ms:
             yield f"waiter {key} has no lasting request record"
-    for name, lock in state._locks.by_name.items():
+    for name, lock in state._claims.index().locks.by_name.items():
         if list(lock.queue.values()) != sorted(lock.queue.values()):
             yield f"the queue of {name!r} is out of order"
 

@@ -4,7 +4,9 @@ from msgspec.structs import replace
 
 from .commands import Acquire, Agent, Cancel, Counted, Mode, Release, Renew, Withdraw
 from .deadlock import SearchTooLong, closing_cycle
+from .locks import NO_LOCK
 from .outcomes import (
+    RELEASED,
     Cancelled,
     Deadlock,
     Granted,
@@ -25,7 +27,7 @@ from .outcomes import (
 from .quotas import refused
 from .requests import is_answered, keep, known, repeated, repeated_once
 from .state import State
-from .tables import Hold, NodeKey, Record, Waiter
+from .tables import Hold, Record, Waiter
 from .turn import Turn
 
 # -- Acquire
@@ -36,7 +38,7 @@ def acquire(turn: Turn, ask: Acquire) -> None:
 
 
 def _acquire(turn: Turn, ask: Acquire) -> Outcome:
-    node = turn.state.nodes.get(NodeKey(ask.call.node, ask.call.life))
+    node = turn.state.nodes.get(ask.call[:2])  # type: ignore[call-overload]  # equal to its NodeKey, and quicker
     if node is None or node.ending:
         return Refusal.STALE_NODE
     before = known(turn, ask.request)
@@ -118,7 +120,7 @@ def _enqueue(turn: Turn, ask: Acquire, *, unchecked: bool) -> Outcome:
         parked_ms=turn.now,
     )
     state.put_waiter(waiter)
-    turn.tell(What.WAITING, waiter, waiter.wants, reason=waiter.reason)
+    turn.tell(What.WAITING, waiter, 0, waiter.reason, 0)
     return keep(turn, ask.request, Queued(_position(state, waiter), unchecked))
 
 
@@ -126,6 +128,8 @@ def _is_free(state: State, ask: Acquire) -> bool:
     """Whether holds, delays and everybody in the queues leave room for the whole request."""
     for name, mode in ask.wants:
         lock = state.lock(name)
+        if lock is NO_LOCK:
+            continue
         before = lock.queue if mode is Mode.EXCLUSIVE else lock.exclusives
         if before or not lock.admits(mode):
             return False
@@ -175,7 +179,7 @@ def _let_go(turn: Turn, hold: Hold, *, reason: str = "") -> int:
     if hold.count > 1:
         turn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
-    turn.free(hold, What.RELEASED, reason=reason)
+    turn.free(hold, RELEASED, reason=reason)
     return 0
 
 
@@ -250,7 +254,7 @@ def withdraw(turn: Turn, ask: Withdraw) -> None:
         hold = state.holds.get(record.token)
         if hold and hold.call == ask.ended and not hold.session:
             turn.expire_record(replace(record, outcome="Withdrawn"))
-            turn.free(hold, What.RELEASED, reason="withdrawn")
+            turn.free(hold, RELEASED, reason="withdrawn")
     turn.answer(ask.call, Passed())
 
 

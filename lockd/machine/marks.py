@@ -8,15 +8,18 @@ NOTHING = Answered(0, ())
 
 
 def covers(answered: Answered, sequence: int) -> bool:
-    if sequence < answered.below or not answered.ranges:
-        return sequence < answered.below
-    return any(first <= sequence <= last for first, last in answered.ranges)
+    below, ranges = answered
+    if sequence < below or not ranges or sequence > ranges[-1][1]:
+        return sequence < below
+    return any(first <= sequence <= last for first, last in ranges)
 
 
 def union(one: Answered, other: Answered, ranges_max: int) -> Answered:
     """What either says. Where that takes more than ranges_max ranges, other's are left out: it will repeat them."""
     if other == one:
         return one
+    if other.below > one.below and not one.ranges and not other.ranges:
+        return other
     below = max(one.below, other.below)
     merged = _merged(below, sorted((*one.ranges, *other.ranges)))
     if len(merged.ranges) > ranges_max:
@@ -26,6 +29,8 @@ def union(one: Answered, other: Answered, ranges_max: int) -> Answered:
 
 def newly(old: Answered, new: Answered, present: Collection[int]) -> list[int]:
     """Of the present sequences those that new covers and old does not."""
+    if not old.ranges and not new.ranges and new.below - old.below <= len(present):
+        return list(filter(present.__contains__, range(old.below, new.below)))
     known = set(old.ranges)
     spans = [(old.below, new.below - 1), *(span for span in new.ranges if span not in known)]
     if sum([last - first + 1 for first, last in spans]) > len(present):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -337,8 +337,14 @@ class What(Enum):
     """A waiter, without a grant."""
     DELAY_ENDED = "delay ended"
 
+    __hash__ = object.__hash__  # Enum's own runs in Python
 
-class Event(Struct, frozen=True, gc=False, kw_only=True):
+
+GRANTED, RELEASED = What.GRANTED, What.RELEASED
+"""For what runs with each lock: Python 3.11 is slow to find a member in its Enum."""
+
+
+class Event(Struct, frozen=True, gc=False):
     """revision: one number over all events of the cluster, rising by one."""
 
     revision: int
@@ -359,7 +365,7 @@ class Event(Struct, frozen=True, gc=False, kw_only=True):
     """Of a grant, and of a waiter that left: when the wait began. Of a hold that ended: when it was granted."""
 
 
-class Ended(NamedTuple):
+class Ended(Struct, frozen=True, gc=False):
     """A hold, or a wait without a grant, as it was when it ended."""
 
     row: Hold | Waiter

@@ -1,7 +1,7 @@
 """Request ids: a repeated command acts once, and is answered as it was."""
 
 from .commands import Answered, Counted, Key, Request, client_and_sequence
-from .constants import MARK_RANGES_MAX, RECORD_KEEP_MS
+from .constants import MARK_RANGES_MAX
 from .marks import NOTHING, covers, newly, union
 from .outcomes import (
     Cancelled,
@@ -25,7 +25,7 @@ from .outcomes import (
     Withdrawn,
 )
 from .quotas_used import all_used
-from .tables import Mark, MarkKey, QuotaKey, Record
+from .tables import Client, Mark, MarkKey, QuotaKey, Record
 from .turn import Turn
 
 
@@ -37,10 +37,9 @@ def known(turn: Turn, request: Request) -> Refusal | Record | None:
     state, (key, asked, not_after_ms, answered) = turn.state, request
     client, sequence = client_and_sequence(key.id)
     if client:
-        mark_key = MarkKey(key.caller, client)
-        mark = state.marks.get(mark_key)
-        if answered is not None:
-            mark = _heed(turn, mark_key, mark, answered)
+        mark = state.marks.get((key.caller, client))
+        if answered is not None and (answered != NOTHING or mark is None or mark is not turn.last_mark):
+            mark = _heed(turn, (key.caller, client), mark, answered)
         if mark is not None and covers(mark.answered, sequence):
             return Refusal.ANSWERED
     record = state.records.get(key)
@@ -51,26 +50,21 @@ def known(turn: Turn, request: Request) -> Refusal | Record | None:
     return record
 
 
-def _heed(turn: Turn, key: MarkKey, before: Mark | None, answered: Answered) -> Mark:
-    until_ms = turn.now + RECORD_KEEP_MS
+def _heed(turn: Turn, client: Client, before: Mark | None, answered: Answered) -> Mark:
+    state = turn.state
     old = before.answered if before else NOTHING
     new = union(old, answered, MARK_RANGES_MAX)
-    if before is not None and new is old and before.until_ms >= until_ms:
+    if before is not None and new is old and before.until_ms >= turn.kept_until_ms:
         return before
-    mark = Mark(key.caller, key.client, new, until_ms)
-    turn.state.put_mark(mark)
+    mark = turn.last_mark = Mark(*client, new, turn.kept_until_ms)
+    state.put_mark(mark)
     if new != old:
-        _drop_answered(turn, key, old, new)
+        present = state.sequences_of(client)
+        over = newly(old, new, present)
+        if state.waiters:
+            over = [sequence for sequence in over if present[sequence] not in state.waiters]
+        state.drop_sequences(client, over)
     return mark
-
-
-def _drop_answered(turn: Turn, client: MarkKey, old: Answered, new: Answered) -> None:
-    state = turn.state
-    present = state.sequences_of(client)
-    for key in [present[sequence] for sequence in newly(old, new, present)]:
-        record = state.records[key]
-        if record.outcome != "Queued":
-            state.drop_record(record)
 
 
 def is_answered(turn: Turn, key: Key) -> bool:
@@ -145,17 +139,6 @@ def keep(
 ) -> Outcome:
     """Records what the request is answered, for as long as that can matter."""
     name = type(outcome).__name__
-    until_ms = 0 if name in ("Granted", "Queued") else turn.now + RECORD_KEEP_MS
-    turn.state.put_record(
-        Record(
-            key=request.key,
-            asked=request.asked,
-            outcome=name,
-            token=token,
-            count=count,
-            names=names,
-            cycle=cycle,
-            until_ms=until_ms,
-        )
-    )
+    until_ms = 0 if name in ("Granted", "Queued") else turn.kept_until_ms
+    turn.state.put_record(Record(request.key, request.asked, name, token, count, names, cycle, until_ms))
     return outcome

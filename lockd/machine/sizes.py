@@ -51,8 +51,8 @@ def _of_request(row: Hold | Waiter) -> int:
     return size
 
 
-def of_record(record: Record | None) -> int:
-    if record is None or not (record.names or record.cycle):
+def of_record(record: Record) -> int:
+    if not (record.names or record.cycle):
         return 0
     return len(record.names) * _NAMED + _texts(record.names) + sum(map(_of_link, record.cycle))
 

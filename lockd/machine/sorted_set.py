@@ -2,12 +2,17 @@
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 PART = 1_000
 """About how many items one part has. A change moves no more than twice as many."""
 
-ItemT = TypeVar("ItemT", bound=str | tuple[Any, ...])
+
+class Ordered(Protocol):
+    def __lt__(self, other: Any, /) -> bool: ...
+
+
+ItemT = TypeVar("ItemT", bound=Ordered)
 
 
 class SortedSet(Generic[ItemT]):

@@ -7,28 +7,33 @@ from msgspec.structs import replace
 
 from .commands import Acquire, Call, Key, Mode, Release, Want
 from .constants import HOLDERS_SHOWN, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
-from .outcomes import Answer, Applied, Conflict, Ended, Event, Granted, Holder, Outcome, TimedOut, What
+from .outcomes import GRANTED, Answer, Applied, Conflict, Ended, Event, Granted, Holder, Outcome, TimedOut, What
 from .state import State
-from .tables import Delay, Hold, Lease, Record, Waiter
+from .tables import Delay, Hold, Lease, Mark, Record, Waiter
 
 
 class Turn:
     def __init__(self, state: State) -> None:
         """After the entry has moved the clock."""
         self.state, self.now = state, state.scalars.clock_ms
+        self.kept_until_ms = self.now + RECORD_KEEP_MS
+        """Of the records and marks that this entry leaves."""
+        self.last_mark: Mark | None = None
+        """That this entry has put."""
         self.names_left, self.waiters_left = NAMES_PER_ENTRY, WAITERS_PER_ENTRY
         """How many names of holds, and waiters, may still end in this entry."""
         self._answers: list[Answer] = []
         self._events: list[Event] = []
         self._ended: list[Ended] = []
-        self._dirty: dict[str, None] = {}
+        self.dirty: dict[str, None] = {}
+        """Names on which room was made, and that wait for serve()."""
         self._last_token = state.scalars.last_token
         self._revision = state.scalars.revision
 
     def applied(self) -> Applied:
         """To be called once, at the end."""
         if self._events:
-            self.state.set_scalars(revision=self._revision + len(self._events), last_token=self._last_token)
+            self.state.set_scalars(revision=self._revision, last_token=self._last_token)
         return Applied(tuple(self._answers), tuple(self._events), tuple(self._ended))
 
     # -- answers, events, records
@@ -36,36 +41,16 @@ class Turn:
     def answer(self, call: Call, outcome: Outcome, key: Key | None = None) -> None:
         self._answers.append(Answer(call, outcome, key))
 
-    def tell(
-        self,
-        what: What,
-        row: Hold | Waiter | None,
-        wants: tuple[Want, ...],
-        *,
-        reason: str = "",
-        by: Release | None = None,
-        since_ms: int = 0,
-    ) -> None:
-        self._events.append(
-            Event(
-                revision=self._revision + len(self._events) + 1,
-                what=what,
-                wants=wants,
-                clock_ms=self.now,
-                token=row.token if isinstance(row, Hold) else 0,
-                owner=row.owner if row else "",
-                session=row.session if row else 0,
-                reason=reason,
-                by=by.owner if by else "",
-                by_identity=by.request.key.caller if by else "",
-                by_credential=by.credential if by else "",
-                since_ms=since_ms,
-            )
-        )
+    def tell(self, what: What, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
+        """token: 0 for a waiter."""
+        revision = self._revision = self._revision + 1
+        event = Event(revision, what, row.wants, self.now, token, row.owner, row.session, reason, since_ms=since_ms)
+        self._events.append(event)
+        return event
 
     def expire_record(self, record: Record) -> None:
         """What it waited for has ended: from now on it is kept for a while."""
-        self.state.put_record(replace(record, until_ms=self.now + RECORD_KEEP_MS))
+        self.state.put_record(replace(record, until_ms=self.kept_until_ms))
 
     # -- holds
 
@@ -80,22 +65,22 @@ class Turn:
             state.put_lease(Lease(id=lease, deadline_ms=self.now + row.ttl_ms, ttl_ms=row.ttl_ms))
             state.set_scalars(last_lease=lease)
         hold = Hold(
-            token=token,
-            key=key,
-            wants=row.wants,
-            lease=lease,
-            session=row.session,
-            agent=row.agent,
-            owner=row.owner,
-            reason=row.reason,
-            metadata=row.metadata,
-            acquired_ms=self.now,
-            lock_delay_ms=row.lock_delay_ms,
-            call=row.call,
+            token,
+            key,
+            row.wants,
+            lease,
+            row.session,
+            row.agent,
+            row.owner,
+            row.reason,
+            row.metadata,
+            self.now,
+            row.lock_delay_ms,
+            row.call,
             by_name=by_name,
         )
         state.put_hold(hold)
-        self.tell(What.GRANTED, hold, hold.wants, reason=hold.reason, since_ms=since_ms)
+        self.tell(GRANTED, hold, token, hold.reason, since_ms)
         return hold
 
     def break_hold(self, hold: Hold, by: Release) -> None:
@@ -116,16 +101,21 @@ class Turn:
             for name, mode in hold.wants:
                 if until_ms > state.lock(name).delays.get(mode, 0):
                     state.put_delay(Delay(name, mode, until_ms))
-        for name, _ in hold.wants:
-            if state.lock(name).queue:
-                self._dirty[name] = None
-        self.tell(what, hold, hold.wants, reason=reason, by=by, since_ms=hold.acquired_ms)
-        self._ended.append(Ended(hold, self._events[-1], with_session))
+        if state.waiters:
+            for name, _ in hold.wants:
+                if state.lock(name).queue:
+                    self.dirty[name] = None
+        event = self.tell(what, hold, hold.token, reason, hold.acquired_ms)
+        if by:
+            identity = by.request.key.caller
+            event = self._events[-1] = replace(event, by=by.owner, by_identity=identity, by_credential=by.credential)
+        self._ended.append(Ended(hold, event, with_session))
 
     def end_delay(self, delay: Delay) -> None:
         self.state.drop_delay(delay)
-        self._dirty[delay.name] = None
-        self.tell(What.DELAY_ENDED, None, (Want(delay.name, delay.mode),))
+        self.dirty[delay.name] = None
+        self._revision += 1
+        self._events.append(Event(self._revision, What.DELAY_ENDED, (Want(delay.name, delay.mode),), self.now))
 
     # -- waiters
 
@@ -144,9 +134,9 @@ class Turn:
         state.drop_waiter(waiter)
         names = tuple(name for name, _ in waiter.wants)
         self.expire_record(replace(state.records[waiter.key], outcome=outcome, names=names))
-        self._dirty.update(dict.fromkeys(names))
-        self.tell(What.LEFT, waiter, waiter.wants, reason=why, since_ms=waiter.since_ms)
-        self._ended.append(Ended(waiter, self._events[-1], with_session=False))
+        self.dirty.update(dict.fromkeys(names))
+        event = self.tell(What.LEFT, waiter, 0, why, waiter.since_ms)
+        self._ended.append(Ended(waiter, event, with_session=False))
         return names
 
     # -- the queues
@@ -156,9 +146,9 @@ class Turn:
 
         Once is enough: a grant turns places in queues into holds of the same modes, which makes room for nobody.
         """
-        if not self._dirty:
+        if not self.dirty:
             return
-        dirty, self._dirty = self._dirty, {}
+        dirty, self.dirty = self.dirty, {}
         candidates = {arrival: key for name in dirty for key, arrival in self._heads(name)}
         for arrival in sorted(candidates):
             waiter = self.state.waiters[candidates[arrival]]

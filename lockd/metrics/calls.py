@@ -1,7 +1,7 @@
 """Calls by method and outcome, whichever way they come: one by one over gRPC, on a stream, or over HTTP."""
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from time import monotonic
@@ -44,7 +44,7 @@ _OF_NOBODY = nullcontext()
 class Calls:
     def __init__(self, spans: Spans | None = None) -> None:
         self._spans = spans
-        self._counts: Counter[tuple[str, int | str]] = Counter()
+        self._counts: defaultdict[tuple[str, int | str], int] = defaultdict(int)
         self.durations: dict[str, Distribution] = {}
         """By method. Of calls that were answered, without those that waited for a lock."""
 

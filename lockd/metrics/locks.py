@@ -3,10 +3,9 @@
 Every node counts what happens in the whole cluster. A node that was away and got a snapshot has missed something.
 """
 
-from collections import Counter
 from collections.abc import Sequence
 
-from lockd.machine.outcomes import Event, What
+from lockd.machine.outcomes import GRANTED, Event, What
 
 from .distribution import Distribution
 from .names import Templates
@@ -19,7 +18,7 @@ Times = dict[str, Distribution]
 
 class Locks:
     def __init__(self) -> None:
-        self._events: Counter[str] = Counter()
+        self._events = dict.fromkeys(What, 0)
         self.waits: Times = {}
         """From a request to its grant; 0 where it was granted at once."""
         self.holds: Times = {}
@@ -27,18 +26,18 @@ class Locks:
         self._templates = Templates()
 
     def note(self, events: Sequence[Event]) -> None:
+        counts, known = self._events, self._templates.known
         for event in events:
-            self._events[event.what._value_] += 1  # as an Enum's member it would be hashed in Python
+            counts[event.what] += 1
             if event.token:
-                times = self.waits if event.what is What.GRANTED else self.holds
-                seconds = (event.clock_ms - event.since_ms) / 1000
-                for name, _ in event.wants:
-                    template = self._templates.of(name)
+                times = self.waits if event.what is GRANTED else self.holds
+                for want in event.wants:
+                    template = known.get(want.name) or self._templates.of(want.name)
                     found = times.get(template)
                     if found is None:
                         found = times[template] = Distribution(SECONDS)
-                    found.put(seconds)
+                    found.put((event.clock_ms - event.since_ms) / 1000)
 
     def events(self) -> dict[str, int]:
         """How often each happened, by its name."""
-        return {what.name.lower(): self._events[what.value] for what in What}
+        return {what.name.lower(): self._events[what] for what in What}

@@ -27,16 +27,17 @@ class Templates:
     def __init__(self, most: int = TEMPLATES_MAX) -> None:
         self._most = most
         self._all: set[str] = set()
-        self._known: dict[str, str] = {}
+        self.known: dict[str, str] = {}
+        """The templates of recent names."""
 
     def of(self, name: str) -> str:
         """job/17 and job/18 have job/* in common."""
-        found = self._known.get(name)
+        found = self.known.get(name)
         if found is None:
             found = self._place(template(name))
-            if len(self._known) >= KNOWN_MAX:
-                self._known.clear()
-            self._known[name] = found
+            if len(self.known) >= KNOWN_MAX:
+                self.known.clear()
+            self.known[name] = found
         return found
 
     def _place(self, found: str) -> str:

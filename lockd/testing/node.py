@@ -142,7 +142,7 @@ class NodeThread:
             return float("inf")
         if bound_ms < self._clock_ms:
             return self._read_at
-        over_ms = bound_ms + (bound_ms != state.node_ends.next())
+        over_ms = bound_ms + (bound_ms != state.node_ends.first)
         return self._read_at + max(over_ms - self._clock_ms, 1) / 1000
 
     async def _notice_vanished(self) -> None:

@@ -24,4 +24,4 @@ def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: p
             bounds.drop(due)
             del plain[due]
         assert bounds.due(clock) is None
-        assert bounds.next() == min(plain.values(), default=NEVER)
+        assert bounds.first == min(plain.values(), default=NEVER)

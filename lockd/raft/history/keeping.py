@@ -5,16 +5,17 @@ nodes have the same ones. Nothing is decided by them: they are no part of the st
 node that lacks older rows asks its peers (inheriting.py). pruning.py says what is forgotten.
 """
 
+import asyncio
 import struct
 
 from lockd.machine import commands as c
 from lockd.machine.apply import counts
-from lockd.machine.outcomes import Applied, What
+from lockd.machine.outcomes import GRANTED, Applied
 from lockd.machine.state import State
 from lockd.raft.errors import JournalCorrupt
 from lockd.raft.ports import Offload, Store
 
-from .records import HEAD, TIMES, WAITS, WALL, Head, encode_number, encode_time, number_key, rows_of
+from .records import HEAD, TIMES, WAITS, WALL, Head, encode_number, encode_time, number_key, put_rows
 
 WALL_EVERY_MS = 3_600_000
 """How often the wall clock is noted, beside each time that it does not go with the cluster's."""
@@ -39,6 +40,9 @@ class History:
         """How often the state has come as a whole."""
         self.is_pressing = False
         """Whoever put something waits until it is written."""
+        self.at_rest = asyncio.Event()
+        """Set while nothing of the history is being written."""
+        self.at_rest.set()
         if self.head.revision != state.scalars.revision:
             self.begin_again(state)  # a lockd that keeps no history was at work here
 
@@ -61,10 +65,12 @@ class History:
             self._taken = self.head
             self._fresh[HEAD] = self.head.encoded()
         self._on_its_way, self._fresh = self._fresh, {}
+        self.at_rest.clear()
         return self._on_its_way
 
     def written(self) -> None:
         self._on_its_way = {}
+        self.at_rest.set()
 
     # -- what happens
 
@@ -79,14 +85,10 @@ class History:
         if is_hour or abs(apart_ms) > WALL_APART_MS or scalars.epoch != before.epoch:
             fresh[number_key(WALL, clock_ms)] = encode_number(wall_ms)
         for event in applied.events:
-            if event.what is What.GRANTED and event.since_ms < clock_ms:
+            if event.what is GRANTED and event.since_ms < clock_ms:
                 fresh[number_key(WAITS, event.token)] = encode_number(event.since_ms)
         if applied.ended:
-            keys: list[tuple[int, bytes]] = []
-            for ended in applied.ended:
-                for key, row in rows_of(ended):
-                    fresh[key] = row
-                    keys.append((ended.event.token, key))
+            keys = put_rows(applied.ended, fresh)
             fresh[number_key(TIMES, scalars.revision)] = encode_time(clock_ms, keys)
         self.head = Head(
             scalars.revision,

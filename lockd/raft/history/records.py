@@ -10,7 +10,7 @@ HEAD                        how far the history goes
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from lockd.machine.commands import Mode
@@ -20,6 +20,7 @@ from lockd.proto import log_pb2 as pb
 HISTORY = b"p/"
 ROWS, TIMES, WAITS, WALL, SIZES, HEAD = b"p/r", b"p/t", b"p/w", b"p/c", b"p/s", b"p/h"
 
+_ROW_KEY = ROWS + b"%b\0%b"
 _NUMBER = struct.Struct(">Q")
 _HEAD = struct.Struct(">9Q")
 _LAST = 2**64 - 1
@@ -64,7 +65,7 @@ class Place(NamedTuple):
 
     @property
     def key(self) -> bytes:
-        return ROWS + self.name.encode() + b"\0" + _NUMBER.pack(self.number)
+        return _ROW_KEY % (self.name.encode(), _NUMBER.pack(self.number))
 
     @property
     def revision(self) -> int:
@@ -104,30 +105,48 @@ def decode_number(data: bytes) -> int:
     return number
 
 
-def rows_of(ended: Ended) -> list[tuple[bytes, bytes]]:
-    """Its row; of a set, the row under the first of its names, and a pointer to it under each other."""
-    row, event, with_session = ended
-    names = [name for name, _ in row.wants]
+def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> list[tuple[int, bytes]]:
+    """Puts the rows of what one entry ended, and returns the token and the key of each.
+
+    A set has its row under the first of its names, and a pointer to it under each other.
+    """
+    keys: list[tuple[int, bytes]] = []
+    past, before, exclusive, broken = pb.Past(), None, Mode.EXCLUSIVE, What.BROKEN
+    for ended in all_ended:
+        row, event = ended.row, ended.event
+        name, mode = row.wants[0]
+        is_plain = len(row.wants) == 1 and mode is exclusive and event.what is not broken
+        alike = row.owner, row.key.caller, row.session, row.reason, event.what, event.reason, ended.with_session
+        if not is_plain or alike != before:  # rows that follow each other mostly differ in two numbers
+            past, before = _past(ended), alike if is_plain else None
+        past.token, past.since_ms = event.token, event.since_ms
+        key = _ROW_KEY % (name.encode(), _NUMBER.pack(_LAST - event.revision))
+        records[key] = past.SerializeToString()
+        keys.append((event.token, key))
+        for other, _ in row.wants[1:]:
+            key = place_of_end(other, event.revision).key
+            records[key] = pb.Past(at=name).SerializeToString()
+            keys.append((event.token, key))
+    return keys
+
+
+def _past(ended: Ended) -> pb.Past:
+    """Without its token and its beginning."""
+    row, event = ended.row, ended.event
     past = pb.Past(
-        token=event.token,
         owner=row.owner,
         identity=row.key.caller,
         session=row.session,
         reason=row.reason,
-        since_ms=event.since_ms,
         ended_ms=event.clock_ms,
         end=_ENDS[event.what],
-        why="session ended" if with_session else event.reason,
+        why="session ended" if ended.with_session else event.reason,
     )
-    if len(names) > 1 or row.wants[0].mode is Mode.SHARED:
+    if len(row.wants) > 1 or row.wants[0].mode is Mode.SHARED:
         past.wants.extend(pb.Want(name=name, mode=_MODES[mode]) for name, mode in row.wants)
     if event.what is What.BROKEN:
         past.by, past.by_identity, past.by_credential = event.by, event.by_identity, event.by_credential
-    rows = [(place_of_end(names[0], event.revision).key, past.SerializeToString())]
-    if len(names) > 1:
-        pointer = pb.Past(at=names[0]).SerializeToString()
-        rows += [(place_of_end(name, event.revision).key, pointer) for name in names[1:]]
-    return rows
+    return past
 
 
 def encode_time(clock_ms: int, rows: list[tuple[int, bytes]]) -> bytes:

@@ -1,0 +1,65 @@
+"""Holds that wait to be indexed. Other tests look at the whole state after each entry, which indexes them."""
+
+import random
+
+import pytest
+
+from lockd.machine import claims
+from lockd.machine import commands as c
+from lockd.machine.apply import apply
+from lockd.machine.state import State
+
+NAMES, SESSIONS = 40, 3
+
+
+def command(chance: random.Random, number: int, state: State) -> c.Command:
+    """Mostly a lock that nobody else wants, or the release of a young one."""
+    call, request = c.Call(1, 1, number), c.Request(c.Key("ann", c.FREE_ID + b"%d" % number), b"x", 10**9)
+    names = [f"n{name}" for name in chance.sample(range(NAMES), chance.choice([1] * 9 + [2]))]
+    session = chance.choice([0, *[id for id, lease in state.leases.items() if lease.is_session]])
+    agent, draw = chance.choice("abc"), chance.random()
+    if state.sessions_count < SESSIONS:
+        return c.OpenSession(call=call, request=request, ttl_ms=150)
+    if draw < 0.5:
+        return c.Acquire(
+            call=call,
+            request=request,
+            wants=tuple(c.Want(name, chance.choice(list(c.Mode))) for name in names),
+            session=session,
+            agent=agent,
+            ttl_ms=0 if session else chance.choice([1, 50]),
+            wait_ms=chance.choice([0, 10]),
+            lock_delay_ms=chance.choice([0, 5]),
+            reentrant=bool(session) and len(names) == 1 and draw < 0.05,
+        )
+    if draw < 0.93:
+        return c.Release(call=call, request=request, token=chance.choice([1, *state.holds][-4:]), force=draw < 0.55)
+    rare: list[c.Command] = [
+        c.Get(call=call, name=names[0]),
+        c.ListHolds(call=call),
+        c.CloseSession(call=call, caller="ann", session=session),
+        c.Release(call=call, request=request, session=session, agent=agent, name=names[0]),
+        c.SetQuota(call=call, request=request, prefix="n", bounds=(c.Bound(c.Counted.HOLDS, 12),)),
+        c.SetQuota(call=call, request=request, prefix="n"),
+    ]
+    return chance.choice(rare)
+
+
+@pytest.mark.parametrize("lone_max", [2, claims.LONE_MAX])
+@pytest.mark.parametrize("seed", range(3))
+def test_it_makes_no_difference_when_holds_are_indexed(seed: int, lone_max: int, monkeypatch: pytest.MonkeyPatch):
+    chance, eager, lazy = random.Random(seed), State(), State()
+    for state in (eager, lazy):
+        apply(state, c.BeginEpoch(epoch=1, version=4), 1)
+    waited = 0
+    for number in range(1, 3_000):
+        commands = c.OpenNode(call=c.Call(1, 1, 0)), command(chance, number, eager)
+        entry = c.Batch(epoch=1, stamp_ms=number, commands=commands)
+        monkeypatch.setattr(claims, "LONE_MAX", 0)
+        expected = apply(eager, entry, 1)
+        monkeypatch.setattr(claims, "LONE_MAX", lone_max)
+        assert apply(lazy, entry, 1) == expected
+        waited += len(lazy._claims._lone) > 1
+    assert waited > 100
+    assert (list(lazy.all_records()), lazy.bytes) == (list(eager.all_records()), eager.bytes)
+    assert list(lazy.invariants()) == []
