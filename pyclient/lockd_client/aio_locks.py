@@ -78,11 +78,14 @@ class AsyncLock(_Lock):
             session=session,
             progress_within=progress_within,
         )
-        weakref.finalize(self, self._holding.forsake).atexit = False
         self._turn = asyncio.Lock()  # held by whoever holds the lock, or is about to
         self._taken_by = ""
         self.in_session: AsyncSession | None = None
         """Kept, so that it is kept alive as long as this object is there."""
+
+    def __del__(self) -> None:
+        if hasattr(self, "_holding"):  # else its arguments were refused
+            self._holding.forsake()
 
     # ---- taking and giving back
 

@@ -48,7 +48,7 @@ class Gone(Enum):
     CANCEL = auto()  # it is undone, in the background until that is answered
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
+@dataclass(slots=True, eq=False)
 class Call(Generic[T]):
     """message: without id and attempt, which belong to each attempt; it is the call's own. decode: of the answer, and
     of when the attempt that it answers was sent. wait: seconds that a Lock may be queued. timeout: seconds without an
@@ -78,7 +78,7 @@ class arguments:  # noqa: N801  # it is used as a function
         pass
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if isinstance(error, ValueError | TypeError) and not isinstance(error, InvalidArgument):
+        if error is not None and isinstance(error, ValueError | TypeError) and not isinstance(error, InvalidArgument):
             raise InvalidArgument(str(error)) from error
 
 
@@ -114,19 +114,19 @@ class Wants:
         self.names, self.ttl, self.reentrant = names, ttl, reentrant
         self._owner, self._metadata = owner, metadata
         with arguments():
-            self._same = lockd_pb2.LockRequest(
-                ttl_ms=translate.milliseconds(ttl),
-                owner=owner or "",
-                reason=reason,
-                reentrant=reentrant,
-                lock_delay_ms=translate.milliseconds(lock_delay, "lock_delay"),
-            )
+            same = self._same = lockd_pb2.LockRequest(ttl_ms=translate.milliseconds(ttl))
+            if (owner, reason, reentrant, lock_delay) != (None, "", False, 0):
+                delay_ms = translate.milliseconds(lock_delay, "lock_delay")
+                same.MergeFrom(
+                    lockd_pb2.LockRequest(owner=owner or "", reason=reason, reentrant=reentrant, lock_delay_ms=delay_ms)
+                )
             if len(names) == 1:
-                self._same.name, shared = names[0]
-                self._same.mode = translate.mode_message(shared)
+                same.name, shared = names[0]
+                if shared:
+                    same.mode = lockd_pb2.SHARED
             else:
                 for name, shared in names:
-                    self._same.wants.add(name=name, mode=translate.mode_message(shared))
+                    same.wants.add(name=name, mode=translate.mode_message(shared))
         if metadata:
             self.message()  # whoever makes a lock is told at once what cannot be sent
 
@@ -208,6 +208,33 @@ def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) 
     )
 
 
+@dataclass(slots=True)
+class Grant:
+    """What a lock object needs of a LockAnswer. deadline: as if the hold had a lease of its own."""
+
+    token: int
+    deadline: float
+    sent: float
+
+
+def take(wants: Wants, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
+    """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
+    message = wants.message(session_id=session_id, agent=agent, wait=wait)
+    return Call(methods.LOCK, message, _grant, Repeat.SAFE, identified=True, wait=wait, gone=Gone.CANCEL)
+
+
+def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
+    if not message.acquired:
+        return _lock_answer(False, message, sent)
+    return Grant(message.token, deadline_of(sent, message.lease_remaining_ms / 1000, message.waited_ms / 1000), sent)
+
+
+def give(token: int) -> Call[UnlockAnswer]:
+    """The Unlock of a lock object."""
+    message = lockd_pb2.UnlockRequest(token=token)
+    return Call(methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, identified=True, gone=Gone.FINISH)
+
+
 def unlock(
     token: int,
     *,
@@ -231,7 +258,12 @@ def unlock(
     )
 
 
+_FREED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
+
+
 def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAnswer:
+    if message.outcome == lockd_pb2.RELEASED and message.released and not message.count:
+        return _FREED
     return UnlockAnswer(
         released=message.released,
         outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),

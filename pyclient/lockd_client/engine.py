@@ -30,6 +30,8 @@ BACKGROUND_S = 300.0  # how long a call goes on for which nobody waits
 OPERATIONS_MAX = 128  # in one message to a stream
 MESSAGE_BYTES = 256 * 1024  # above which no operation is added to it
 
+_OPEN, _DRAINING = LinkState.OPEN, LinkState.DRAINING  # Python 3.11 is slow to find a member in its Enum
+
 
 class Engine(Recovery):
     """endpoints: at least one. credentials: the one thing here that reads files. timeout: seconds, of a call that names
@@ -62,7 +64,7 @@ class Engine(Recovery):
     @property
     def alarm(self) -> float:
         """When due() has to be called, if not somewhat later; infinite where something has to happen first."""
-        return min(self._alarm, self.leases.alarm)
+        return self._alarm if self._alarm < self.leases.alarm else self.leases.alarm
 
     # ---- calls
 
@@ -138,19 +140,19 @@ class Engine(Recovery):
         if link.wants_ping:
             link.wants_ping, link.ping_key = False, next(self.links.keys)
             request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest())
-        outbox, size = link.outbox, 0
+        outbox, size, operations = link.outbox, 0, request.operations
         requests: Requests | None = self._requests
-        while outbox and not self.is_paused and size < MESSAGE_BYTES and len(request.operations) < OPERATIONS_MAX:
+        while outbox and not self.is_paused and size < MESSAGE_BYTES and len(operations) < OPERATIONS_MAX:
             operation, key = outbox.popleft(), next(self.links.keys)
             link.flying[key] = operation
             message = operation.leave(key, time, link.edition, requests)
             if operation.request is not None:
                 requests = None  # once in a message is enough
-            wire = request.operations.add(id=key, timeout_ms=operation.node_timeout_ms(time))
+            wire = operations.add(id=key, timeout_ms=operation.node_timeout_ms(time))
             getattr(wire, operation.call.method.field).CopyFrom(message)
             if outbox:
                 size += message.ByteSize()
-        if not request.operations:
+        if not operations:
             return None
         self._alarm = min(self._alarm, time + min(ATTEMPT_S, CONNECT_S, KEEPING_S))
         return request
@@ -159,12 +161,12 @@ class Engine(Recovery):
         if link not in self.links.all:
             return
         link.heard = time
-        for result in response.results:
+        for result in response.results[:]:
             self._result(link, result, time)
         leader = response.leader_address
         if leader and leader != link.endpoint:
             self.links.prefer(link, leader, time)
-        if link.state is LinkState.DRAINING:
+        if link.state is _DRAINING:
             self.links.tidy(link)
 
     def returned(self, key: int, result: Any, time: float) -> None:
@@ -247,7 +249,7 @@ class Engine(Recovery):
     def _send(self, operation: Operation, time: float) -> bool:
         """Sends a call. False if it has to wait, since there is no link or its pause is not over."""
         link, call = self.links.current, operation.call
-        if link is None or link.state is not LinkState.OPEN or operation.not_before > time:
+        if link is None or link.state is not _OPEN or operation.not_before > time:
             return False
         if call.identified and operation.request is None:
             if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
@@ -279,20 +281,21 @@ class Engine(Recovery):
     # ---- answers
 
     def _result(self, link: Link, result: lockd_pb2.Result, time: float) -> None:
-        what, operation = result.WhichOneof("what"), link.flying.get(result.id)
-        if result.id == link.ping_key:
+        key, what = result.id, result.WhichOneof("what")
+        operation, message = link.flying.get(key), getattr(result, what or "status")
+        if key == link.ping_key:
             self._status_came(link, link.failure(result.error) if what == "error" else result.status, time)
         elif operation is None or what is None:
             pass  # whoever made the call has gone
         elif what == "error":
-            del link.flying[result.id]
+            del link.flying[key]
             self._failed(operation, link.failure(result.error), time)
-        elif what == "lock" and result.lock.outcome == lockd_pb2.QUEUED:
-            self._clock = (result.lock.clock_ms, time)
+        elif what == "lock" and message.outcome == lockd_pb2.QUEUED:
+            self._clock = (message.clock_ms, time)
             operation.park()
             self._alarm = min(self._alarm, time + PING_S)
         else:
-            self._answered(operation, getattr(result, what), time)
+            self._answered(operation, message, time)
 
     def _status_came(self, link: Link, result: lockd_pb2.StatusResponse | Failure, time: float) -> None:
         link.heard = time
@@ -330,7 +333,7 @@ class Engine(Recovery):
                 link.flying.pop(key, None)
             else:
                 link.outbox.remove(operation)
-            if link.state is LinkState.DRAINING:
+            if link.state is _DRAINING:
                 self.links.tidy(link)
         if isinstance(result, LockdError):
             self.links.outlook.explain(result, operation.began)

@@ -10,7 +10,7 @@ from typing import Any
 
 from lockd_client import calls
 from lockd_client.attempts import WITHDRAWN
-from lockd_client.calls import Call, Gone, Wants
+from lockd_client.calls import Call, Grant, Wants
 from lockd_client.calls import Flow as Flow
 from lockd_client.clock import now
 from lockd_client.engine import Engine
@@ -127,12 +127,12 @@ class Holding(Watched):
             session_id = 0 if session is None else session.id
             left = math.inf if end == math.inf else max(0.0, end - now())
             try:
-                answer = yield calls.lock(self.wants, session_id=session_id, agent=agent, wait=left, gone=Gone.CANCEL)
+                answer = yield calls.take(self.wants, session_id, agent, left)
             except LockdError as error:
                 if error.reason != WITHDRAWN:
                     raise
             else:
-                if answer.acquired:
+                if isinstance(answer, Grant):
                     if (yield from self._take(answer, session)):
                         return True
                 elif not _ended_meanwhile(answer):
@@ -160,7 +160,7 @@ class Holding(Watched):
         if was_lost:
             raise LockLost(self._names())
         try:
-            answer = yield calls.unlock(token, gone=Gone.FINISH)
+            answer = yield calls.give(token)
         except LockdError as error:
             # Under the same id where it may have been done: a new one would take a second count off.
             self.later(calls.unlock(token, request=error.request if isinstance(error, OutcomeUnknown) else None))
@@ -203,7 +203,7 @@ class Holding(Watched):
                 return True
         return False
 
-    def _take(self, answer: LockAnswer, session: SessionHold | None) -> Flow[bool]:
+    def _take(self, answer: Grant, session: SessionHold | None) -> Flow[bool]:
         """False where the hold ended on the way, or too little of it would be left."""
         try:
             if session is not None:

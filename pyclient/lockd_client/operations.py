@@ -45,7 +45,7 @@ class Requests:
     def new(self, clock_ms: int) -> RequestId:
         """Sequences begin with 1. clock_ms: the last that the client saw."""
         self._last += 1
-        return RequestId(not_after_ms=clock_ms + NOT_AFTER_MS, client=self.client, sequence=self._last)
+        return RequestId(b"", clock_ms + NOT_AFTER_MS, self.client, self._last)
 
     def answered(self, sequence: int) -> None:
         """Its answer has arrived, or nobody will ask for it again."""
@@ -87,10 +87,12 @@ class Requests:
 
     def mark(self) -> tuple[int, tuple[tuple[int, int], ...]]:
         """Below which sequence all are answered, and the lowest ranges above, both ends inclusive."""
+        if not self._firsts:
+            return self._below, ()
         return self._below, tuple(zip(self._firsts[:RANGES_MAX], self._lasts[:RANGES_MAX], strict=True))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Answer:
     """sent: on the clock of clock.now(), not later than the attempt that was answered left."""
 
