@@ -9,6 +9,8 @@ import time
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 
+from msgspec import Struct
+
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -49,21 +51,24 @@ NO_ANSWERS: dict[type, Reason] = {
 }
 """Outcomes that callers see as errors."""
 
+_TOO_OLD = o.Refusal.TOO_OLD
+
 OWN_ID_YOUNG_S = 200.0
 """Less than it takes an id to become too old."""
 
 
-class Pending:
+class Pending(Struct, eq=False):
     """A command that was admitted, until its end."""
 
-    __slots__ = ("begun", "caller", "command", "is_parked", "outcome", "patience", "rule", "weight")
-
-    def __init__(self, command: c.Command, rule: Rule, caller: Caller, patience: Patience, weight: int) -> None:
-        self.command, self.rule, self.caller, self.patience, self.weight = command, rule, caller, patience, weight
-        self.begun = time.monotonic()
-        self.is_parked = False
-        """Whether it waits for a lock."""
-        self.outcome: o.Outcome | RaftError | None = None
+    command: c.Command
+    rule: Rule
+    caller: Caller
+    patience: Patience
+    weight: int
+    begun: float
+    is_parked: bool = False
+    """Whether it waits for a lock."""
+    outcome: o.Outcome | RaftError | None = None
 
 
 class Admission:
@@ -120,7 +125,7 @@ class Admission:
     def patience(self, command: c.Command, work_ms: int = 0) -> Patience:
         """work_ms (0: the node's default) bounds the work, not the wait that was asked for."""
         work_s = work_ms / 1000 if work_ms else self._work_s
-        wait_ms = command.wait_ms if isinstance(command, c.Acquire) else 0
+        wait_ms = command.wait_ms if type(command) is c.Acquire else 0
         return Patience(work_s, None if wait_ms < 0 else work_s + wait_ms / 1000)
 
     def admit(self, command: c.Command, caller: Caller, patience: Patience) -> Pending:
@@ -133,7 +138,7 @@ class Admission:
         rule.check(command, self.limits)
         weighs = weight(command)
         self.allowance.take(command, rule, caller, weighs)
-        return Pending(admitted, rule, caller, patience, weighs)
+        return Pending(admitted, rule, caller, patience, weighs, time.monotonic())
 
     def submit(self, admitted: Iterable[Pending], caller: Caller, hear: Hear) -> None:
         """To the log, together. What hear is told of each is what answer() takes."""
@@ -146,21 +151,21 @@ class Admission:
         Queued comes once where it parks, and then the end.
         """
         caller, allowance = pending.caller, self.allowance
-        if isinstance(outcome, o.Queued):
+        if type(outcome) is o.Queued:
             if not pending.is_parked:
                 pending.is_parked = True
                 allowance.park(caller.key, pending.weight)
             return outcome
-        if outcome is o.Refusal.TOO_OLD and self._has_young_id(pending):
+        if outcome is _TOO_OLD and self._has_young_id(pending):
             pending.command = with_new_id(pending.command, self.replica.calls.new_call(), self.clock_ms)
             return None
         allowance.end(caller.key, pending.weight, is_parked=pending.is_parked)
         pending.outcome, pending.is_parked = outcome, False
         if pending.rule.is_audited:
             audit.note(pending.command, outcome, caller.peer, caller.identity, caller.credential)
-        if isinstance(outcome, RaftError | o.Refusal) or type(outcome) in NO_ANSWERS:
+        if isinstance(outcome, RaftError) or type(outcome) is o.Refusal or type(outcome) in NO_ANSWERS:
             return _refused(pending, outcome)
-        if isinstance(outcome, o.Opened):
+        if type(outcome) is o.Opened:
             allowance.opened(outcome.session, caller)
         if self.authority.is_open:
             return outcome

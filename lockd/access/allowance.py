@@ -4,7 +4,6 @@ That is checked against what this node has applied, which lags by the commands o
 by as much as its caller may have in flight.
 """
 
-from collections import Counter
 from collections.abc import Container
 from time import monotonic
 from typing import Any
@@ -91,7 +90,7 @@ class Allowance:
             self._memory.check(command, state)
 
     def _is_on_record(self, command: Any) -> bool:
-        key = command.key if isinstance(command, c.Cancel) else command.request.key
+        key = command.key if type(command) is c.Cancel else command.request.key
         return key in self._replica.state.records
 
     def _check_places(self, command: c.Command, caller: Caller, room: int) -> None:
@@ -100,19 +99,19 @@ class Allowance:
         self._memory.check(command, state)
         if len(state.records) + len(state.marks) * (1 + MARK_RANGES_MAX) >= limits.records_per_caller_max:
             self._check_records(caller, room * limits.records_per_caller_max)
-        if isinstance(command, c.Acquire):
+        if type(command) is c.Acquire:
             if command.wait_ms:
                 waits = self.waiting.get(caller.key, 0)
                 if waits >= limits.waits_per_caller_max:
                     raise limit_met("waits_per_caller_max", waits, limits.waits_per_caller_max)
                 if len(state.waiters) >= self._waiters_max:
                     self._check_waiters(command)
-        elif isinstance(command, c.OpenSession):
+        elif type(command) is c.OpenSession:
             used, bound = state.sessions_of(caller.identity), limits.sessions_per_caller_max
             if used >= bound:
                 opened = self._unnamed.sessions(caller.key, state.leases)
                 _check_own("sessions_per_caller_max", used, bound, caller, opened)
-        elif isinstance(command, c.CreateCredential):
+        elif type(command) is c.CreateCredential:
             check_limit("tokens_max", len(state.credentials), limits.tokens_max)
 
     def _check_records(self, caller: Caller, bound: int) -> None:
@@ -151,7 +150,7 @@ def _drop(counts: dict[str, int], key: str, count: int) -> None:
 
 def _records(command: Any) -> int:
     """How many places it may take on record: its own, and one for each range of what its client has answers to."""
-    answered = None if isinstance(command, c.Cancel) else command.request.answered
+    answered = None if type(command) is c.Cancel else command.request.answered
     return 1 + len(answered.ranges) if answered else 1
 
 
@@ -164,7 +163,7 @@ class Unnamed:
     def __init__(self) -> None:
         self._sessions: dict[str, set[int]] = {}
         self._sweep_sessions_at = CONNECTIONS_MIN
-        self._requests: dict[str, Counter[int]] = {}
+        self._requests: dict[str, dict[int, int]] = {}
         self._sweep_requests_at = CONNECTIONS_MIN
 
     def opened(self, key: str, session: int, alive: Container[int]) -> None:
@@ -193,12 +192,12 @@ class Unnamed:
             if len(self._requests) >= self._sweep_requests_at:
                 self._requests = {each: old for each, old in self._requests.items() if max(old) > span - KEPT_SPANS}
                 self._sweep_requests_at = max(CONNECTIONS_MIN, 2 * len(self._requests))
-            spans = self._requests[key] = Counter()
-        spans[span] += records
+            spans = self._requests[key] = {}
+        spans[span] = spans.get(span, 0) + records
         if len(spans) > KEPT_SPANS:
             del spans[min(spans)]
 
     def requests(self, key: str) -> int:
         """How many places its requests may still take."""
         first = int(monotonic() / SPAN_S) - KEPT_SPANS
-        return sum(count for span, count in self._requests.get(key, Counter()).items() if span > first)
+        return sum(count for span, count in self._requests.get(key, {}).items() if span > first)

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from lockd.config import NAME, NAME_IS, Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX, TOKEN_MAX
+from lockd.machine.marks import NOTHING
 from lockd.machine.soundness import SEQUENCE_MAX
 
 from .refusal import Reason, Refused
@@ -63,8 +64,9 @@ def _check_wants(wants: tuple[c.Want, ...], limits: Limits) -> None:
 
 
 def check_release(ask: c.Release, limits: Limits) -> None:
-    check_text("reason", ask.reason, limits.reason_bytes, "reason_bytes")
-    check_text("owner", ask.owner, limits.owner_bytes, "owner_bytes")
+    if ask.reason or ask.owner:
+        check_text("reason", ask.reason, limits.reason_bytes, "reason_bytes")
+        check_text("owner", ask.owner, limits.owner_bytes, "owner_bytes")
     check_request(ask.request)
     if ask.force and not ask.token:
         raise _invalid("token", "is missing; force takes the token of the hold that is to be broken")
@@ -247,11 +249,12 @@ def check_request(request: c.Request) -> None:
     """not_after_ms has no upper bound: a node that lags would refuse honest callers by its clock, and a far one
     harms nobody but the caller, whose late duplicate may act again once its record has gone.
     """
-    _check_key(request.key)
-    if not request.not_after_ms:
+    key, _, not_after_ms, answered = request
+    _check_key(key)
+    if not not_after_ms:
         raise _invalid("request.not_after_ms", "is missing; it is the last clock_ms that was seen + 240000")
-    if request.answered is not None:
-        _check_answered(request.answered)
+    if answered is not None and answered is not NOTHING:
+        _check_answered(answered)
 
 
 def _check_key(key: c.Key) -> None:

@@ -108,6 +108,6 @@ _OF_NODES = Rule(check=lambda _command, _limits: None, role=Role.ADMIN, everywhe
 
 
 def rule_of(command: c.Command) -> Rule:
-    if isinstance(command, c.Release) and command.force:
+    if type(command) is c.Release and command.force:
         return BREAK
     return RULES.get(type(command), _OF_NODES)

@@ -1,7 +1,5 @@
 """Answers that their callers have not read yet: they wait in this node's memory, so each caller has a bound."""
 
-from collections import Counter
-
 from lockd.access.refusal import Reason, Refused
 
 
@@ -10,18 +8,17 @@ class Unsent:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._bytes: Counter[str] = Counter()
+        self._bytes: dict[str, int] = {}
 
     def add(self, key: str, size: int) -> None:
-        self._bytes[key] += size
+        self._bytes[key] = self._bytes.get(key, 0) + size
 
     def drop(self, key: str, size: int) -> None:
-        self._bytes[key] -= size
-        if not self._bytes[key]:
-            del self._bytes[key]
+        if left := self._bytes.pop(key, 0) - size:
+            self._bytes[key] = left
 
     def has_room(self, key: str) -> bool:
-        return self._bytes[key] <= self._bytes_max
+        return self._bytes.get(key, 0) <= self._bytes_max
 
     def check(self, key: str) -> None:
         """Raises Refused."""

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -36,7 +35,7 @@ Told = tuple[int, Outcome | RaftError]
 Hear = Callable[[Sequence[Told]], None]
 
 
-class Patience(NamedTuple):
+class Patience(Struct, frozen=True, gc=False):
     """How long a call may take, in seconds."""
 
     work_s: float | None
@@ -150,11 +149,11 @@ class Calls:
         (proposals.py).
         """
         deadlines: dict[float, Deadline] = {}
-        for command, (work_s, parked_s) in asked:
-            number = command.call.number
-            parked = Parked(Asked(command, codec.pack(command), credential, lane), hear, parked_s)
+        for command, patience in asked:
+            number, work_s = command.call.number, patience.work_s
+            parked = Parked(Asked(command, codec.pack(command), credential, lane), hear, patience.parked_s)
             self._parked[number] = self._unsent[number] = parked
-            self._may_wait |= isinstance(command, Acquire)
+            self._may_wait |= type(command) is Acquire
             if work_s is not None:
                 deadline = deadlines.get(work_s)
                 if deadline is None:
@@ -276,7 +275,7 @@ class Calls:
         outcome = answer.outcome
         if type(outcome) is Refusal:
             return self._refused(parked, answer, outcome)
-        if not isinstance(outcome, Queued):
+        if type(outcome) is not Queued:
             self._drop(number)
             return outcome
         parked.is_unsure = False
@@ -415,6 +414,8 @@ class Calls:
         Nothing is lost on the way to this node itself, so what it leads with is sent once.
         """
         self._sweep(leader, now)
+        if not self._unsent:
+            return []
         unsent, self._unsent = self._unsent, {}
         for parked in unsent.values():
             parked.sent_to, parked.sent_at, parked.ever_sent = leader, now, True

@@ -7,6 +7,8 @@ here names the fault (docs/engine.md) that it stands against.
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec import Struct
+
 from .errors import Diverged
 from .journal import Journal
 
@@ -43,8 +45,7 @@ class Ballot:
         return True
 
 
-@dataclass(frozen=True, slots=True)
-class Shaped:
+class Shaped(Struct, frozen=True):
     """An append_entries message that PySyncObj may be given."""
 
     message: Message

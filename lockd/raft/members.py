@@ -101,6 +101,10 @@ class Members:
         """The members by whom an entry was committed last: most of them know it, and need nobody who left."""
         self._asked_at = self._leads_since = self._hands_over_until = float("-inf")
         self.roster = Roster({})
+        self.others: frozenset[int]
+        """Who votes, but for this node."""
+        self.followers: frozenset[int]
+        """To whom a leader here sends the log."""
         self.follow(state)
 
     # -- who counts
@@ -108,16 +112,6 @@ class Members:
     @property
     def disk(self) -> int:
         return self.journal.disk or self.me
-
-    @property
-    def others(self) -> frozenset[int]:
-        """Who votes, but for this node."""
-        return frozenset(self.roster.voters) - {self.me}
-
-    @property
-    def followers(self) -> frozenset[int]:
-        """To whom a leader here sends the log."""
-        return self.others | self.roster.learners.keys()
 
     @property
     def epoch(self) -> int:
@@ -136,6 +130,8 @@ class Members:
 
     def _set(self, now: Roster) -> None:
         before, self.roster = self.roster, now
+        self.others = frozenset(now.voters) - {self.me}
+        self.followers = self.others.union(now.learners)
         live = [*now.voters, *now.learners]
         self.engine.set_members(
             now.voters, now.learners, [node for node in live if before.disk_of(node) != now.disk_of(node)]

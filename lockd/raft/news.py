@@ -1,7 +1,9 @@
 """What entries have to say to this node's callers and watchers, kept back until it is on this node's disk."""
 
+from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from lockd.machine.outcomes import Answer, Applied, Event
 
@@ -10,8 +12,7 @@ from .calls import Calls
 Publish = Callable[[Sequence[Event], int], None]
 
 
-@dataclass(frozen=True, slots=True)
-class _Item:
+class _Item(Struct, frozen=True):
     index: int
     answers: tuple[Answer, ...]
     events: tuple[Event, ...]
@@ -28,7 +29,8 @@ class News:
     def __init__(self, calls: Calls) -> None:
         self.publish: Publish = _to_nobody
         self._calls = calls
-        self._kept: list[_Item] = []
+        self._kept: deque[_Item] = deque()
+        """In the order of the log."""
 
     def note(self, index: int, applied: Applied, revision: int) -> None:
         node, life = self._calls.node, self._calls.life
@@ -42,11 +44,8 @@ class News:
 
     def tell(self, synced: int) -> None:
         """synced: the last index that is on disk here, with its effects."""
-        if not self._kept:
-            return
-        ready = [item for item in self._kept if item.index <= synced]
-        self._kept = [item for item in self._kept if item.index > synced]
-        for item in ready:
+        while self._kept and self._kept[0].index <= synced:
+            item = self._kept.popleft()
             if item.answers:
                 self._calls.answer_all(item.answers)
             if item.events or not item.answers:

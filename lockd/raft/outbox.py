@@ -1,6 +1,6 @@
 """What this node has to say to its peers, kept back until the write that covers it."""
 
-from collections import Counter
+from collections import defaultdict
 
 from . import envelopes
 from .envelopes import Content, Envelope
@@ -19,7 +19,7 @@ class Outbox:
         self._entries: list[tuple[int, int, Content]] = []
         """A leader's."""
         self._kept: list[tuple[int, int, Content]] = []
-        self._sequences: Counter[int] = Counter()
+        self._sequences: defaultdict[int, int] = defaultdict(int)
 
     def put(self, peer: int, term: int, content: Content) -> None:
         """term: ours, at the moment to which the content belongs."""

@@ -1,12 +1,11 @@
 """Commands on their way into the log, in lanes: one caller's many do not stand before another's few."""
 
-from collections import Counter, OrderedDict, deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from itertools import compress
-from typing import NamedTuple
 
 import structlog
+from msgspec import Struct, field
 
 from lockd.machine.commands import (
     Acquire,
@@ -22,6 +21,7 @@ from lockd.machine.commands import (
     ListQuotas,
     ListRegistered,
     OpenNode,
+    Release,
     Renew,
     Withdraw,
 )
@@ -50,7 +50,7 @@ give as much to an entry, and no more.
 """
 
 
-class Asked(NamedTuple):
+class Asked(Struct, frozen=True, gc=False):
     """A command on its way to the leader."""
 
     command: Command
@@ -62,8 +62,7 @@ class Asked(NamedTuple):
     """With whom it takes turns: a caller's commands with those of other callers."""
 
 
-@dataclass(slots=True)
-class Proposal:
+class Proposal(Struct):
     """What one caller asked for at a time. It stays together on its way into the log."""
 
     credential: str = ""
@@ -82,9 +81,10 @@ def together(asked: Iterable[Asked]) -> list[Proposal]:
     """What was asked for at a time, put together by who asks."""
     found: list[Proposal] = []
     latest: dict[tuple[str, str, bool], Proposal] = {}
-    for command, encoded, credential, lane in asked:
+    for each in asked:
+        command, encoded = each.command, each.encoded
         kind, weighs, size = type(command), weight(command), len(encoded)
-        who = credential, _OF_NODES.get(kind, lane), kind in _KEEPING
+        who = each.credential, _OF_NODES.get(kind, each.lane), kind in _KEEPING
         proposal = latest.get(who)
         if proposal is None or proposal.weight + weighs > WEIGHT_MAX or proposal.size + size > BYTES_MAX:
             proposal = latest[who] = Proposal(*who)
@@ -110,9 +110,11 @@ def proposed(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> 
 
 def weight(command: Command) -> int:
     """About how many times the work of a lock of one name it is, to apply it and to answer it."""
+    if type(command) is Acquire:
+        return len(command.wants)
+    if type(command) is Release:
+        return 1
     match command:
-        case Acquire(wants=wants):
-            return len(wants)
         case ListHolds(token=token) if token:
             return 1 + SET_MAX // ROWS_A_WEIGHT
         case ListRegistered(name=name, id=id) if name or id:
@@ -152,7 +154,7 @@ class Commands:
         """judge: what a leader asks before it takes a command; whom it refuses gets Deny in its place."""
         self._judge = judge
         self._lanes: OrderedDict[str, deque[Proposal]] = OrderedDict()
-        self._bytes: Counter[str] = Counter()
+        self._bytes: dict[str, int] = {}
         self._calls: set[Call] = set()
         self._present: OrderedDict[str, int] = OrderedDict()
         """When each lane had something last, in takes; those of the last PRESENT_TAKES."""
@@ -163,7 +165,7 @@ class Commands:
 
     def size(self, lane: str) -> int:
         """Bytes that wait there."""
-        return self._bytes[lane]
+        return self._bytes.get(lane, 0)
 
     def put(self, proposal: Proposal, *, is_judged: bool = True) -> None:
         """is_judged: by this node. Another one may know less."""
@@ -180,7 +182,7 @@ class Commands:
         else:
             lane.append(proposal)
         self._calls.update(calls)
-        self._bytes[proposal.lane] += proposal.size
+        self._bytes[proposal.lane] = self._bytes.get(proposal.lane, 0) + proposal.size
 
     def take(self, bytes_max: int, weight_max: int) -> list[Proposal]:
         """As many as stay within both, at least one if there is one. Whose caller is unknown by now is denied."""

@@ -13,7 +13,8 @@ from lockd.machine.outcomes import Outcome
 from lockd_client.proto import lockd_pb2 as pb
 
 from . import translate
-from .translate import Asker, Fields
+from .ids import Asker
+from .translate import Fields
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,8 +12,9 @@ from lockd.machine.commands import Command
 from lockd.raft.calls import Patience
 
 from . import translate
+from .ids import Asker
 from .methods import METHODS, Method
-from .translate import Asker, Fields
+from .translate import Fields
 
 
 class Service:

@@ -25,10 +25,11 @@ from lockd_client.proto import lockd_pb2 as pb
 
 from . import service, translate
 from .cluster import ClusterService
+from .ids import Asker
 from .methods import BY_FIELD, METHODS, NAMES, Method
 from .rpc import Receive, Send
 from .status import CODES, number
-from .translate import Asker, Fields
+from .translate import Fields
 
 log = structlog.get_logger(__name__)
 
@@ -181,7 +182,7 @@ class _Stream:
     async def _read_all(self) -> None:
         try:
             while not self._is_read_to_end and (message := await self._receive()) is not None:
-                await self._begin_all(message.operations)
+                await self._begin_all(message.operations[:])
         except Exception as error:  # noqa: BLE001  # run() raises it
             self._fail(error)
         self._is_read_to_end = True
@@ -277,7 +278,8 @@ class _Stream:
             id, method, pending = self._in_flight.pop(call)
             try:
                 answer = self._admission.answer(pending, outcome)
-                if answer is None or isinstance(answer, Queued):
+                is_queued = type(answer) is Queued
+                if answer is None or is_queued:
                     self._in_flight[pending.command.call.number] = id, method, pending
                 else:
                     self._ids.remove(id)
@@ -287,7 +289,7 @@ class _Stream:
                 if isinstance(answer, Refused):
                     raise answer
                 fields = method.encode(answer, clock_ms)
-                if not isinstance(answer, Queued):
+                if not is_queued:
                     self._calls.answered(NAMES[method.field], fields, now - pending.begun)
                 results.append({"id": id, method.field: fields})
             except Refused as refused:
@@ -295,7 +297,7 @@ class _Stream:
             except Exception as error:  # the same; and it must not reach the replica's loop
                 log.exception("an operation failed", operation=method.field)
                 results.append(self._fault(id, error, method.field))
-            granted.append(pending if isinstance(outcome, Granted) else None)
+            granted.append(pending if type(outcome) is Granted else None)
         try:
             self._put(results, granted)
         except (TypeError, ValueError):  # one of them does not fit its message: each is tried alone, and logged there

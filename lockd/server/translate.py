@@ -4,25 +4,21 @@ An answer is made as a dict of the response's fields, zeros left out: protobuf f
 message is part of another, without an object in between.
 """
 
-import hashlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
-from lockd.access import bounds
-from lockd.access.own_ids import own_request
 from lockd.access.refusal import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd_client.proto import lockd_pb2 as pb
 
 from . import pages
+from .ids import Asker, key, request
 
 LIST_PAGE = 100
 
 Value = TypeVar("Value")
 Fields = dict[str, Any]
-QuotaChange = pb.SetQuotaRequest | pb.RemoveQuotaRequest
-Identified = pb.LockRequest | pb.UnlockRequest | pb.OpenSessionRequest | pb.CreateTokenRequest | QuotaChange
 
 _MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _ROLES = {pb.READ: c.Role.READ, pb.LOCK: c.Role.LOCK, pb.ADMIN: c.Role.ADMIN}
@@ -39,49 +35,6 @@ EVENT_KINDS = {
     o.What.LEFT: pb.EVENT_LEFT,
     o.What.DELAY_ENDED: pb.EVENT_DELAY_ENDED,
 }
-
-
-class Asker(NamedTuple):
-    """Who asks and when, as far as a command says it."""
-
-    identity: str
-    credential: str
-    clock_ms: int
-    """The cluster's clock, as this node has it."""
-
-
-# -- request ids
-
-
-def request(message: Identified, call: c.Call, asker: Asker) -> c.Request:
-    """What makes it act once: by the id that it brings, else by one that this node makes. Raises Refused."""
-    if not message.HasField("request"):
-        return own_request(call, asker.identity, asker.clock_ms)
-    id = message.request
-    answered = None
-    if id.client:
-        ranges = tuple([(span.first, span.last) for span in id.answered]) if id.answered else ()
-        answered = c.Answered(id.answered_below, ranges)
-    return c.Request(key(id, asker.identity), asked(message), id.not_after_ms, answered)
-
-
-def key(id: pb.RequestId, caller: str) -> c.Key:
-    """Raises Refused."""
-    bounds.check_id(id.id, id.client, id.sequence)
-    if id.client:
-        return c.Key(caller, c.CLIENT_ID + id.client + id.sequence.to_bytes(8, "big"))
-    return c.Key(caller, c.FREE_ID + id.id)
-
-
-def asked(message: Identified) -> bytes:
-    """A digest of everything in the request but its id and the attempt: what a repeated id is compared by."""
-    plain = type(message)()
-    plain.CopyFrom(message)  # type: ignore[arg-type]  # of its own type
-    plain.ClearField("request")
-    if isinstance(plain, pb.LockRequest):
-        plain.ClearField("attempt")
-    kind = message.DESCRIPTOR.name.encode()
-    return hashlib.blake2b(kind + b"\n" + plain.SerializeToString(deterministic=True), digest_size=16).digest()
 
 
 # -- commands
@@ -107,7 +60,7 @@ def acquire(message: pb.LockRequest, call: c.Call, asker: Asker) -> c.Acquire:
 
 
 def _wants(message: pb.LockRequest) -> tuple[c.Want, ...]:
-    wants = message.wants[:]
+    wants = message.wants
     if not wants:
         return (c.Want(message.name, _one_of(_MODES, "mode", message.mode)),)
     if message.name or message.mode:
@@ -247,17 +200,17 @@ def is_stale(message: pb.IsLockedRequest | pb.GetRequest | pb.ListRequest) -> bo
 
 
 def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+    if type(outcome) is o.Granted:  # quicker than a `case`
+        return {
+            "outcome": pb.GRANTED,
+            "acquired": True,
+            "token": outcome.token,
+            "lease_remaining_ms": outcome.lease_remaining_ms,
+            "waited_ms": outcome.waited_ms,
+            "count": outcome.count,
+            "clock_ms": clock_ms,
+        }
     match outcome:
-        case o.Granted(token, lease_remaining_ms, waited_ms, count):
-            return {
-                "outcome": pb.GRANTED,
-                "acquired": True,
-                "token": token,
-                "lease_remaining_ms": lease_remaining_ms,
-                "waited_ms": waited_ms,
-                "count": count,
-                "clock_ms": clock_ms,
-            }
         case o.Queued(position):
             return {"outcome": pb.QUEUED, "queue_position": position, "clock_ms": clock_ms}
         case o.HeldByOther(conflict):
@@ -276,9 +229,9 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def unlock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+    if type(outcome) is o.Released:
+        return {"outcome": pb.RELEASED, "released": True, "count": outcome.count, "clock_ms": clock_ms}
     match outcome:
-        case o.Released(_, count):
-            return {"outcome": pb.RELEASED, "released": True, "count": count, "clock_ms": clock_ms}
         case o.NotHeld(found):
             return {"outcome": pb.NOT_HELD, "holders": holders(found), "clock_ms": clock_ms}
         case o.Cancelled():
