@@ -62,6 +62,9 @@ FORMAT = 2
 
 WRITE_BUFFER_BYTES = 1024 * 1024
 
+LARGE = 512
+"""Records of a write that leaves the loop. Such writes may wait for LevelDB's compactions for a second."""
+
 WINDOW = 32 * 1024
 """Numbered records kept.
 
@@ -104,6 +107,14 @@ class _Cursor(Protocol):
     def next(self) -> None: ...
 
 
+class _Batch(Protocol):
+    """plyvel's write batch, which it does not export."""
+
+    def put(self, key: bytes, value: bytes) -> None: ...
+    def delete(self, key: bytes) -> None: ...
+    def write(self) -> None: ...
+
+
 class _Source(Protocol):
     """What plyvel's DB and snapshot have in common."""
 
@@ -131,7 +142,7 @@ class LevelStore(Store):
     def open(cls, path: Path, *, node_id: int, offload: Offload | None = None) -> "LevelStore":
         """The store in the directory, which is made (mode 0700) if it is missing. Reads every record once. Blocks.
 
-        offload is what writes with `inline=False` go through.
+        offload is what large writes go through, and those with `inline=False`.
 
         Raises StoreInUse, StoreCorrupt, StoreTooNew, StoreForeign and StoreFailed; in none of these cases is a record
         changed that could still be read.
@@ -152,7 +163,8 @@ class LevelStore(Store):
             if found_format < FORMAT:
                 with _translated(path):
                     before = {key: value for key, value in _everything(db) if not key.startswith(RESERVED)}
-                store._commit({_IDENTITY: _IDENTITY_FIELDS.pack(FORMAT, node_id), **before})
+                records = {_IDENTITY: _IDENTITY_FIELDS.pack(FORMAT, node_id), **before}
+                store._commit(records, store._filled(records))
                 store._was_blank = not before
             undo.pop_all()
         return store
@@ -166,12 +178,13 @@ class LevelStore(Store):
 
     async def write(self, batch: Mapping[bytes, bytes | None], *, inline: bool = True) -> None:
         operations = checked(batch)
+        self._reader.refuse_if_closed()
         if not operations:
-            self._reader.refuse_if_closed()
-        elif inline or self._offload is None:
-            self._commit(operations)
+            return
+        if self._offload is None or (inline and len(operations) < LARGE):
+            self._commit(operations, self._filled(operations))
         else:
-            await self._offload(partial(self._commit, operations))
+            await self._offload(partial(self._commit, operations, self._filled(operations)))
 
     def view(self) -> View:
         with self._reader.turn:
@@ -185,30 +198,34 @@ class LevelStore(Store):
                 self._db.close()
                 self._mark.release()
 
-    def _commit(self, operations: Mapping[bytes, bytes | None]) -> None:
+    def _filled(self, operations: Mapping[bytes, bytes | None]) -> _Batch:
+        """Never in a thread: plyvel gives up Python's lock for each record, and would wait for the loop each time."""
+        written: _Batch = self._db.write_batch(sync=True)
+        for key, value in operations.items():
+            if value is None:
+                written.delete(key)
+            else:
+                written.put(key, _sealed(key, value))
+        return written
+
+    def _commit(self, operations: Mapping[bytes, bytes | None], written: _Batch) -> None:
         with self._writing:
             self._reader.refuse_if_closed()
             if self._failure is not None:
                 raise self._failure
             number = self._newest + 1
             try:
-                self._write_synced(number, operations)
+                self._write_synced(number, operations, written)
                 self._mark.write(number)
             except StoreError as error:
                 self._failure = error
                 raise
             self._newest = number
 
-    def _write_synced(self, number: int, operations: Mapping[bytes, bytes | None]) -> None:
-        written = self._db.write_batch(sync=True)
+    def _write_synced(self, number: int, operations: Mapping[bytes, bytes | None], written: _Batch) -> None:
         written.put(_number_key(number), _number_value(number, operations))
         if number > WINDOW:
             written.delete(_number_key(number - WINDOW))
-        for key, value in operations.items():
-            if value is None:
-                written.delete(key)
-            else:
-                written.put(key, _sealed(key, value))
         try:
             written.write()
         except plyvel.Error as error:
@@ -371,7 +388,7 @@ def _number_key(number: int) -> bytes:
 
 
 def _number_value(number: int, operations: Mapping[bytes, bytes | None]) -> bytes:
-    size = sum([len(key) + len(value or b"") for key, value in operations.items()])
+    size = sum(map(len, operations)) + sum(map(len, filter(None, operations.values())))
     return _sealed(_number_key(number), _SUMMARY.pack(len(operations), size))
 
 

@@ -47,8 +47,8 @@ class Store(ABC):
         """Puts and deletes (None), all or nothing; on disk when this returns. An empty batch writes nothing.
 
         The caller awaits one write before it starts the next: of two at once, either may come first.
-        `inline=False` runs what blocks through the store's `offload`, where it was given one. Cancelling such a write
-        does not stop it.
+        `inline=False` runs what blocks through the store's `offload`, where it was given one. So does a large
+        batch. Cancelling such a write does not stop it.
 
         Raises ValueError for a key that is empty or begins with a zero byte, and StoreClosed: nothing was written.
         Raises StoreFailed or StoreCorrupt: the batch may or may not be there after the next open, and every later
@@ -66,9 +66,8 @@ class Store(ABC):
 
 def checked(batch: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
     """The batch as it is at this moment. ValueError for a key that no store takes."""
-    for key in batch:
-        if not key or key.startswith(RESERVED):
-            raise ValueError(f"key {key!r}: must not be empty or begin with a zero byte")
+    if batch and (least := min(batch))[:1] <= RESERVED:
+        raise ValueError(f"key {least!r}: must not be empty or begin with a zero byte")
     return dict(batch)
 
 

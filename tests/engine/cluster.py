@@ -3,9 +3,10 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
@@ -255,7 +256,7 @@ class Cluster:
             content = tap(source, target, envelope)
             if content is None:
                 return
-            envelope = replace(envelope, content=content)
+            envelope = structs.replace(envelope, content=content)
         member, process = self.members[target], self.members[target].process
         connection = self._connections
         if self.is_cut(source, target) or not process.alive:

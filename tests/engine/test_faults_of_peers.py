@@ -167,7 +167,7 @@ def test_01_ours_never_pickles(monkeypatch: pytest.MonkeyPatch):
 
 
 def test_01_a_call_of_pickle_with_an_engine_seated_is_fatal(clock: HandClock):
-    with engine._Seat(Ours(clock).engine), pytest.raises(Fatal, match="reached for pickle"):
+    with Ours(clock).engine._seat, pytest.raises(Fatal, match="reached for pickle"):
         library.pickle.loads(b"")
 
 

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from lockd.persistence.errors import StoreClosed
-from lockd.persistence.leveldb import LevelStore
+from lockd.persistence.leveldb import LARGE, LevelStore
 from lockd.persistence.memory import MemoryStore
 from lockd.persistence.store import Store
 from lockd.raft import ports
@@ -210,7 +210,7 @@ def test_the_directory_is_made_for_its_owner_alone(tmp_path: Path):
     assert path.stat().st_mode & 0o777 == 0o700
 
 
-def test_a_write_runs_where_the_caller_says(tmp_path: Path):
+def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
     offloaded: list[Callable[[], object]] = []
 
     def offload(blocking: Callable[[], object]) -> Awaitable[object]:
@@ -223,6 +223,8 @@ def test_a_write_runs_where_the_caller_says(tmp_path: Path):
     write(store, {b"b": b"2"}, inline=False)
     assert len(offloaded) == 1
     assert everything(store) == {b"a": b"1", b"b": b"2"}
+    write(store, {b"%d" % number: b"" for number in range(LARGE)})
+    assert (len(offloaded), len(everything(store))) == (2, 2 + LARGE)
     store.close()
 
 

@@ -76,7 +76,7 @@ def older_snapshots_are_installed() -> Off:
     def whenever(self: Replica, peer: int, term: int, manifest: Manifest) -> None:
         self.engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
         if manifest.index and not self.snapshots.is_fetching and self._fetched is None:
-            self._start(self._keep(self.snapshots.fetch(self._link, peer, manifest)))
+            self._tasks.start(self._keep(self.snapshots.fetch(self._link, peer, manifest)))
 
     def anyway(self: Replica) -> None:
         if self._fetched is not None:
@@ -121,7 +121,7 @@ def a_snapshot_is_labelled_ahead() -> Off:
 
     async def too_soon(self: Replica) -> None:
         if self.compaction.wanted:
-            self.compaction.start(self._store, self._start)
+            self.compaction.start(self._store, self._tasks.start)
         await write(self)
 
     with patch.object(Replica, "_write", too_soon):

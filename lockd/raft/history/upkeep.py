@@ -87,3 +87,4 @@ class Upkeep:
         self._batch.urgent = True
         self._wake()
         await asyncio.sleep(PAUSE_S)
+        await self._history.at_rest.wait()  # whatever holds a write up would hold up the loop that asks for a view
