@@ -129,10 +129,15 @@ class Holding:
         return self.what if self.child.code is None else f"what {self.what} had started"
 
     def _has_died(self) -> bool:
+        """Kills the command and what it has started. Whether all of that is gone in time."""
+
+        def is_gone() -> bool:
+            return self.child.code is not None and not self.child.rest()
+
         self.child.end(signal.SIGKILL)
         with contextlib.suppress(ChildProcessError):
-            self._wait(lambda: self.child.code is not None, DEATH_S)
-        return self.child.code is not None
+            self._wait(is_gone, DEATH_S)
+        return is_gone()
 
     def _wait(self, done: Callable[[], bool], seconds: float) -> None:
         """For something that the command does, at most so long."""

@@ -327,9 +327,24 @@ Child.signal = lambda child, number: threading.Timer(1.0, kill, (child, number))
 sys.setprofile(look)
 main()
 """
+REST_DIES_LATER = """
+import os
+def first_the_command(child, number):
+    threading.Timer(0.5, os.kill, (child.pid, number)).start()
+    threading.Timer(1.0, os.killpg, (child.pid, number)).start()
+Child.signal = first_the_command
+main()
+"""
 
 
-def test_an_error_of_its_own_ends_the_command_before_the_lock_is_released(node: FakeNode) -> None:
+@pytest.mark.parametrize(
+    ("script", "raises"),
+    [(ENDLESS, RAISES), ("sleep 60 & wait", RAISES.removesuffix("main()\n") + REST_DIES_LATER)],
+    ids=["the command", "what it started"],
+)
+def test_an_error_of_its_own_ends_the_command_before_the_lock_is_released(
+    node: FakeNode, script: str, raises: str
+) -> None:
     ran_at_the_release: list[list[psutil.Process]] = []
 
     def look(_context: object) -> None:
@@ -337,7 +352,7 @@ def test_an_error_of_its_own_ends_the_command_before_the_lock_is_released(node: 
         ran_at_the_release.append([each for each in children if is_alive(each.pid)])
 
     node.before.extend([lambda _context: None, look])
-    with Started(node, *run_of(("sh", "-c", ENDLESS), code=RAISES)) as process:
+    with Started(node, *run_of(("sh", "-c", script), code=raises)) as process:
         code, _, stderr = process.end()
     assert (code, stderr.splitlines()[-1]) == (1, "RuntimeError: as the test asked")
     assert ran_at_the_release == [[]]
