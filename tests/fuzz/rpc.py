@@ -321,7 +321,7 @@ def _names_a_field(text: str, *kinds: Any) -> bool:
     if text.startswith("message_bytes") or "does not decode" in text or "asks for nothing that this node knows" in text:
         return True
     known = frozenset().union(*(fields_of(getattr(kind, "DESCRIPTOR", kind)) for kind in kinds))
-    return text.split()[0].strip(":").split(".")[-1].split("[")[0] in known
+    return text.split()[0].strip(":,").split(".")[-1].split("[")[0] in known
 
 
 @contextlib.contextmanager
