@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from lockd_client import SessionLost
-from lockd_client.calls import Wants
+from lockd_client.calls import Grant, Wants
 from lockd_client.clock import now
 from lockd_client.credentials import Credentials
 from lockd_client.engine import Engine
@@ -15,7 +15,7 @@ from lockd_client.proto import lockd_pb2
 from lockd_client.sessions import SessionHold
 from lockd_client.settings import Settings
 from lockd_client.translate import Opened
-from lockd_client.values import LockAnswer, Outcome, RenewAnswer
+from lockd_client.values import RenewAnswer
 
 WANTS = Wants(names=(("a", False),), ttl=0)
 
@@ -62,9 +62,7 @@ def test_a_grant_in_a_session_that_is_lost_meanwhile_is_given_back() -> None:
     holding = Holding(driver, WANTS, auto_renew=True, signal=lambda _: None, session=session.get)
     flow = holding.acquire("agent", 0)
     next(flow)
-    granted = LockAnswer(
-        acquired=True, outcome=Outcome.GRANTED, token=7, lease_remaining=30, deadline=0, holders=(), clock_ms=1
-    )
+    granted = Grant(token=7, deadline=0, sent=0)
     driver.before.append(lambda: driver.engine.leases.lose(lease, now()))
     with pytest.raises(SessionLost):
         flow.send(granted)

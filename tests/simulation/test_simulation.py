@@ -14,19 +14,19 @@ SEEDS_TO_MISS_IT = 100
 """Looked at until one of them notices that a defence is off."""
 
 QUICK = {
-    "3": 4,
-    "5": 2,
-    "8": 4,
+    "3": 7,
+    "5": 1,
+    "8": 1,
     "9": 1,
-    "lost": 8,
-    "remaining": 7,
-    "triple": 4,
-    "base": 19,
+    "lost": 12,
+    "remaining": 4,
+    "triple": 3,
+    "base": 6,
     "head": 1,
     "set": 6,
     "record": 7,
-    "quota": 10,
-    "sent": 27,
+    "quota": 15,
+    "sent": 11,
 }
 """Faults that few seeds are enough to notice (docs/simulation.md marks them), and the first seed that does. When lockd
 changes it may be a later one. `make mutants` tries the other faults.
