@@ -127,7 +127,7 @@ class Feed:
                 f"revision {from_revision} is not kept any more: this node has {self.first} and later ones",
             )
         watcher = Watcher(self, prefix, from_revision)
-        if from_revision:
+        if 0 < from_revision <= self.revision:
             watcher.remember(self._kept, from_revision - self.first)
         self._watchers.setdefault(prefix, {})[watcher] = None
         self._lengths[len(prefix)] += 1

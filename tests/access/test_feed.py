@@ -52,6 +52,7 @@ def test_a_watcher_may_begin_in_the_past_or_in_the_future():
     assert revisions(past) == [1, 3, 4, 5, 6]
     assert revisions(now) == [4, 5, 6]
     assert revisions(future) == [5, 6]
+    assert [revisions(feed.watch("a", first)) for first in (6, 7, 2**64 - 1)] == [[6], [], []]
 
 
 def test_what_is_not_kept_any_more_is_compacted():
