@@ -22,7 +22,7 @@ class World:
 
     def __init__(self, seed: int) -> None:
         self.now = 0.0
-        self.rng = random.Random(seed)
+        self.seed, self.rng = seed, random.Random(seed)
         self._due: list[tuple[float, int, Process | None, Any]] = []
         self._order = itertools.count()
         self.failure: BaseException | None = None
