@@ -27,7 +27,7 @@ from .outcomes import (
 from .quotas import refused
 from .requests import is_answered, keep, known, repeated, repeated_once
 from .state import State
-from .tables import Hold, Record, Waiter
+from .tables import Hold, NodeKey, Record, Waiter
 from .turn import Turn
 
 # -- Acquire
@@ -38,7 +38,7 @@ def acquire(turn: Turn, ask: Acquire) -> None:
 
 
 def _acquire(turn: Turn, ask: Acquire) -> Outcome:
-    node = turn.state.nodes.get(ask.call[:2])  # type: ignore[call-overload]  # equal to its NodeKey, and quicker
+    node = turn.state.nodes.get(NodeKey(ask.call.node, ask.call.life))
     if node is None or node.ending:
         return Refusal.STALE_NODE
     before = known(turn, ask.request)
