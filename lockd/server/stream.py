@@ -182,7 +182,7 @@ class _Stream:
     async def _read_all(self) -> None:
         try:
             while not self._is_read_to_end and (message := await self._receive()) is not None:
-                await self._begin_all(message.operations[:])
+                await self._begin_all(message.operations)
         except Exception as error:  # noqa: BLE001  # run() raises it
             self._fail(error)
         self._is_read_to_end = True
