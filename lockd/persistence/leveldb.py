@@ -313,6 +313,7 @@ def _open_database(path: Path, *, torn: bool) -> plyvel.DB:
                 create_if_missing=True,
                 paranoid_checks=paranoid_checks,
                 write_buffer_size=WRITE_BUFFER_BYTES,
+                compression=None,  # it took a tenth of a busy node's time. What was compressed before is read as ever
             )
 
     if torn:
@@ -447,6 +448,8 @@ def _meant(path: Path, error: plyvel.Error) -> StoreError:
     said = _text(error)
     if isinstance(error, plyvel.CorruptionError):
         return StoreCorrupt(path, said)
+    if said.endswith(".ldb: Invalid argument"):  # LevelDB has read beyond the end of the file
+        return StoreCorrupt(path, f"a table is shorter than it was written: {said}")
     return StoreInUse(path) if said.startswith("IO error: lock ") else StoreFailed(path, said)
 
 

@@ -265,6 +265,13 @@ def test_a_table_deleted(tables: Path):
         held(tables)
 
 
+def test_a_table_cut_short(tables: Path):
+    table = sorted(tables.glob("*.ldb"))[0]
+    table.write_bytes(table.read_bytes()[:-100])
+    with pytest.raises(StoreCorrupt, match="shorter than it was written"):
+        held(tables)
+
+
 def test_two_tables_swapped(tables: Path):
     first, second = sorted(tables.glob("*.ldb"))
     first.rename(tables / "between")
