@@ -38,9 +38,30 @@ class TaskAgents:
         return label
 
 
-def _setting(lost: asyncio.Event) -> Callable[[bool], None]:
-    """Without a reference to whose event it is, which is to be collected as garbage when nobody else has one."""
-    return lambda _is_foreign: lost.set()
+class _Loss:
+    """Whether something is lost. It has no reference to whose loss it is, which is to be collected as garbage when
+    nobody else has one. Few ask for an event, so that is made on demand.
+    """
+
+    is_set = False
+    _event: asyncio.Event | None = None
+
+    def event(self) -> asyncio.Event:
+        if self._event is None:
+            self._event = asyncio.Event()
+            if self.is_set:
+                self._event.set()
+        return self._event
+
+    def set(self, _is_foreign: bool) -> None:
+        self.is_set = True
+        if self._event is not None:
+            self._event.set()
+
+    def clear(self) -> None:
+        self.is_set = False
+        if self._event is not None:
+            self._event.clear()
 
 
 class AsyncLock(_Lock):
@@ -64,9 +85,8 @@ class AsyncLock(_Lock):
         session: Callable[[], Flow[SessionHold]] | None,
         progress_within: float = math.inf,
     ) -> None:
-        self.lost = asyncio.Event()
-        """An asyncio.Event: set when the lock is lost, cleared when it is acquired again."""
-        self._wait = seconds(wait, "wait")
+        self._loss = _Loss()
+        self._wait = math.inf if wait is None else seconds(wait, "wait")
         self._transport = transport
         self._agent = agent
         self._reentrant = wants.reentrant
@@ -74,18 +94,23 @@ class AsyncLock(_Lock):
             transport,
             wants,
             auto_renew=auto_renew,
-            signal=_setting(self.lost),
+            signal=self._loss.set,
             session=session,
             progress_within=progress_within,
         )
-        self._turn = asyncio.Lock()  # held by whoever holds the lock, or is about to
-        self._taken_by = ""
+        self._taken_by = ""  # who holds the lock, or is about to
+        self._turn: asyncio.Lock | None = None  # held by that one; made when a second task comes
         self.in_session: AsyncSession | None = None
         """Kept, so that it is kept alive as long as this object is there."""
 
     def __del__(self) -> None:
         if hasattr(self, "_holding"):  # else its arguments were refused
             self._holding.forsake()
+
+    @property
+    def lost(self) -> asyncio.Event:
+        """Set when the lock is lost, cleared when it is acquired again."""
+        return self._loss.event()
 
     # ---- taking and giving back
 
@@ -104,12 +129,14 @@ class AsyncLock(_Lock):
         wait = (math.inf if timeout == -1 else seconds(timeout, "timeout")) if blocking else 0.0
         agent = self._agent()
         end = math.inf if wait == math.inf else now() + wait
-        if not await self._take_turn(agent, wait):
+        if self._turn is None and not self._taken_by:
+            self._taken_by = agent
+        elif not await self._take_turn(agent, wait):
             return False
         again = self._holding.count > 0
         try:
             if not again:
-                self.lost.clear()
+                self._loss.clear()
             acquired = await self._transport.run(self._holding.acquire(agent, end))
         except BaseException:
             self._end_turn(again)
@@ -159,6 +186,9 @@ class AsyncLock(_Lock):
             if wait:
                 own = CycleLink(owner="", session_id=0, agent=agent, name=self._holding.wants.names[0][0])
                 raise DeadlockError("this task holds it already, by the same object", cycle=[own])
+        if self._turn is None:
+            self._turn = asyncio.Lock()
+            await self._turn.acquire()  # at once, for the task whose turn it is
         if not self._turn.locked():
             await self._turn.acquire()
         elif not wait:
@@ -175,7 +205,8 @@ class AsyncLock(_Lock):
     def _end_turn(self, is_held: bool) -> None:
         if not is_held:
             self._taken_by = ""
-            self._turn.release()
+            if self._turn is not None:
+                self._turn.release()
 
 
 class AsyncSession(_Session):
@@ -185,10 +216,11 @@ class AsyncSession(_Session):
     """
 
     def __init__(self, transport: AioTransport, ttl: float, owner: str | None) -> None:
-        self.lost = asyncio.Event()
+        loss = _Loss()
+        self.lost = loss.event()
         """An asyncio.Event: set when the session is lost."""
         self._transport = transport
-        self.hold = SessionHold(transport, ttl, owner, _setting(self.lost))
+        self.hold = SessionHold(transport, ttl, owner, loss.set)
         weakref.finalize(self, self.hold.forsake).atexit = False
 
     async def close(self) -> None:

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from lockd_client import channels, greens, methods
 from lockd_client.attempts import Failure
-from lockd_client.calls import Call
+from lockd_client.calls import Call, alone
 from lockd_client.channels import Channels, Way, grpc
 from lockd_client.clock import grpc_timeout, now
 from lockd_client.credentials import Credentials
@@ -81,43 +81,36 @@ class AioTransport:
 
     async def ask(self, call: Call[T]) -> T:
         """Raises LockdError. Cancelled, the call is given up in its own way (calls.Gone)."""
-        try:
-            return await self._ask_and_wait(call, call)
-        finally:
-            self._asking.pop(call, None)
-
-    async def _ask_and_wait(self, call: Call[T], who: object) -> T:
-        answered = self._begin().create_future()
-        operation = self._asking[who] = self._engine.submit(
-            call, lambda _: None if answered.done() else answered.set_result(None), now()
-        )
-        self._settle()
-        try:
-            await answered
-        except BaseException:
-            with self.inside() as engine:
-                engine.abandon(operation, now())
-            raise
-        result = operation.result
-        if isinstance(result, Answer):
-            return call.decode(result.message, result.sent)
-        assert result is not None
-        raise result
+        return await self.run(alone(call))
 
     async def run(self, flow: Generator[Call[Any], Any, T]) -> T:
         """Makes the calls of a flow, one after the other."""
+        engine = self._engine
         try:
             call = next(flow)
             while True:
                 try:
-                    answer = await self._ask_and_wait(call, flow)
+                    answered = self._begin().create_future()
+                    operation = self._asking[flow] = engine.submit(call, partial(_tell, answered), now())
+                    self._settle()
+                    try:
+                        await answered
+                    except BaseException:
+                        with self.inside():
+                            engine.abandon(operation, now())
+                        raise
+                    result = operation.result
+                    if not isinstance(result, Answer):
+                        assert result is not None
+                        raise result
+                    answer = call.decode(result.message, result.sent)
                 except BaseException as error:  # noqa: BLE001  # the flow gets it, and raises what it does not expect
                     call = flow.throw(error)
                 else:
                     call = flow.send(answer)
         except StopIteration as stop:
-            result: T = stop.value
-            return result
+            value: T = stop.value
+            return value
         finally:
             self._asking.pop(flow, None)
 
@@ -376,6 +369,11 @@ class AioTransport:
         cancelled = channels.closed(ask.endpoint, sent=True)
         with self.inside() as engine:
             engine.returned(ask.key, cancelled if task.cancelled() else task.result(), now())
+
+
+def _tell(answered: "asyncio.Future[None]", _operation: Operation) -> None:
+    if not answered.done():
+        answered.set_result(None)
 
 
 def _tasks_of_grpc() -> list[asyncio.Task[Any]]:

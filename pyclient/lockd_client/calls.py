@@ -67,8 +67,16 @@ class Call(Generic[T]):
     endpoint: str = ""
 
 
+_SAFE, _CANCEL, _FINISH = Repeat.SAFE, Gone.CANCEL, Gone.FINISH  # Python 3.11 is slow to find a member in its Enum
+
 Flow = Generator[Call[Any], Any, T]
 """Calls that depend on each other. It yields each, is sent what it answers, and returns the outcome."""
+
+
+def alone(call: Call[T]) -> Flow[T]:
+    """The flow of this one call."""
+    answer: T = yield call
+    return answer
 
 
 class arguments:  # noqa: N801  # it is used as a function
@@ -113,13 +121,22 @@ class Wants:
         """Raises InvalidArgument."""
         self.names, self.ttl, self.reentrant = names, ttl, reentrant
         self._owner, self._metadata = owner, metadata
+        self._same: lockd_pb2.LockRequest | None = None
+        """What all its messages have, unless that is one name."""
+        if type(ttl) is int and 0 <= ttl < 2**32 and owner is None and len(names) == 1 and not (metadata or reentrant):
+            name, shared = names[0]
+            if type(name) is str and name.isascii() and not shared and reason == "" and lock_delay == 0:
+                self._ttl_ms = 1000 * ttl
+                return  # as most are: a message can hold all of it
         with arguments():
-            same = self._same = lockd_pb2.LockRequest(ttl_ms=translate.milliseconds(ttl))
-            if (owner, reason, reentrant, lock_delay) != (None, "", False, 0):
-                delay_ms = translate.milliseconds(lock_delay, "lock_delay")
-                same.MergeFrom(
-                    lockd_pb2.LockRequest(owner=owner or "", reason=reason, reentrant=reentrant, lock_delay_ms=delay_ms)
-                )
+            self._ttl_ms = translate.milliseconds(ttl)
+            same = self._same = lockd_pb2.LockRequest(
+                ttl_ms=self._ttl_ms,
+                owner=owner or "",
+                reason=reason,
+                reentrant=reentrant,
+                lock_delay_ms=translate.milliseconds(lock_delay, "lock_delay") if lock_delay != 0 else 0,
+            )
             if len(names) == 1:
                 same.name, shared = names[0]
                 if shared:
@@ -127,36 +144,54 @@ class Wants:
             else:
                 for name, shared in names:
                     same.wants.add(name=name, mode=translate.mode_message(shared))
+            same.ClearField("ttl_ms")  # it fits; a session's lock goes without it
         if metadata:
             self.message()  # whoever makes a lock is told at once what cannot be sent
 
-    def message(self, *, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
+    def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
         """Raises InvalidArgument."""
         message = lockd_pb2.LockRequest()
-        message.CopyFrom(self._same)
+        if self._same is None:
+            message.name = self.names[0][0]
+        else:
+            message.CopyFrom(self._same)
         if self._owner is None:
             message.owner = default_owner()
         if self._metadata:
             with arguments():
                 message.metadata.update(self._metadata)
         if session_id:
-            message.session_id, message.ttl_ms = session_id, 0
+            message.session_id = session_id
+        else:
+            message.ttl_ms = self._ttl_ms
         message.agent = agent
-        message.wait_ms = FOREVER_MS if wait == math.inf else translate.milliseconds(wait, "wait") if wait else 0
+        if wait:
+            message.wait_ms = FOREVER_MS if wait == math.inf else translate.milliseconds(wait, "wait")
         return message
 
 
+@dataclass(slots=True)
+class OwnId:
+    """A RequestId that this client has made, while no caller sees it. It takes a fifth of the time to make."""
+
+    not_after_ms: int
+    client: bytes
+    sequence: int
+    id: bytes = b""
+
+
 def write_id(
-    message: Any, request: RequestId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
+    message: Any, request: RequestId | OwnId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
 ) -> None:
-    """Into the message's field `request`. answered_below, answered: only where the request has a client."""
+    """Into the message's empty field `request`. answered_below, answered: only where the request has a client."""
     wire = message.request
-    wire.Clear()
     wire.not_after_ms = request.not_after_ms
     if request.id:
         wire.id = request.id
     else:
-        wire.client, wire.sequence, wire.answered_below = request.client, request.sequence, answered_below
+        wire.client, wire.sequence = request.client, request.sequence
+        if answered_below:
+            wire.answered_below = answered_below
         for first, last in answered:
             wire.answered.add(first=first, last=last)
 
@@ -219,8 +254,7 @@ class Grant:
 
 def take(wants: Wants, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
     """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
-    message = wants.message(session_id=session_id, agent=agent, wait=wait)
-    return Call(methods.LOCK, message, _grant, Repeat.SAFE, identified=True, wait=wait, gone=Gone.CANCEL)
+    return Call(methods.LOCK, wants.message(session_id, agent, wait), _grant, _SAFE, True, None, wait, None, _CANCEL)
 
 
 def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
@@ -231,8 +265,7 @@ def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
 
 def give(token: int) -> Call[UnlockAnswer]:
     """The Unlock of a lock object."""
-    message = lockd_pb2.UnlockRequest(token=token)
-    return Call(methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, identified=True, gone=Gone.FINISH)
+    return Call(methods.UNLOCK, lockd_pb2.UnlockRequest(token=token), _unlock_answer, _SAFE, True, gone=_FINISH)
 
 
 def unlock(
@@ -262,7 +295,7 @@ _FREED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
 
 
 def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAnswer:
-    if message.outcome == lockd_pb2.RELEASED and message.released and not message.count:
+    if message.released and not message.count and message.outcome == lockd_pb2.RELEASED:
         return _FREED
     return UnlockAnswer(
         released=message.released,
@@ -272,7 +305,7 @@ def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAns
     )
 
 
-def cancel(request: RequestId, timeout: float | None = None) -> Call[None]:
+def cancel(request: RequestId | OwnId, timeout: float | None = None) -> Call[None]:
     message = lockd_pb2.CancelRequest()
     with arguments():
         write_id(message, request)

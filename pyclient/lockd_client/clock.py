@@ -2,9 +2,6 @@
 
 import os
 import time
-from collections.abc import Callable, Iterable
-from functools import partial
-from operator import sub
 from typing import Protocol
 
 from lockd_client import greens
@@ -13,12 +10,16 @@ CLOCK_RATE_BOUND = 0.01  # ρ: by how much two clocks may differ in rate
 MARGIN_S = 0.05
 
 
-def _monotonic() -> Iterable[float]:
-    return (time.monotonic(),)
-
-
+_gettime = getattr(time, "clock_gettime", None)
 _SOURCES = tuple(getattr(time, name) for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW") if hasattr(time, name))
-_readings: Callable[[], Iterable[float]] = partial(map, time.clock_gettime, _SOURCES) if _SOURCES else _monotonic
+
+
+def _readings() -> tuple[float, ...]:
+    """Of the one or two sources that this system has."""
+    if _gettime is None or not _SOURCES:
+        return (time.monotonic(),)
+    return _gettime(_SOURCES[0]), _gettime(_SOURCES[-1])
+
 
 _LOCK = type(greens.threads().RLock())
 
@@ -38,13 +39,14 @@ class _LeaseClock:
 
     def __init__(self) -> None:
         self.new_lock()
-        self.last = tuple(_readings())
+        self.last = _readings()
         self.value = self.last[0]
 
     def read(self) -> float:
         with self.lock:
-            last, readings = self.last, tuple(_readings())
-            advance = max(map(sub, readings, last))
+            last, readings = self.last, _readings()
+            one, other = readings[0] - last[0], readings[-1] - last[-1]
+            advance = one if one > other else other
             if advance > 0.0 and last is self.last:  # else there was a later reading inside this one
                 self.last = readings
                 self.value += advance
@@ -52,7 +54,7 @@ class _LeaseClock:
 
     def go_on_from(self, value: float) -> None:
         with self.lock:
-            self.last = tuple(_readings())
+            self.last = _readings()
             self.value = max(self.value, value)
 
     def new_lock(self) -> None:

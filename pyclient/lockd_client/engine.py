@@ -31,6 +31,7 @@ OPERATIONS_MAX = 128  # in one message to a stream
 MESSAGE_BYTES = 256 * 1024  # above which no operation is added to it
 
 _OPEN, _DRAINING = LinkState.OPEN, LinkState.DRAINING  # Python 3.11 is slow to find a member in its Enum
+_QUEUED = lockd_pb2.QUEUED
 
 
 class Engine(Recovery):
@@ -75,7 +76,8 @@ class Engine(Recovery):
         if not self._operations and self.links.current is None:
             self.links.route.rested()
         self._operations[operation] = None
-        self._alarm = min(self._alarm, operation.deadline)
+        if operation.deadline < self._alarm:
+            self._alarm = operation.deadline
         if self.is_closed:
             self._finish(operation, ClientClosed(), time)
         elif call.endpoint:
@@ -142,16 +144,17 @@ class Engine(Recovery):
             request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest())
         outbox, size, operations = link.outbox, 0, request.operations
         requests: Requests | None = self._requests
-        while outbox and not self.is_paused and size < MESSAGE_BYTES and len(operations) < OPERATIONS_MAX:
-            operation, key = outbox.popleft(), next(self.links.keys)
+        for _ in range(0 if self.is_paused else min(len(outbox), OPERATIONS_MAX - len(operations))):
+            operation, wire = outbox.popleft(), operations.add()
+            wire.id = key = next(self.links.keys)
+            wire.timeout_ms = operation.node_timeout_ms(time)
             link.flying[key] = operation
-            message = operation.leave(key, time, link.edition, requests)
+            message = getattr(wire, operation.call.method.field)
+            operation.leave(message, key, time, link.edition, requests)
             if operation.request is not None:
                 requests = None  # once in a message is enough
-            wire = operations.add(id=key, timeout_ms=operation.node_timeout_ms(time))
-            getattr(wire, operation.call.method.field).CopyFrom(message)
-            if outbox:
-                size += message.ByteSize()
+            if outbox and (size := size + message.ByteSize()) >= MESSAGE_BYTES:
+                break
         if not operations:
             return None
         self._alarm = min(self._alarm, time + min(ATTEMPT_S, CONNECT_S, KEEPING_S))
@@ -161,8 +164,22 @@ class Engine(Recovery):
         if link not in self.links.all:
             return
         link.heard = time
+        is_first = True
         for result in response.results[:]:
-            self._result(link, result, time)
+            operation, what = link.flying.get(result.id), result.WhichOneof("what")
+            if operation is None or what != operation.call.method.field:
+                self._other_result(link, result, time)
+                continue
+            message = getattr(result, what)
+            if what == "lock" and message.outcome == _QUEUED:
+                self._clock = (message.clock_ms, time)
+                operation.park()
+                self._alarm = min(self._alarm, time + PING_S)
+            elif is_first:  # the others of its message say the same of the clock and of the link
+                is_first = False
+                self._answered(operation, message, time)
+            else:
+                self._finish(operation, Answer(message, operation.sent), time)
         leader = response.leader_address
         if leader and leader != link.endpoint:
             self.links.prefer(link, leader, time)
@@ -272,7 +289,8 @@ class Engine(Recovery):
         """Sends a call as a unary one. link: None where the call names the endpoint itself."""
         call, credentials, key = operation.call, self.links.credentials, next(self.links.keys)
         self._asked[key] = operation
-        message = operation.leave(key, time, credentials.edition if link else credentials.look(), self._requests)
+        message = call.method.request()
+        operation.leave(message, key, time, credentials.edition if link else credentials.look(), self._requests)
         if call.wait:
             operation.park()  # no word will tell that a node has queued it
         timeout = operation.unary_timeout(time, len(self.links.route.endpoints)) if link else operation.timeout
@@ -280,22 +298,13 @@ class Engine(Recovery):
 
     # ---- answers
 
-    def _result(self, link: Link, result: lockd_pb2.Result, time: float) -> None:
-        key, what = result.id, result.WhichOneof("what")
-        operation, message = link.flying.get(key), getattr(result, what or "status")
+    def _other_result(self, link: Link, result: lockd_pb2.Result, time: float) -> None:
+        """The answer to a ping, an error, or that of a call whose caller has gone."""
+        key, is_error = result.id, result.WhichOneof("what") == "error"
         if key == link.ping_key:
-            self._status_came(link, link.failure(result.error) if what == "error" else result.status, time)
-        elif operation is None or what is None:
-            pass  # whoever made the call has gone
-        elif what == "error":
-            del link.flying[key]
-            self._failed(operation, link.failure(result.error), time)
-        elif what == "lock" and message.outcome == lockd_pb2.QUEUED:
-            self._clock = (message.clock_ms, time)
-            operation.park()
-            self._alarm = min(self._alarm, time + PING_S)
-        else:
-            self._answered(operation, message, time)
+            self._status_came(link, link.failure(result.error) if is_error else result.status, time)
+        elif is_error and key in link.flying:
+            self._failed(link.flying.pop(key), link.failure(result.error), time)
 
     def _status_came(self, link: Link, result: lockd_pb2.StatusResponse | Failure, time: float) -> None:
         link.heard = time
@@ -326,7 +335,7 @@ class Engine(Recovery):
         """A call has ended, wherever it is."""
         self._operations.pop(operation, None)
         link, key, request = operation.link, operation.key, operation.request
-        if self._asked.pop(key, None) is not None:
+        if self._asked and self._asked.pop(key, None) is not None:
             self.links.actions.append(HangUp(key))
         elif link is not None:
             if key:
@@ -335,11 +344,12 @@ class Engine(Recovery):
                 link.outbox.remove(operation)
             if link.state is _DRAINING:
                 self.links.tidy(link)
-        if isinstance(result, LockdError):
+        is_unknown = False
+        if not isinstance(result, Answer):
             self.links.outlook.explain(result, operation.began)
+            is_unknown = isinstance(result, OutcomeUnknown)
         operation.result, operation.ended = result, time
         if request is not None and not self.is_closed:
-            is_unknown = isinstance(result, OutcomeUnknown)
             if is_unknown and operation.call.gone is Gone.CANCEL:
                 self._undo(request, time)
             elif request.client == self._requests.client:

@@ -4,13 +4,13 @@ import math
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from lockd_client.attempts import ATTEMPT_MIN_S, ATTEMPT_S, Doubt, Failure, Repeat
-from lockd_client.calls import Call, Gone, write_id
+from lockd_client.calls import Call, Gone, OwnId, write_id
 from lockd_client.errors import LockdError
-from lockd_client.methods import KEEPING
+from lockd_client.methods import KEEPING, LOCK
 from lockd_client.values import RequestId
 
 if TYPE_CHECKING:
@@ -42,10 +42,10 @@ class Requests:
         self._lasts: list[int] = []
         self._doubtful: deque[tuple[float, int]] = deque()
 
-    def new(self, clock_ms: int) -> RequestId:
+    def new(self, clock_ms: int) -> OwnId:
         """Sequences begin with 1. clock_ms: the last that the client saw."""
         self._last += 1
-        return RequestId(b"", clock_ms + NOT_AFTER_MS, self.client, self._last)
+        return OwnId(clock_ms + NOT_AFTER_MS, self.client, self._last)
 
     def answered(self, sequence: int) -> None:
         """Its answer has arrived, or nobody will ask for it again."""
@@ -137,12 +137,15 @@ class Operation:
         self.done = done
         self.began = time
         self.timeout = timeout
-        self.last = time + (call.wait + ATTEMPT_S if call.wait else timeout)  # whatever is heard of it
-        self.deadline = min(time + timeout, self.last)
+        self.last = self.deadline = time + timeout  # last: whatever is heard of it
+        if call.wait:
+            self.last = time + call.wait + ATTEMPT_S
+            if self.last < self.deadline:
+                self.deadline = self.last
         self.attempt_s = ATTEMPT_S  # how long an attempt on a stream may go unanswered
         if call.method in KEEPING:  # there is to be time for another one
             self.attempt_s = min(ATTEMPT_S, max(KEEPING_S, timeout / 2))
-        self.request = call.request
+        self.request: RequestId | OwnId | None = call.request
         self.attempts = call.request.attempts if call.request else 0  # under this id
         self.identified = time  # when its id was made
         self.ids = 0  # that were used up
@@ -160,28 +163,29 @@ class Operation:
 
     @property
     def doubt(self) -> Doubt:
-        """What its failed attempts left open."""
+        """What its failed attempts left open, and under which id its caller may ask again."""
         if self._doubt is None:
             self._doubt = Doubt(self.call.repeat, in_doubt=self.call.request is not None)
-        if self.request is not None and (self.call.request is not None or self.call.gone is not Gone.CANCEL):
-            self._doubt.request = replace(self.request, attempts=self.attempts)  # the caller may ask again
+        its = self.request
+        if its is not None and (self.call.request is not None or self.call.gone is not Gone.CANCEL):
+            self._doubt.request = RequestId(its.id, its.not_after_ms, its.client, its.sequence, self.attempts)
         return self._doubt
 
-    def leave(self, key: int, time: float, edition: int, requests: Requests | None) -> Any:
-        """An attempt is being written to the connection. Returns its message. requests: where it is to say what has
-        been answered.
+    def leave(self, message: Any, key: int, time: float, edition: int, requests: Requests | None) -> None:
+        """An attempt is being written to the connection. message: an empty one, which becomes the attempt's. requests:
+        where it is to say what has been answered.
         """
         self.key, self.sent, self.edition = key, time, edition
-        message: Any = self.call.message
-        if self.request is not None:
+        message.CopyFrom(self.call.message)
+        request = self.request
+        if request is not None:
             self.attempts += 1
-            if requests is not None and requests.client == self.request.client:
-                write_id(message, self.request, *requests.mark())
+            if requests is not None and requests.client == request.client:
+                write_id(message, request, *requests.mark())
             else:
-                write_id(message, self.request)
-            if self.call.method.field == "lock":
+                write_id(message, request)
+            if self.call.method is LOCK:
                 message.attempt = self.attempts
-        return message
 
     def park(self) -> None:
         """A node has queued the call, which waits for its lock."""
@@ -240,7 +244,10 @@ class Operation:
         """What a node is given for an attempt: less than its time, so that the node says what became of it before it
         is left.
         """
-        return max(1, int(1000 * NODE_SHARE * min(self.attempt_s, self.deadline - time)))
+        left = self.deadline - time
+        if left >= self.attempt_s:
+            return int(1000 * NODE_SHARE * self.attempt_s)
+        return max(1, int(1000 * NODE_SHARE * left))
 
     def unary_timeout(self, time: float, endpoints: int) -> float | None:
         """Of a unary attempt. One that cannot be repeated after it timed out is given longer, and others still have

@@ -12,7 +12,7 @@ from typing import Any
 
 from lockd_client import calls
 from lockd_client.attempts import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
-from lockd_client.calls import Call
+from lockd_client.calls import Call, OwnId
 from lockd_client.errors import ClientClosed, LockdError, RequestTooOld
 from lockd_client.links import Link, Links
 from lockd_client.operations import Answer, Operation, Requests
@@ -174,7 +174,7 @@ class Recovery(ABC):
         else:
             self._finish(operation, operation.doubt.exhausted(), time)
 
-    def _undo(self, request: RequestId, time: float) -> None:
+    def _undo(self, request: RequestId | OwnId, time: float) -> None:
         """Cancels a request, and goes on trying until a node has answered that."""
 
         def done(cancel: Operation) -> None:

@@ -36,19 +36,19 @@ class Watched:
         """signal: must not block. Its argument: whether it is another process's lease (forks)."""
         self.driver = driver
         self._signal = signal
-        self._callbacks: list[Callable[[], object]] = []
-        self._observers: list[Callable[[State], object]] = []
+        self._callbacks: tuple[Callable[[], object], ...] = ()
+        self._observers: tuple[Callable[[State], object], ...] = ()
         self._was_lost = False
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         with self.driver.inside():
-            self._callbacks.append(callback)
+            self._callbacks += (callback,)
             if self._was_lost:
                 self.driver.fire(callback)
 
     def on_state(self, callback: Callable[[State], object]) -> None:
         with self.driver.inside():
-            self._observers.append(callback)
+            self._observers += (callback,)
 
     def later(self, call: Call[Any]) -> None:
         """In the background, until a node has answered it."""
