@@ -6,27 +6,30 @@ what may have been done is never said to have failed.
 
 import asyncio
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
+from functools import partial
+from operator import attrgetter
+from typing import TypeVar
 
 from msgspec import Struct
 
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.raft.calls import Hear, Patience, Told
+from lockd.raft.calls import Patience, Told
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
 from lockd.raft.proposals import weight
 from lockd.raft.replica import Replica
 
 from . import audit
-from .allowance import Allowance
+from .allowance import COMMON, Allowance
 from .authority import Authority
 from .caller import Caller
 from .own_ids import has_own_id, with_new_id
 from .quotas import over_quota
 from .refusal import Reason, Refused
-from .rules import Rule, rule_of
+from .rules import rule_of
 from .strays import Strays
 from .unrepeatable import Unrepeatable
 
@@ -57,18 +60,33 @@ OWN_ID_YOUNG_S = 200.0
 """Less than it takes an id to become too old."""
 
 
+Answer = o.Outcome | Exception
+"""What a caller is told: an outcome, Refused, or a fault of ours."""
+
+_AS_THEY_ARE = frozenset((o.Granted, o.Released, o.Renewed, o.Kept))
+"""Outcomes that end a call, and that every caller may see whole."""
+
+
 class Pending(Struct, eq=False):
-    """A command that was admitted, until its end."""
+    """A caller's command, from its admission to its end."""
 
     command: c.Command
-    rule: Rule
-    caller: Caller
-    patience: Patience
     weight: int
+    caller: Caller
     begun: float
     is_parked: bool = False
     """Whether it waits for a lock."""
+    is_audited: bool = False
     outcome: o.Outcome | RaftError | None = None
+
+
+P = TypeVar("P", bound=Pending)
+
+_weight_of: Callable[[Pending], int] = attrgetter("weight")
+_command_of: Callable[[Pending], c.Command] = attrgetter("command")
+
+Tell = Callable[[Sequence[tuple[P, Answer]]], None]
+"""Is given Queued once for a command that parks, and then its end. What one entry says comes together."""
 
 
 class Admission:
@@ -80,88 +98,115 @@ class Admission:
         self.parked: dict[Pending, asyncio.Future[o.Outcome]] = {}
         """Those of commit() that wait for locks."""
         self._strays = Strays(replica, authority)
-        self._work_s = limits.default_deadline_ms / 1000
 
     @property
     def clock_ms(self) -> int:
         return self.replica.state.scalars.clock_ms
 
+    def patience(self, work_ms: int = 0) -> Patience:
+        """work_ms (0: the node's default) bounds the work, not the wait that was asked for."""
+        return Patience((work_ms or self.limits.default_deadline_ms) / 1000, adds_wait=True)
+
     # -- one command
 
-    async def commit(self, command: c.Command, caller: Caller, patience: Patience) -> o.Outcome:
-        """The command's outcome. Raises Refused. A caller that is cancelled has broken off."""
-        with self.unrepeatable.call() if has_own_id(command) else nullcontext():
-            return await self._outcome(self.admit(command, caller, patience), caller)
-
-    async def _outcome(self, pending: Pending, caller: Caller) -> o.Outcome:
-        ended: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
-
-        def hear(told: Sequence[Told]) -> None:
-            for _, outcome in told:
-                try:
-                    answer = self.answer(pending, outcome)
-                except Exception as fault:  # noqa: BLE001  # its caller has it; it must not reach the replica's loop
-                    _end(ended, fault)
-                    return
-                if answer is None:
-                    self.submit([pending], caller, hear)
-                elif isinstance(answer, o.Queued):
-                    self.parked[pending] = ended
-                else:
-                    _end(ended, answer)
-
-        self.submit([pending], caller, hear)
-        try:
-            return await ended
-        except asyncio.CancelledError:
-            ended.cancel()
-            self.leave(pending)
-            raise
-        finally:
-            self.parked.pop(pending, None)
-
-    # -- its steps, for those who ask for much at a time
-
-    def patience(self, command: c.Command, work_ms: int = 0) -> Patience:
-        """work_ms (0: the node's default) bounds the work, not the wait that was asked for."""
-        work_s = work_ms / 1000 if work_ms else self._work_s
-        wait_ms = command.wait_ms if type(command) is c.Acquire else 0
-        return Patience(work_s, None if wait_ms < 0 else work_s + wait_ms / 1000)
-
-    def admit(self, command: c.Command, caller: Caller, patience: Patience) -> Pending:
-        """Checks it. From now on it counts as in work: it is to be submitted. Raises Refused."""
-        if self.is_stopping:
-            raise Refused(Reason.STOPPING)
-        rule, admitted = rule_of(command), command
-        if rule.everywhere or not self.authority.is_open:
-            admitted = self.authority.admitted(caller.credential, command)
-        rule.check(command, self.limits)
-        weighs = weight(command)
-        self.allowance.take(command, rule, caller, weighs)
-        return Pending(admitted, rule, caller, patience, weighs, time.monotonic())
-
-    def submit(self, admitted: Iterable[Pending], caller: Caller, hear: Hear) -> None:
-        """To the log, together. What hear is told of each is what answer() takes."""
-        asked = [(pending.command, pending.patience) for pending in admitted]
-        self.replica.calls.submit_all(asked, hear, caller.credential, caller.key)
-
-    def answer(self, pending: Pending, outcome: o.Outcome | RaftError) -> o.Outcome | Refused | None:
-        """What its caller is told. None: nothing yet; it is to be submitted again, with the command that it has now.
-
-        Queued comes once where it parks, and then the end.
+    async def commit(self, command: c.Command, caller: Caller, patience: Patience | None = None) -> o.Outcome:
+        """The command's outcome, within the caller's own time unless told otherwise. Raises Refused. A caller that is
+        cancelled has broken off.
         """
+        patience = patience or (self.patience() if caller.timeout_s is None else Patience(caller.timeout_s))
+        with self.unrepeatable.call() if has_own_id(command) else nullcontext():
+            pending = Pending(command, weight(command), caller, time.monotonic())
+            ended: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
+            self.submit([pending], patience, partial(self._tell_one, ended))
+            try:
+                return await ended
+            except asyncio.CancelledError:
+                ended.cancel()
+                self.leave(pending)
+                raise
+            finally:
+                self.parked.pop(pending, None)
+
+    def _tell_one(self, ended: "asyncio.Future[o.Outcome]", told: Sequence[tuple[Pending, Answer]]) -> None:
+        for pending, answer in told:
+            if isinstance(answer, o.Queued):
+                self.parked[pending] = ended
+            elif ended.done():
+                pass
+            elif isinstance(answer, Exception):
+                ended.set_exception(answer)
+            else:
+                ended.set_result(answer)
+
+    # -- what one caller asks for at a time
+
+    def submit(self, asked: Sequence[P], patience: Patience, tell: Tell[P]) -> None:
+        """Checks each command, and sends those that pass to the log together. Of the others `tell` hears at once."""
+        caller, limits, authority, allowance = asked[0].caller, self.limits, self.authority, self.allowance
+        admitted: dict[int, P] = {}
+        refused: list[tuple[P, Answer]] = []
+        is_roomy = allowance.is_roomy(caller.key, sum(map(_weight_of, asked)))
+        for pending in asked:
+            command = pending.command
+            try:
+                if self.is_stopping:
+                    raise Refused(Reason.STOPPING)
+                rule = rule_of(command)
+                if rule.everywhere or not authority.is_open:
+                    pending.command = authority.admitted(caller.credential, command)
+                rule.check(command, limits)
+                if not (is_roomy and type(command) in COMMON):
+                    allowance.check(command, rule, caller)
+            except Exception as error:  # noqa: BLE001  # its caller has it; the others go on
+                refused.append(_failed(pending, error))
+            else:
+                pending.is_audited = rule.is_audited
+                admitted[command.call.number] = pending
+                if not is_roomy:  # the next one may meet a limit because of this one
+                    allowance.take(caller, [command], pending.weight)
+        if admitted:
+            if is_roomy:
+                allowance.take(caller, map(_command_of, admitted.values()), sum(map(_weight_of, admitted.values())))
+            self._send(admitted, caller, patience, tell)
+        if refused:
+            tell(refused)
+
+    def _send(self, admitted: dict[int, P], caller: Caller, patience: Patience, tell: Tell[P]) -> None:
+        """admitted: by the numbers of their calls."""
+        commands, hear = list(map(_command_of, admitted.values())), partial(self._hear, admitted, patience, tell)
+        self.replica.calls.submit_all(commands, patience, hear, caller.credential, caller.key)
+
+    def _hear(self, admitted: dict[int, P], patience: Patience, tell: Tell[P], told: Sequence[Told]) -> None:
+        answers: list[tuple[P, Answer]] = []
+        ended = 0
+        for number, outcome in told:
+            pending = admitted[number] if type(outcome) is o.Queued else admitted.pop(number)
+            if type(outcome) in _AS_THEY_ARE and not (pending.is_parked or pending.is_audited):
+                pending.outcome, ended = outcome, ended + pending.weight
+                answers.append((pending, outcome))
+            elif outcome is _TOO_OLD and self._has_young_id(pending):
+                pending.command = with_new_id(pending.command, self.replica.calls.new_call(), self.clock_ms)
+                self._send({pending.command.call.number: pending}, pending.caller, patience, tell)
+            else:
+                try:
+                    answers.append((pending, self._answer(pending, outcome)))
+                except Exception as fault:  # noqa: BLE001  # its caller has it; it must not reach the replica's loop
+                    answers.append(_failed(pending, fault))
+        if ended:
+            self.allowance.end(pending.caller.key, ended, is_parked=False)
+        if answers:
+            tell(answers)
+
+    def _answer(self, pending: Pending, outcome: o.Outcome | RaftError) -> Answer:
         caller, allowance = pending.caller, self.allowance
         if type(outcome) is o.Queued:
             if not pending.is_parked:
                 pending.is_parked = True
                 allowance.park(caller.key, pending.weight)
             return outcome
-        if outcome is _TOO_OLD and self._has_young_id(pending):
-            pending.command = with_new_id(pending.command, self.replica.calls.new_call(), self.clock_ms)
-            return None
         allowance.end(caller.key, pending.weight, is_parked=pending.is_parked)
         pending.outcome, pending.is_parked = outcome, False
-        if pending.rule.is_audited:
+        if pending.is_audited:
             audit.note(pending.command, outcome, caller.peer, caller.identity, caller.credential)
         if isinstance(outcome, RaftError) or type(outcome) is o.Refusal or type(outcome) in NO_ANSWERS:
             return _refused(pending, outcome)
@@ -209,13 +254,20 @@ class Admission:
         return has_own_id(pending.command) and time.monotonic() - pending.begun <= OWN_ID_YOUNG_S
 
 
+def _failed(pending: P, error: Exception) -> tuple[P, Answer]:
+    """It has ended: leave() has nothing to count any more."""
+    if pending.outcome is None:
+        pending.outcome = o.Withdrawn()
+    return pending, error
+
+
 def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
     """For what callers see as an error."""
     match outcome:
         case NoLeader():
             return Refused(Reason.NO_LEADER, str(outcome))
         case OutcomeUnknown():
-            return Refused(Reason.NO_ANSWER if pending.rule.reads else Reason.OUTCOME_UNKNOWN, str(outcome))
+            return Refused(Reason.NO_ANSWER if rule_of(pending.command).reads else Reason.OUTCOME_UNKNOWN, str(outcome))
         case NodeStopping():
             return Refused(Reason.WAITS_ELSEWHERE)
         case o.Refusal.TOO_OLD if has_own_id(pending.command):
@@ -229,12 +281,3 @@ def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
         case RaftError():
             raise outcome
     return Refused(NO_ANSWERS[type(outcome)])
-
-
-def _end(ended: "asyncio.Future[o.Outcome]", answer: o.Outcome | Exception) -> None:
-    if ended.done():
-        return
-    if isinstance(answer, Exception):
-        ended.set_exception(answer)
-    else:
-        ended.set_result(answer)

@@ -4,7 +4,7 @@ That is checked against what this node has applied, which lags by the commands o
 by as much as its caller may have in flight.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from time import monotonic
 from typing import Any
 
@@ -16,7 +16,7 @@ from lockd.raft.replica import Replica
 from .caller import Caller
 from .memory import Memory
 from .refusal import Refused
-from .rules import Rule
+from .rules import RULES, Rule
 from .shares import check_limit, check_share, limit_met
 
 SPAN_S = 10.0
@@ -26,6 +26,12 @@ KEPT_SPANS = int(RECORD_KEEP_MS / 1000 / SPAN_S) + 1
 
 CONNECTIONS_MIN = 1000
 """So many are kept without a look at whether they still have anything; later, twice as many as had something then."""
+
+COMMON = (c.Acquire, c.Release)
+
+_RECORDED = frozenset(kind for kind, rule in RULES.items() if rule.is_recorded)
+_PLACES_A_MARK = 1 + MARK_RANGES_MAX
+"""At most."""
 
 
 class Allowance:
@@ -41,15 +47,25 @@ class Allowance:
         self._unnamed = Unnamed()
         self._memory = Memory(limits.state_bytes_max)
 
-    def has_room(self, key: str, *, frees: bool) -> bool:
-        """Whether a caller's next call would be taken in. frees: as its rule says."""
-        return self.in_work.get(key, 0) < self._limits.calls_per_caller_max * (2 if frees else 1)
-
-    def take(self, command: c.Command, rule: Rule, caller: Caller, weight: int) -> None:
-        """For a call that begins. What frees a hold or keeps it has room of its own: twice what the others have.
-
-        Raises Refused.
+    def room(self, key: str, *, frees: bool = False) -> int:
+        """How much more weight a caller may have in work. What frees a hold or keeps it has room of its own: twice what
+        the others have.
         """
+        return self._limits.calls_per_caller_max * (2 if frees else 1) - self.in_work.get(key, 0)
+
+    def is_roomy(self, key: str, weight: int) -> bool:
+        """Whether check() would pass any COMMON commands of this weight. That is asked once for all of a message."""
+        state, limits = self._replica.state, self._limits
+        return (
+            self.in_work.get(key, 0) + weight <= limits.calls_per_caller_max
+            and self.waiting.get(key, 0) < limits.waits_per_caller_max
+            and len(state.waiters) < self._waiters_max
+            and len(state.records) + len(state.marks) * _PLACES_A_MARK < limits.records_per_caller_max
+            and self._memory.is_roomy(state)
+        )
+
+    def check(self, command: c.Command, rule: Rule, caller: Caller) -> None:
+        """Whether a call may begin. Raises Refused."""
         room = 2 if rule.frees else 1
         used, bound = self.in_work.get(caller.key, 0), room * self._limits.calls_per_caller_max
         if used >= bound:
@@ -60,11 +76,14 @@ class Allowance:
             except Refused:
                 if not self._is_on_record(command):  # such a one takes no new place
                     raise
-            if not caller.identity:
-                self._unnamed.asked(caller.key, _records(command))
         elif isinstance(command, c.Register):
             self._check_registry(command)
-        self.in_work[caller.key] = used + weight
+
+    def take(self, caller: Caller, commands: Iterable[c.Command], weight: int) -> None:
+        """For calls that begin. weight: of all of them."""
+        self.in_work[caller.key] = self.in_work.get(caller.key, 0) + weight
+        if not caller.identity and (places := _places(commands)):
+            self._unnamed.asked(caller.key, places)
 
     def park(self, key: str, weight: int) -> None:
         """A call that was in work waits for a lock from now on."""
@@ -97,7 +116,7 @@ class Allowance:
         """Who has how much is looked up where all callers together have as much as one may."""
         state, limits = self._replica.state, self._limits
         self._memory.check(command, state)
-        if len(state.records) + len(state.marks) * (1 + MARK_RANGES_MAX) >= limits.records_per_caller_max:
+        if len(state.records) + len(state.marks) * _PLACES_A_MARK >= limits.records_per_caller_max:
             self._check_records(caller, room * limits.records_per_caller_max)
         if type(command) is c.Acquire:
             if command.wait_ms:
@@ -148,10 +167,14 @@ def _drop(counts: dict[str, int], key: str, count: int) -> None:
         del counts[key]
 
 
-def _records(command: Any) -> int:
-    """How many places it may take on record: its own, and one for each range of what its client has answers to."""
-    answered = None if type(command) is c.Cancel else command.request.answered
-    return 1 + len(answered.ranges) if answered else 1
+def _places(commands: Iterable[Any]) -> int:
+    """How many they may take on record: their own, and one for each range of what their clients have answers to."""
+    places = 0
+    for command in commands:
+        if type(command) in _RECORDED:
+            answered = None if type(command) is c.Cancel else command.request.answered
+            places += 1 + len(answered.ranges) if answered else 1
+    return places
 
 
 class Unnamed:

@@ -26,7 +26,10 @@ SHA256_BYTES = 32
 
 
 def check_acquire(ask: c.Acquire, limits: Limits) -> None:
-    _check_wants(ask.wants, limits)
+    if len(ask.wants) == 1:
+        check_name(ask.wants[0].name, limits)
+    else:
+        _check_set(ask.wants, limits)
     if ask.session and ask.ttl_ms:
         raise _invalid("ttl_ms", f"is {ask.ttl_ms} beside a session_id; in a session the session's ttl counts")
     if ask.ttl_ms:
@@ -49,10 +52,7 @@ def check_acquire(ask: c.Acquire, limits: Limits) -> None:
     check_request(ask.request)
 
 
-def _check_wants(wants: tuple[c.Want, ...], limits: Limits) -> None:
-    if len(wants) == 1:
-        check_name(wants[0].name, limits)
-        return
+def _check_set(wants: tuple[c.Want, ...], limits: Limits) -> None:
     if not 0 < len(wants) <= SET_MAX:
         raise _invalid("wants", f"has {len(wants)} names; it takes 1 to {SET_MAX}")
     seen: set[str] = set()
@@ -250,7 +250,8 @@ def check_request(request: c.Request) -> None:
     harms nobody but the caller, whose late duplicate may act again once its record has gone.
     """
     key, _, not_after_ms, answered = request
-    _check_key(key)
+    if not 1 < len(key.id) <= REQUEST_ID_BYTES_MAX:
+        _check_key(key)
     if not not_after_ms:
         raise _invalid("request.not_after_ms", "is missing; it is the last clock_ms that was seen + 240000")
     if answered is not None and answered is not NOTHING:

@@ -36,17 +36,20 @@ class Memory:
         self._used = 0
         self._count_at = float("-inf")
 
-    def check(self, command: c.Command, state: State) -> None:
-        """Of a command that leaves something in the state. Raises Refused."""
-        bound = self._bytes_max
-        if not bound:
-            return
+    def is_roomy(self, state: State) -> bool:
+        """Whether the bound is so far that nothing has to be said."""
+        if not self._bytes_max:
+            return True
         now = monotonic()
         if now >= self._count_at:
             self._used, self._count_at = state.bytes, now + COUNTED_S
-        used = self._used
-        if used < WARNED_FROM * bound:
+        return self._used < WARNED_FROM * self._bytes_max
+
+    def check(self, command: c.Command, state: State) -> None:
+        """Of a command that leaves something in the state. Raises Refused."""
+        if self.is_roomy(state):
             return
+        used, bound = self._used, self._bytes_max
         detail = f"{used // _MIB} of {bound // _MIB} MiB"
         if used < bound:
             self._complaints.say("the state will soon have no room for new locks", limit=LIMIT, detail=detail)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from .unsent import Unsent
 
-STARTS_A_TURN = 64
+STARTS_A_TURN = 128
 """Of what callers ask, whoever asks and on however many connections."""
 
 BYTES_A_START = 4096
@@ -41,6 +41,15 @@ class Turns:
             return False
         self._left -= 1
         return True
+
+    @property
+    def left(self) -> int:
+        """How much more may begin now, beside what has had its turn."""
+        return 0 if self._waiting or self._left < 0 else self._left
+
+    def spend(self, starts: int) -> None:
+        """Of those that are left."""
+        self._left -= starts
 
     def charge(self, answered_bytes: int) -> None:
         """For an answer that was made at once."""

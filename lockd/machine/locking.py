@@ -7,6 +7,7 @@ from .deadlock import SearchTooLong, closing_cycle
 from .locks import NO_LOCK
 from .outcomes import (
     RELEASED,
+    Answer,
     Cancelled,
     Deadlock,
     Granted,
@@ -27,18 +28,19 @@ from .outcomes import (
 from .quotas import refused
 from .requests import is_answered, keep, known, repeated, repeated_once
 from .state import State
-from .tables import Hold, NodeKey, Record, Waiter
+from .tables import Hold, Record, Waiter
 from .turn import Turn
 
 # -- Acquire
 
 
 def acquire(turn: Turn, ask: Acquire) -> None:
-    turn.answer(ask.call, _acquire(turn, ask), ask.request.key)
+    outcome = _acquire(turn, ask)
+    turn.answers.append(Answer(ask.call, outcome, ask.request.key))
 
 
 def _acquire(turn: Turn, ask: Acquire) -> Outcome:
-    node = turn.state.nodes.get(NodeKey(ask.call.node, ask.call.life))
+    node = turn.state.nodes.get(ask.call[:2])  # type: ignore[call-overload]  # equal to its NodeKey, and quicker
     if node is None or node.ending:
         return Refusal.STALE_NODE
     before = known(turn, ask.request)
@@ -187,7 +189,8 @@ def _let_go(turn: Turn, hold: Hold, *, reason: str = "") -> int:
 
 
 def release(turn: Turn, ask: Release) -> None:
-    turn.answer(ask.call, _release(turn, ask))
+    outcome = _release(turn, ask)
+    turn.answers.append(Answer(ask.call, outcome))
 
 
 def _release(turn: Turn, ask: Release) -> Outcome:

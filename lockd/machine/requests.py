@@ -1,6 +1,6 @@
 """Request ids: a repeated command acts once, and is answered as it was."""
 
-from .commands import Answered, Counted, Key, Request, client_and_sequence
+from .commands import CLIENT, CLIENT_ID, SEQUENCE, Answered, Counted, Key, Request, from_bytes
 from .constants import MARK_RANGES_MAX
 from .marks import NOTHING, covers, newly, union
 from .outcomes import (
@@ -15,6 +15,7 @@ from .outcomes import (
     Opened,
     Outcome,
     OverQuota,
+    Queued,
     QuotaSet,
     Refusal,
     Released,
@@ -35,12 +36,13 @@ def known(turn: Turn, request: Request) -> Refusal | Record | None:
     Takes note of what the client says it has the answers of: those records go.
     """
     state, (key, asked, not_after_ms, answered) = turn.state, request
-    client, sequence = client_and_sequence(key.id)
-    if client:
-        mark = state.marks.get((key.caller, client))
-        if answered is not None and (answered != NOTHING or mark is None or mark is not turn.last_mark):
-            mark = _heed(turn, (key.caller, client), mark, answered)
-        if mark is not None and covers(mark.answered, sequence):
+    caller, id = key
+    if id[:1] == CLIENT_ID:
+        client = caller, id[CLIENT]
+        mark = state.marks.get(client)
+        if answered is not None and (mark is None or mark is not turn.last_mark or answered != NOTHING):
+            mark = _heed(turn, client, mark, answered)
+        if mark is not None and covers(mark.answered, from_bytes(id[SEQUENCE])):
             return Refusal.ANSWERED
     record = state.records.get(key)
     if record is None:
@@ -138,7 +140,7 @@ def keep(
     cycle: tuple[Link, ...] = (),
 ) -> Outcome:
     """Records what the request is answered, for as long as that can matter."""
-    name = type(outcome).__name__
-    until_ms = 0 if name in ("Granted", "Queued") else turn.kept_until_ms
-    turn.state.put_record(Record(request.key, request.asked, name, token, count, names, cycle, until_ms))
+    kind = type(outcome)
+    until_ms = 0 if kind is Granted or kind is Queued else turn.kept_until_ms
+    turn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms))
     return outcome

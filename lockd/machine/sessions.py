@@ -20,10 +20,10 @@ def _open(turn: Turn, ask: OpenSession) -> Outcome:
     before = known(turn, ask.request)
     if before is not None:
         return repeated_once(turn, before)
-    state, id = turn.state, turn.state.scalars.last_lease + 1
+    state, id = turn.state, turn.last_lease + 1
     if state.quotas and (over := refused(turn, ask.request, Counted.SESSIONS)):
         return over
-    state.set_scalars(last_lease=id)
+    turn.last_lease = id
     caller = ask.request.key.caller
     lease = Lease(
         id=id,

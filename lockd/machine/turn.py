@@ -22,29 +22,30 @@ class Turn:
         """That this entry has put."""
         self.names_left, self.waiters_left = NAMES_PER_ENTRY, WAITERS_PER_ENTRY
         """How many names of holds, and waiters, may still end in this entry."""
-        self._answers: list[Answer] = []
+        self.answers: list[Answer] = []
         self._events: list[Event] = []
         self._ended: list[Ended] = []
         self.dirty: dict[str, None] = {}
         """Names on which room was made, and that wait for serve()."""
-        self._last_token = state.scalars.last_token
-        self._revision = state.scalars.revision
+        scalars = state.scalars
+        self._revision, self._last_token, self.last_lease = scalars.revision, scalars.last_token, scalars.last_lease
+        """The state has these when the entry has been applied."""
 
     def applied(self) -> Applied:
         """To be called once, at the end."""
-        if self._events:
-            self.state.set_scalars(revision=self._revision, last_token=self._last_token)
-        return Applied(tuple(self._answers), tuple(self._events), tuple(self._ended))
+        if self._events or self.last_lease != self.state.scalars.last_lease:
+            self.state.set_scalars(revision=self._revision, last_token=self._last_token, last_lease=self.last_lease)
+        return Applied(tuple(self.answers), tuple(self._events), tuple(self._ended))
 
     # -- answers, events, records
 
     def answer(self, call: Call, outcome: Outcome, key: Key | None = None) -> None:
-        self._answers.append(Answer(call, outcome, key))
+        self.answers.append(Answer(call, outcome, key))
 
     def tell(self, what: What, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
         """token: 0 for a waiter."""
         revision = self._revision = self._revision + 1
-        event = Event(revision, what, row.wants, self.now, token, row.owner, row.session, reason, since_ms=since_ms)
+        event = Event(revision, what, row.wants, self.now, token, row.owner, row.session, reason, "", "", "", since_ms)
         self._events.append(event)
         return event
 
@@ -61,9 +62,8 @@ class Turn:
         assert token <= TOKEN_MAX, "tokens are used up"
         lease = row.session
         if not lease and row.ttl_ms:
-            lease = state.scalars.last_lease + 1
+            lease = self.last_lease = self.last_lease + 1
             state.put_lease(Lease(id=lease, deadline_ms=self.now + row.ttl_ms, ttl_ms=row.ttl_ms))
-            state.set_scalars(last_lease=lease)
         hold = Hold(
             token,
             key,
@@ -77,7 +77,8 @@ class Turn:
             self.now,
             row.lock_delay_ms,
             row.call,
-            by_name=by_name,
+            1,
+            by_name,
         )
         state.put_hold(hold)
         self.tell(GRANTED, hold, token, hold.reason, since_ms)

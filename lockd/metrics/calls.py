@@ -38,6 +38,9 @@ def label(service: ServiceDescriptor, method: str) -> str:
 
 T = TypeVar("T")
 
+Answered = tuple[str, dict[str, Any], float]
+"""A call's method, the fields of its response, and when it began, by time.monotonic()."""
+
 _OF_NOBODY = nullcontext()
 
 
@@ -65,24 +68,30 @@ class Calls:
             self.count(method, refused.reason.name)
             raise
 
-    def answered(self, method: str, fields: dict[str, Any], seconds: float) -> None:
-        """fields: of the response."""
-        outcome = fields.get("outcome", OK)
-        self.count(method, outcome, seconds)
-        if outcome != pb.TIMED_OUT and not fields.get("waited_ms"):
-            self.time(method, seconds)
+    def answered(self, calls: Iterable[Answered]) -> None:
+        """A moment ago. Those that are alike, as most of one message are, are counted together."""
+        alike: dict[tuple[str, int, float, bool], int] = {}
+        for method, fields, begun in calls:
+            kind = method, fields.get("outcome", OK), begun, not fields.get("waited_ms")
+            alike[kind] = alike.get(kind, 0) + 1
+        now = monotonic()
+        for (method, outcome, begun, is_prompt), times in alike.items():
+            self.count(method, outcome, now - begun, times)
+            if is_prompt and outcome != pb.TIMED_OUT:
+                self.time(method, now - begun, times)
 
-    def count(self, method: str, outcome: int | str, seconds: float = 0.0) -> None:
+    def count(self, method: str, outcome: int | str, seconds: float = 0.0, times: int = 1) -> None:
         """outcome: the API's number of it, or the name of what stands in for one."""
-        self._counts[method, outcome] += 1
+        self._counts[method, outcome] += times
         if self._spans:
-            self._spans.add(method, _name(outcome), seconds)
+            for _ in range(times):
+                self._spans.add(method, _name(outcome), seconds)
 
-    def time(self, method: str, seconds: float) -> None:
+    def time(self, method: str, seconds: float, times: int = 1) -> None:
         found = self.durations.get(method)
         if found is None:
             found = self.durations[method] = Distribution(SECONDS)
-        found.put(seconds)
+        found.put(seconds, times)
 
     def counts(self) -> Counter[tuple[str, str]]:
         """By method and outcome, with the names that the API gives them."""

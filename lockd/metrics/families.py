@@ -42,7 +42,7 @@ _RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
     ("leader_id", "The node that leads, if this one can reach it; else 0.", lambda replica: replica.leader or 0),
     ("leader_silence_seconds", "Since this node heard of a leader.", lambda replica: replica.news_age_ms / 1000),
     ("term", "Raft's term, which rises with each election.", lambda replica: replica.engine.term),
-    ("commit_index", "The last log entry known as committed.", lambda replica: replica.journal.getRaftCommitIndex()),
+    ("commit_index", "The last log entry known as committed.", lambda replica: replica.journal.commit),
     ("applied_index", "The last log entry that this node has applied.", lambda replica: replica.journal.applied),
     ("last_index", "The last log entry that this node has.", lambda replica: replica.journal.last),
     ("log_entries", "Log entries that this node keeps.", lambda replica: len(replica.journal)),

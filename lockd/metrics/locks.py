@@ -26,17 +26,20 @@ class Locks:
         self._templates = Templates()
 
     def note(self, events: Sequence[Event]) -> None:
-        counts, known = self._events, self._templates.known
+        """Those of one entry. What is alike, as most of them are, is counted together."""
+        known = self._templates.known
+        alike: dict[tuple[What, str, int], int] = {}
         for event in events:
-            counts[event.what] += 1
+            self._events[event.what] += 1
             if event.token:
-                times = self.waits if event.what is GRANTED else self.holds
-                for want in event.wants:
-                    template = known.get(want.name) or self._templates.of(want.name)
-                    found = times.get(template)
-                    if found is None:
-                        found = times[template] = Distribution(SECONDS)
-                    found.put((event.clock_ms - event.since_ms) / 1000)
+                for name, _ in event.wants:
+                    kind = event.what, known.get(name) or self._templates.of(name), event.clock_ms - event.since_ms
+                    alike[kind] = alike.get(kind, 0) + 1
+        for (what, template, took_ms), count in alike.items():
+            times = self.waits if what is GRANTED else self.holds
+            if template not in times:
+                times[template] = Distribution(SECONDS)
+            times[template].put(took_ms / 1000, count)
 
     def events(self) -> dict[str, int]:
         """How often each happened, by its name."""

@@ -47,10 +47,10 @@ class TimedStore:
         return self._store.view()
 
     async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
-        self._begun = perf_counter()
+        begun = self._begun = perf_counter()
         try:
             await self._store.write(batch)
-            took_s = self.writing_s
+            took_s = perf_counter() - begun
             self.durations.put(took_s)
             self._latest.append(took_s)
         finally:

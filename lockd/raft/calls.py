@@ -1,19 +1,20 @@
 """Calls that wait for their commands' answers on this node, and what is done about those whose callers have gone."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lockd.clock import Clock
-from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Withdraw
+from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Withdraw, made
 from lockd.machine.constants import RECORD_KEEP_MS, WAIT_GRACE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
 
-from . import codec
 from .errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
-from .proposals import Asked, Proposal, together
+from .proposals import Proposal, together
 
 RESEND_S = 0.7
 """A command without an answer is sent again after this time, and at once when the leader changes."""
@@ -27,6 +28,9 @@ NODE_LEASE_S = WAIT_GRACE_MS / 3000
 FORGET_S = RECORD_KEEP_MS / 1000
 """A call that ended is remembered this long: by then a late copy of its command is too old to act."""
 
+LATE_S, LATE_PART = 0.02, 0.01
+"""A deadline may come late by this time, or by this part of its own if that is less. Later calls then share it."""
+
 Done = Callable[[Outcome | RaftError], None]
 
 Told = tuple[int, Outcome | RaftError]
@@ -34,37 +38,39 @@ Told = tuple[int, Outcome | RaftError]
 
 Hear = Callable[[Sequence[Told]], None]
 
+_number_of: Callable[[Command], int] = attrgetter("call.number")
+
 
 class Patience(Struct, frozen=True, gc=False):
-    """How long a call may take, in seconds."""
+    """How long a call may take, in seconds. None: no bound."""
 
     work_s: float | None
-    parked_s: float | None = 0.0
-    """Once it has parked, from then on instead of work_s. 0: work_s goes on. None: no bound."""
+    adds_wait: bool = False
+    """Whether a call that parks gets this time anew, and the wait that it asked for on top."""
 
 
 class Deadline:
-    """Of what was submitted together, as far as it has the same time."""
+    """Of errands that have about the same one. They share a timer."""
 
-    __slots__ = ("calls", "timer")
+    __slots__ = ("at", "errands", "timer")
 
-    def __init__(self, delay_s: float, expire: "Callable[[Deadline], None]") -> None:
-        self.calls: dict[int, Parked] = {}
-        """Those that still have it."""
-        self.timer = asyncio.get_running_loop().call_later(delay_s, expire, self)
-
-    def leave(self, number: int) -> None:
-        del self.calls[number]
-        if not self.calls:
-            self.timer.cancel()
+    def __init__(self, loop: asyncio.AbstractEventLoop, delay_s: float, expire: "Callable[[Deadline], None]") -> None:
+        self.at = loop.time() + delay_s
+        self.errands: dict[Errand, None] = {}
+        self.timer = loop.call_later(delay_s, expire, self)
 
 
-class Parked(Struct, eq=False):
-    """One command on its way. It may be sent any number of times: its request id, or its nature, acts once."""
+class Errand(Struct, eq=False):
+    """Commands that one caller gave together, on their way. They may be sent any number of times: a command's request
+    id, or its nature, acts once. A command that fares otherwise than the others goes on as an errand of its own.
+    """
 
-    asked: Asked
+    commands: dict[int, Command]
+    """Those without an answer, by the numbers of their calls."""
     hear: Hear
-    parked_s: float | None = 0.0
+    patience: Patience
+    credential: str
+    lane: str
     deadline: Deadline | None = None
     is_queued: bool = False
     is_unsure: bool = False
@@ -74,11 +80,6 @@ class Parked(Struct, eq=False):
     sent_to: tuple[int, int] | None = None
     """(leader, term) that it was sent to last."""
     sent_at: float = 0.0
-    ever_sent: bool = False
-
-
-def _tell(parked: Parked, outcome: Outcome | RaftError) -> None:
-    parked.hear([(parked.asked.command.call.number, outcome)])
 
 
 def withdrawn_by(command: Command) -> Key | None:
@@ -109,10 +110,12 @@ class Calls:
     clock: Clock
     wake: Callable[[], None]
     _number: int = 0
-    _parked: dict[int, Parked] = field(default_factory=dict)
-    _unsent: dict[int, Parked] = field(default_factory=dict)
+    errands: dict[int, Errand] = field(default_factory=dict)
+    """By the number of each of their calls."""
+    _unsent: dict[Errand, None] = field(default_factory=dict)
+    _latest: Deadline | None = None
     _gone: dict[int, Gone] = field(default_factory=dict)
-    _waiting: dict[int, Parked] = field(default_factory=dict)
+    _waiting: dict[Errand, None] = field(default_factory=dict)
     """Those that are queued without a session: they need this node's lease."""
     _may_wait: bool = False
     """Whether a lock was asked for since the last turn."""
@@ -122,22 +125,22 @@ class Calls:
     _swept_for: tuple[int, int] | None = None
 
     def __len__(self) -> int:
-        return len(self._parked)
+        return len(self.errands)
 
     @property
     def in_work(self) -> int:
         """Those that wait for an answer, not for a lock."""
-        return sum(not parked.is_queued for parked in self._parked.values())
+        return sum(not errand.is_queued for errand in self.errands.values())
 
     # -- callers
 
     def new_call(self) -> Call:
         """Given out before its command is made, which bears it."""
         self._number += 1
-        return Call(self.node, self.life, self._number)
+        return made(Call, (self.node, self.life, self._number))
 
     def submit_all(
-        self, asked: Iterable[tuple[Command, Patience]], hear: Hear, credential: str = "", lane: str = ""
+        self, commands: Sequence[Command], patience: Patience, hear: Hear, credential: str = "", lane: str = ""
     ) -> None:
         """Registers commands that one caller gave together, each under a new call of its own, and sends them to the
         leader. They stay together on their way, as far as an entry has room for them.
@@ -148,28 +151,17 @@ class Calls:
         commands they are; empty for the node's own, and where nobody is asked. lane: with whom they take turns
         (proposals.py).
         """
-        deadlines: dict[float, Deadline] = {}
-        for command, patience in asked:
-            number, work_s = command.call.number, patience.work_s
-            parked = Parked(Asked(command, codec.pack(command), credential, lane), hear, patience.parked_s)
-            self._parked[number] = self._unsent[number] = parked
-            self._may_wait |= type(command) is Acquire
-            if work_s is not None:
-                deadline = deadlines.get(work_s)
-                if deadline is None:
-                    deadline = deadlines[work_s] = Deadline(work_s, self._expire)
-                deadline.calls[number] = parked
-                parked.deadline = deadline
+        numbers = list(map(_number_of, commands))
+        errand = Errand(dict(zip(numbers, commands, strict=True)), hear, patience, credential, lane)
+        self.errands.update(dict.fromkeys(numbers, errand))
+        self._unsent[errand] = None
+        self._may_wait = self._may_wait or Acquire in map(type, commands)
+        if patience.work_s is not None:
+            self._bound(errand, patience.work_s)
         self.wake()
 
     def submit(
-        self,
-        command: Command,
-        done: Done,
-        timeout_s: float | None,
-        parked_s: float | None = 0.0,
-        credential: str = "",
-        lane: str = "",
+        self, command: Command, done: Done, timeout_s: float | None, credential: str = "", lane: str = ""
     ) -> None:
         """One command: done is given what submit_all() tells of it."""
 
@@ -177,11 +169,9 @@ class Calls:
             for _, outcome in told:
                 done(outcome)
 
-        self.submit_all([(command, Patience(timeout_s, parked_s))], hear, credential, lane)
+        self.submit_all([command], Patience(timeout_s), hear, credential, lane)
 
-    async def propose(
-        self, command: Command, timeout_s: float | None, parked_s: float | None = 0.0, credential: str = ""
-    ) -> Outcome:
+    async def propose(self, command: Command, timeout_s: float | None, credential: str = "") -> Outcome:
         """Commits a command, wherever the leader is, and returns its outcome. Raises what submit's `done` is given.
 
         A caller that is cancelled has broken off.
@@ -196,7 +186,7 @@ class Calls:
             else:
                 future.set_result(outcome)
 
-        self.submit(command, done, timeout_s, parked_s, credential)
+        self.submit(command, done, timeout_s, credential)
         try:
             return await future
         except asyncio.CancelledError:
@@ -212,8 +202,8 @@ class Calls:
 
     def leave(self, call: Call, *, broke_off: bool) -> None:
         """The caller has gone: `done` is not called any more, and what it asked for without a session is withdrawn."""
-        parked = self._drop(call.number)
-        if parked and parked.ever_sent and (key := withdrawn_by(parked.asked.command)):
+        errand = self.errands.get(call.number)
+        if errand and (key := withdrawn_by(self._drop(errand, call.number))) and errand.sent_to:
             self._withdraw_later(call, key, COME_BACK_S if broke_off else 0.0)
 
     def take_back(self, command: Command) -> None:
@@ -223,100 +213,124 @@ class Calls:
 
     def send_away(self) -> None:
         """Ends the calls that wait for locks with NodeStopping. They are not withdrawn: their clients come back."""
-        for parked in [parked for parked in self._parked.values() if parked.is_queued]:
-            self._drop(parked.asked.command.call.number)
-            _tell(parked, NodeStopping("this node is stopping; ask another one with the same request id"))
+        for number, errand in [(number, errand) for number, errand in self.errands.items() if errand.is_queued]:
+            self._drop(errand, number)
+            errand.hear([(number, NodeStopping("this node is stopping; ask another one with the same request id"))])
+
+    def _drop(self, errand: Errand, number: int) -> Command:
+        del self.errands[number]
+        command = errand.commands.pop(number)
+        if not errand.commands:
+            self._end(errand)
+        return command
+
+    def _end(self, errand: Errand) -> None:
+        self._unsent.pop(errand, None)
+        self._waiting.pop(errand, None)
+        self._unbound(errand)
+
+    def _alone(self, errand: Errand, number: int) -> Errand:
+        """The errand of this call, and of no other."""
+        if len(errand.commands) == 1:
+            return errand
+        alone = self.errands[number] = replace(errand, commands={number: errand.commands.pop(number)})
+        if errand in self._unsent:
+            self._unsent[alone] = None
+        if alone.deadline:
+            alone.deadline.errands[alone] = None
+        return alone
+
+    # -- deadlines
+
+    def _bound(self, errand: Errand, seconds: float) -> None:
+        loop, deadline, late_s = asyncio.get_running_loop(), self._latest, min(LATE_S, LATE_PART * seconds)
+        if deadline is None or not 0 <= deadline.at - loop.time() - seconds <= late_s:
+            if deadline and not deadline.errands:
+                deadline.timer.cancel()
+            deadline = self._latest = Deadline(loop, seconds + late_s, self._expire)
+        deadline.errands[errand] = None
+        errand.deadline = deadline
+
+    def _unbound(self, errand: Errand) -> None:
+        deadline, errand.deadline = errand.deadline, None
+        if deadline:
+            del deadline.errands[errand]
+            if not deadline.errands and deadline is not self._latest:
+                deadline.timer.cancel()
 
     def _expire(self, deadline: Deadline) -> None:
-        for number, parked in list(deadline.calls.items()):
-            if number not in deadline.calls:
-                continue  # whoever was told before left this one, too
-            self.leave(parked.asked.command.call, broke_off=False)
-            if parked.ever_sent:
-                _tell(parked, OutcomeUnknown("no answer came in time"))
-            else:
-                _tell(parked, NoLeader("no leader was found in time"))
-
-    def _drop(self, number: int) -> Parked | None:
-        parked = self._parked.pop(number, None)
-        self._unsent.pop(number, None)
-        self._waiting.pop(number, None)
-        if parked and parked.deadline:
-            parked.deadline.leave(number)
-            parked.deadline = None
-        return parked
+        if deadline is self._latest:
+            self._latest = None
+        for errand in list(deadline.errands):
+            told: list[Told] = []
+            for number, command in list(errand.commands.items()):  # none if whoever was told before left them
+                self.leave(command.call, broke_off=False)
+                if errand.sent_to:
+                    told.append((number, OutcomeUnknown("no answer came in time")))
+                else:
+                    told.append((number, NoLeader("no leader was found in time")))
+            if told:
+                errand.hear(told)
 
     # -- answers
 
-    def is_ours(self, call: Call) -> bool:
-        return call.node == self.node and call.life == self.life
-
     def answer_all(self, answers: Sequence[Answer]) -> None:
-        """What an entry says to this node's calls, in its order."""
-        hear: Hear | None = None
+        """What an entry says to calls, in its order. Those of other nodes, and of other lives, are passed over."""
+        errands, node, life = self.errands, self.node, self.life
+        last: Errand | None = None
         told: list[Told] = []
         for answer in answers:
-            number = answer.call.number
-            parked = self._parked.get(number)
-            if told and hear and (parked is None or parked.hear != hear):
-                hear(told)  # which may leave the call that comes next
-                told, parked = [], self._parked.get(number)
-            if parked is None:
-                if isinstance(answer.outcome, Queued | Granted):
+            its_node, its_life, number = answer.call
+            if its_life != life or its_node != node:
+                continue
+            errand = errands.get(number)
+            if told and last and errand is not last:
+                last.hear(told)  # which may leave the call that comes next
+                told, errand = [], errands.get(number)
+            last, outcome = errand, answer.outcome
+            if errand is None:
+                if isinstance(outcome, Queued | Granted):
                     self._see_again(answer)
-            elif (outcome := self._settled(number, parked, answer)) is not None:
-                hear = parked.hear
+            elif type(outcome) is not Queued and type(outcome) is not Refusal:
+                self._drop(errand, number)
                 told.append((number, outcome))
-        if told and hear:
-            hear(told)
+            elif (settled := self._settled(self._alone(errand, number), answer)) is not None:
+                told.append((number, settled))
+        if told and last:
+            last.hear(told)
 
-    def _settled(self, number: int, parked: Parked, answer: Answer) -> Outcome | RaftError | None:
-        """What the caller is told; nothing: the command is sent again, or it waits as before."""
-        outcome = answer.outcome
-        if type(outcome) is Refusal:
-            return self._refused(parked, answer, outcome)
-        if type(outcome) is not Queued:
-            self._drop(number)
-            return outcome
-        parked.is_unsure = False
-        if parked.is_queued:
-            return None
-        self._note_queued(number, parked)
-        return outcome
-
-    def _refused(self, parked: Parked, answer: Answer, refusal: Refusal) -> Outcome | RaftError | None:
-        if refusal is Refusal.STALE_EPOCH:
-            self._send_again(parked)
-            return None
-        if refusal is Refusal.STALE_NODE:
-            if answer.call != self._opening:
+    def _settled(self, errand: Errand, answer: Answer) -> Outcome | RaftError | None:
+        """What the caller of an errand of one is told of Queued or a refusal. None: it is sent again, or waits on."""
+        outcome, command = answer.outcome, errand.commands[answer.call.number]
+        if type(outcome) is Queued:
+            errand.is_unsure = False
+            if errand.is_queued:
+                return None
+            self._note_queued(errand, command)
+        elif outcome is Refusal.STALE_EPOCH or outcome is Refusal.STALE_NODE:
+            if outcome is Refusal.STALE_NODE and answer.call != self._opening:
                 self._opened_at = float("-inf")
                 self._open_node()
-            self._send_again(parked)
+            self._send_again(errand)
             return None
-        if refusal is Refusal.DENIED or refusal is Refusal.UNKNOWN_CALLER:
-            return self._denied(parked, refusal)
-        self._drop(answer.call.number)
-        return refusal
+        elif outcome is Refusal.DENIED or outcome is Refusal.UNKNOWN_CALLER:
+            self.leave(command.call, broke_off=False)  # what an earlier copy of it began is undone
+            waits_on = errand.is_queued and withdrawn_by(command) is None  # in its session
+            if errand.was_skipped or waits_on:
+                return OutcomeUnknown("its caller may not do it any more; whether it was done before is not known")
+        else:
+            self._drop(errand, answer.call.number)
+        return outcome
 
-    def _denied(self, parked: Parked, refusal: Refusal) -> Refusal | RaftError:
-        """What an earlier copy of it began is undone."""
-        self.leave(parked.asked.command.call, broke_off=False)
-        in_doubt = OutcomeUnknown("its caller may not do it any more; whether it was done before is not known")
-        is_withdrawn = withdrawn_by(parked.asked.command) is not None
-        waits_on = parked.is_queued and not is_withdrawn  # in its session
-        return in_doubt if parked.was_skipped or waits_on else refusal
-
-    def _note_queued(self, number: int, parked: Parked) -> None:
-        parked.is_queued = True
-        if withdrawn_by(parked.asked.command):
-            self._waiting[number] = parked
-        if parked.parked_s != 0.0 and parked.deadline:
-            parked.deadline.leave(number)
-            parked.deadline = None
-        if parked.parked_s:
-            parked.deadline = Deadline(parked.parked_s, self._expire)
-            parked.deadline.calls[number] = parked
+    def _note_queued(self, errand: Errand, command: Command) -> None:
+        assert isinstance(command, Acquire)
+        errand.is_queued = True
+        if withdrawn_by(command):
+            self._waiting[errand] = None
+        if errand.patience.adds_wait and errand.patience.work_s is not None:
+            self._unbound(errand)
+            if command.wait_ms >= 0:
+                self._bound(errand, errand.patience.work_s + command.wait_ms / 1000)
 
     # -- whose callers have gone
 
@@ -397,37 +411,36 @@ class Calls:
 
     def send_all_again(self) -> None:
         """What became of the calls here is not known: the state came as a whole."""
-        for parked in self._parked.values():
-            parked.was_skipped |= parked.ever_sent
-            self._send_again(parked)
+        for errand in self.errands.values():
+            errand.was_skipped |= errand.sent_to is not None
+            self._send_again(errand)
         for number, gone in list(self._gone.items()):
             if not gone.is_withdrawing:
                 self._withdraw(Call(self.node, self.life, number))
 
-    def _send_again(self, parked: Parked) -> None:
-        parked.is_unsure = parked.is_queued
-        self._unsent[parked.asked.command.call.number] = parked
+    def _send_again(self, errand: Errand) -> None:
+        errand.is_unsure = errand.is_queued
+        self._unsent[errand] = None
 
     def to_send(self, leader: tuple[int, int], now: float) -> list[Proposal]:
         """What this leader has not been sent, or not answered in time; all of it counts as sent from now on.
 
         Nothing is lost on the way to this node itself, so what it leads with is sent once.
         """
-        self._sweep(leader, now)
-        if not self._unsent:
-            return []
+        if leader != self._swept_for or now - self._swept_at >= RESEND_S / 4:
+            self._sweep(leader, now)
+        found: list[Proposal] = []
         unsent, self._unsent = self._unsent, {}
-        for parked in unsent.values():
-            parked.sent_to, parked.sent_at, parked.ever_sent = leader, now, True
-        return together([parked.asked for parked in unsent.values()])
+        for errand in unsent:
+            errand.sent_to, errand.sent_at = leader, now
+            found += together(list(errand.commands.values()), errand.credential, errand.lane)
+        return found
 
     def _sweep(self, leader: tuple[int, int], now: float) -> None:
-        if leader == self._swept_for and now - self._swept_at < RESEND_S / 4:
-            return
         self._swept_for, self._swept_at = leader, now
         is_other = leader[0] != self.node
-        for number, parked in self._parked.items():
-            if parked.is_queued and not parked.is_unsure:
+        for errand in self.errands.values():
+            if errand.is_queued and not errand.is_unsure:
                 continue
-            if parked.sent_to != leader or (is_other and now - parked.sent_at >= RESEND_S):
-                self._unsent[number] = parked
+            if errand.sent_to != leader or (is_other and now - errand.sent_at >= RESEND_S):
+                self._unsent[errand] = None

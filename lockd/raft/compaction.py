@@ -15,7 +15,7 @@ HOLD_S = 60.0
 HOLD_FACTOR = 4
 """But never longer than this many times its bound."""
 
-ENTRIES_MAX, CHANGES_MAX = 128, 1024
+ENTRIES_MAX, CHANGES_MAX = 128, 2048
 """The state is stored after so many entries, or changes. A restart applies no more than that again."""
 
 

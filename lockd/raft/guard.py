@@ -61,7 +61,7 @@ def shape_append(message: Message, journal: Journal) -> Shaped:
     position that we compacted away counts as our commit index, which every leader shares (fault 14).
     Raises Diverged for a conflict at or below the commit index.
     """
-    commit = journal.getRaftCommitIndex()
+    commit = journal.commit
     prev, prev_term, entries = message["prevLogIdx"], message["prevLogTerm"], message["entries"]
     end = prev + len(entries)
     if prev > journal.last:
@@ -107,7 +107,7 @@ def _must_be_uncommitted(index: int, commit: int) -> None:
 
 def without_position(message: Message, journal: Journal) -> Message:
     """Fault 6: a message without prevLogIdx would commit our tail unvouched. It may move no commit index."""
-    return {**message, "commit_index": journal.getRaftCommitIndex()}
+    return {**message, "commit_index": journal.commit}
 
 
 def admits_acknowledgement(message: Message, *, term: int, journal: Journal) -> Message | None:
@@ -123,4 +123,4 @@ def is_late(content: object, journal: Journal) -> bool:
     """Whether it acknowledges the end of a log that is committed without it: nobody waits for that."""
     if not isinstance(content, dict) or content["type"] != "next_node_idx" or not content["success"]:
         return False
-    return bool(content["next_node_idx"] - 1 == journal.last == journal.getRaftCommitIndex())
+    return bool(content["next_node_idx"] - 1 == journal.last == journal.commit)

@@ -191,7 +191,7 @@ class Members:
         """What of it is to be handled. None: nothing."""
         content, disk, now = envelope.content, envelope.disk or peer, self._clock.monotonic()
         self._heard_at[disk] = now
-        if disk < DRAWN and envelope.term == self.engine.term:
+        if disk < DRAWN and envelope.term == self.journal.term:
             self._founders[peer] = disk
         elif self._founders.get(peer) != disk:
             self._founders.pop(peer, None)
@@ -229,7 +229,7 @@ class Members:
         if self.is_member and now - led_at < UNLED_S:
             return
         self._asked_at = now
-        commit = self.journal.getRaftCommitIndex()
+        commit = self.journal.commit
         applies = not self.is_member and self.disk not in self.roster.gone
         for peer in sorted(connected):
             self._say(peer, Ask(applies, committed=commit, committed_term=self.journal.term_of(commit)))

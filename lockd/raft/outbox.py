@@ -34,8 +34,8 @@ class Outbox:
         self._send(entries)
 
     def send(self) -> None:
-        kept, self._entries, self._kept = [*self._entries, *self._kept], [], []
-        if kept:
+        if self._entries or self._kept:
+            kept, self._entries, self._kept = [*self._entries, *self._kept], [], []
             self._send(kept)
 
     def _send(self, messages: list[tuple[int, int, Content]]) -> None:

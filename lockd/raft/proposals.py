@@ -2,7 +2,8 @@
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import compress
+from itertools import compress, repeat
+from operator import attrgetter
 
 import structlog
 from msgspec import Struct, field
@@ -40,9 +41,17 @@ FIRST, NODES = "\0first", "\0nodes"
 
 _OF_NODES: dict[type, str] = {OpenNode: FIRST, Withdraw: NODES, Barrier: NODES}
 _KEEPING = (KeepAlive, Renew)
+_APART = frozenset((*_OF_NODES, *_KEEPING))
+_call_of: Callable[[Command], Call] = attrgetter("call")
 
 ROWS_A_WEIGHT = 10
 """Rows that are read and sent."""
+
+BATCH_BYTES, BATCH_WEIGHT = 256 * 1024, 256
+"""An entry takes no more than this. What arrives meanwhile waits until it is applied, whoever asks for it."""
+
+OPEN_BYTES_MAX = 32 * 1024 * 1024
+"""Of one caller's commands that wait for the log; beyond it peers' proposals are dropped and come again."""
 
 WEIGHT_MAX, BYTES_MAX = 16, 64 * 1024
 """Of commands that stay together: a heavier one, or a longer one, goes alone. While there are other callers, one may
@@ -50,23 +59,13 @@ give as much to an entry, and no more.
 """
 
 
-class Asked(Struct, frozen=True, gc=False):
-    """A command on its way to the leader."""
-
-    command: Command
-    encoded: bytes
-    """Packed."""
-    credential: str = ""
-    """By which its caller is known; empty where nobody is asked, and for the node's own."""
-    lane: str = ""
-    """With whom it takes turns: a caller's commands with those of other callers."""
-
-
 class Proposal(Struct):
     """What one caller asked for at a time. It stays together on its way into the log."""
 
     credential: str = ""
+    """By which its caller is known; empty where nobody is asked, and for the node's own."""
     lane: str = ""
+    """With whom it takes turns: a caller's commands with those of other callers."""
     keeps: bool = False
     """These commands keep what their caller has, and go before what else that one asks for."""
     commands: list[Command] = field(default_factory=list)
@@ -77,27 +76,33 @@ class Proposal(Struct):
     """Bytes."""
 
 
-def together(asked: Iterable[Asked]) -> list[Proposal]:
-    """What was asked for at a time, put together by who asks."""
-    found: list[Proposal] = []
-    latest: dict[tuple[str, str, bool], Proposal] = {}
-    for each in asked:
-        command, encoded = each.command, each.encoded
-        kind, weighs, size = type(command), weight(command), len(encoded)
-        who = each.credential, _OF_NODES.get(kind, each.lane), kind in _KEEPING
-        proposal = latest.get(who)
-        if proposal is None or proposal.weight + weighs > WEIGHT_MAX or proposal.size + size > BYTES_MAX:
-            proposal = latest[who] = Proposal(*who)
+def together(commands: Sequence[Command], credential: str = "", lane: str = "") -> list[Proposal]:
+    """What one caller asked for at a time, packed, in pieces that stay together."""
+    encoded, weights = list(map(codec.pack, commands)), list(map(weight, commands))
+    if sum(weights) == len(weights) and _APART.isdisjoint(map(type, commands)) and sum(map(len, encoded)) <= BYTES_MAX:
+        found = []
+        for first in range(0, len(commands), WEIGHT_MAX):  # the same pieces as below, without a look at each command
+            part, packed = list(commands[first : first + WEIGHT_MAX]), encoded[first : first + WEIGHT_MAX]
+            found.append(Proposal(credential, lane, False, part, packed, len(part), sum(map(len, packed))))
+        return found
+    found = []
+    latest: dict[tuple[str, bool], Proposal] = {}
+    for command, data, weighs in zip(commands, encoded, weights, strict=True):
+        place = _OF_NODES.get(type(command), lane), type(command) in _KEEPING
+        proposal = latest.get(place)
+        if proposal is None or proposal.weight + weighs > WEIGHT_MAX or proposal.size + len(data) > BYTES_MAX:
+            proposal = latest[place] = Proposal(credential, *place)
             found.append(proposal)
         proposal.commands.append(command)
-        proposal.encoded.append(encoded)
+        proposal.encoded.append(data)
         proposal.weight += weighs
-        proposal.size += size
+        proposal.size += len(data)
     return found
 
 
-def proposed(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> Iterator[Asked]:
+def proposed(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> Iterator[Proposal]:
     """What a follower proposes, without what must not enter the log. state: what this leader has applied."""
+    by_credential: dict[str, list[Command]] = {}
     for encoded, credential in commands:
         try:
             command = codec.decode_proposal(encoded, peer)  # what cannot be applied must not enter the log
@@ -105,7 +110,9 @@ def proposed(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> 
             log.warning("proposal dropped", peer=peer, error=str(error))
             continue
         if is_in_force(state, type(command)):  # else this leader has yet to apply what is committed
-            yield Asked(command, codec.pack(command), credential, lane=credential or f"node {peer}")
+            by_credential.setdefault(credential, []).append(command)
+    for credential, asked in by_credential.items():
+        yield from together(asked, credential, lane=credential or f"node {peer}")
 
 
 def weight(command: Command) -> int:
@@ -153,12 +160,14 @@ class Commands:
     def __init__(self, judge: Judge = allow) -> None:
         """judge: what a leader asks before it takes a command; whom it refuses gets Deny in its place."""
         self._judge = judge
-        self._lanes: OrderedDict[str, deque[Proposal]] = OrderedDict()
+        self.lanes: OrderedDict[str, deque[Proposal]] = OrderedDict()
+        """Those in which something waits, in the order of their turns."""
         self._bytes: dict[str, int] = {}
         self._calls: set[Call] = set()
-        self._present: OrderedDict[str, int] = OrderedDict()
-        """When each lane had something last, in takes; those of the last PRESENT_TAKES."""
         self._takes = 0
+        self._last_lane = FIRST
+        self._last_at = self._other_at = -PRESENT_TAKES
+        """In takes: when that lane had something last, and when any other one."""
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -169,78 +178,94 @@ class Commands:
 
     def put(self, proposal: Proposal, *, is_judged: bool = True) -> None:
         """is_judged: by this node. Another one may know less."""
-        calls = [command.call for command in proposal.commands]
+        calls = list(map(_call_of, proposal.commands))
         if not self._calls.isdisjoint(calls):
             _keep(proposal, [call not in self._calls for call in calls])
             if not proposal.commands:
                 return
         if not is_judged:
             _deny(proposal, [self._judge(proposal.credential, command) for command in proposal.commands])
-        lane = self._lanes.setdefault(proposal.lane, deque())
-        if proposal.keeps:
-            lane.appendleft(proposal)
-        else:
-            lane.append(proposal)
         self._calls.update(calls)
-        self._bytes[proposal.lane] = self._bytes.get(proposal.lane, 0) + proposal.size
+        lane = proposal.lane
+        if lane not in self.lanes:
+            self.lanes[lane], self._bytes[lane] = deque((proposal,)), proposal.size
+            return
+        self._bytes[lane] += proposal.size
+        if proposal.keeps:
+            self.lanes[lane].appendleft(proposal)
+        else:
+            self.lanes[lane].append(proposal)
+
+    def put_from(self, peer: int, proposals: Iterable[Proposal]) -> None:
+        """A follower's, as far as there is room for them."""
+        for proposal in proposals:
+            if self.size(proposal.lane) > OPEN_BYTES_MAX:
+                log.warning("proposal dropped: too many wait for the log", peer=peer)
+            else:
+                self.put(proposal, is_judged=False)
 
     def take(self, bytes_max: int, weight_max: int) -> list[Proposal]:
         """As many as stay within both, at least one if there is one. Whose caller is unknown by now is denied."""
         taken: list[Proposal] = []
-        size = heavy = 0
-        shares = self._shares(weight_max)
-        while (lane := self._next(shares)) is not None:
-            proposal = self._lanes[lane][0]
+        lanes, size, heavy = self.lanes, 0, 0
+        share = self._share(weight_max)
+        if FIRST in lanes:
+            lanes.move_to_end(FIRST, last=False)
+        turns = deque(zip(lanes, repeat(share)))
+        while turns:
+            lane, left = turns.popleft()
+            proposal = lanes[lane][0]
             size, heavy = size + proposal.size, heavy + proposal.weight
             if taken and (size > bytes_max or heavy > weight_max):
                 break
             if refusal := self._judge(proposal.credential, None):
                 _deny(proposal, [refusal] * len(proposal.commands))
-            taken.append(proposal)
-            self._calls.difference_update([command.call for command in proposal.commands])
-            self._drop_first(lane)
-            shares[lane] -= proposal.weight
+            taken.append(lanes[lane].popleft())
+            self._calls.difference_update(map(_call_of, proposal.commands))
+            self._bytes[lane] -= proposal.size
+            if not lanes[lane]:
+                del lanes[lane], self._bytes[lane]
+            elif lane == FIRST:
+                turns.appendleft((lane, left))
+            else:
+                lanes.move_to_end(lane)
+                if left > proposal.weight:
+                    turns.append((lane, left - proposal.weight))
         return taken
 
-    def _shares(self, weight_max: int) -> dict[str, int]:
+    def _share(self, weight_max: int) -> int:
         """How much each lane may give to this entry."""
         self._takes += 1
-        for lane in self._lanes:
+        for lane in self.lanes:
             if lane != FIRST:
-                self._present[lane] = self._takes
-                self._present.move_to_end(lane)
-        while self._present and next(iter(self._present.values())) <= self._takes - PRESENT_TAKES:
-            self._present.popitem(last=False)
-        share = weight_max // SHARE if len(self._present) > 1 else weight_max
-        return {lane: weight_max if lane == FIRST else share for lane in self._lanes}
+                if lane != self._last_lane:
+                    self._last_lane, self._other_at = lane, self._last_at
+                self._last_at = self._takes
+        return weight_max // SHARE if self._other_at > self._takes - PRESENT_TAKES else weight_max
 
-    def _next(self, shares: dict[str, int]) -> str | None:
-        """The lane whose turn it is."""
-        if FIRST in self._lanes:
-            return FIRST
-        for lane in self._lanes:
-            if shares[lane] > 0:
-                return lane
-        return None
 
-    def _drop_first(self, lane: str) -> None:
-        proposal = self._lanes[lane].popleft()
-        self._bytes[lane] -= proposal.size
-        if self._lanes[lane]:
-            self._lanes.move_to_end(lane)
-        else:
-            del self._lanes[lane], self._bytes[lane]
+def for_the_leader(proposals: Iterable[Proposal]) -> Iterator[list[tuple[bytes, str]]]:
+    """A follower's commands as peers send them, each with its credential. A list is as much as an entry takes."""
+    commands = Commands()
+    for proposal in proposals:
+        commands.put(proposal)
+    while commands:
+        taken = commands.take(BATCH_BYTES, BATCH_WEIGHT)
+        yield [(codec.encode_command(command), each.credential) for each in taken for command in each.commands]
 
 
 def entry_of(taken: Sequence[Proposal], epoch: int, stamp_ms: int, wall_ms: int, version: int) -> tuple[bytes, Batch]:
     """What a leader closes with these: as the log has it, and as it is applied. version: the one in force."""
-    commands = tuple([command for proposal in taken for command in proposal.commands])
+    commands: list[Command] = []
+    packed: list[bytes] = []
+    for proposal in taken:
+        commands += proposal.commands
+        packed += proposal.encoded
     if version >= PACKED:
-        packed = [each for proposal in taken for each in proposal.encoded]
         data = codec.encode_packed(epoch, stamp_ms, packed, wall_ms)
     else:
         data = codec.encode_batch(epoch, stamp_ms, list(map(codec.encode_command, commands)), wall_ms)
-    return data, Batch(epoch=epoch, stamp_ms=stamp_ms, commands=commands, wall_ms=wall_ms)
+    return data, Batch(epoch=epoch, stamp_ms=stamp_ms, commands=tuple(commands), wall_ms=wall_ms)
 
 
 def _keep(proposal: Proposal, chosen: Sequence[bool]) -> None:

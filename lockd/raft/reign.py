@@ -41,6 +41,8 @@ class Reign:
 
 def is_due(state: State, stamp_ms: int) -> bool:
     """Whether time alone asks for an entry."""
+    if stamp_ms - state.scalars.clock_ms < IDLE_ENTRY_MS and not state.may_end_before(stamp_ms):
+        return False
     record_end = state.next_record_end_ms()
     if record_end is not None and stamp_ms > record_end + IDLE_ENTRY_MS:
         return True

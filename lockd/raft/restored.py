@@ -97,7 +97,7 @@ def founding_records(state: State, blank: Store, index: int, quiet_ms: int) -> d
     journal.add(NO_OP, index, term)
     journal.setCurrentTerm(term, None)
     journal.setRaftCommitIndex(index)
-    journal.set_applied(index)
+    journal.applied = index
     journal.note_state(is_stored=True)
     journal.set_restored(Restored(term, index, quiet_ms))
     for change in state.all_records():

@@ -67,7 +67,7 @@ class ClusterService:
             term=engine.term,
             epoch=scalars.epoch,
             clock_ms=scalars.clock_ms,
-            commit_index=journal.getRaftCommitIndex(),
+            commit_index=journal.commit,
             applied_index=journal.applied,
             first_log_index=journal.first,
             last_log_index=journal.last,

@@ -13,7 +13,6 @@ from lockd.access.caller import Caller
 from lockd.access.own_ids import own_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.raft.calls import Patience
 from lockd_client.proto import lockapi_pb2 as pb
 from lockd_client.proto.lockd_pb2 import LockResponse, UnlockResponse
 
@@ -29,7 +28,7 @@ class Locking:
         self._admission = admission
 
     async def IsLocked(self, message: pb.LockName, caller: Caller) -> pb.LockState:  # noqa: N802 - gRPC's name
-        outcome = await self._commit(c.IsLocked(call=self._new_call(), name=message.name), caller)
+        outcome = await self._admission.commit(c.IsLocked(call=self._new_call(), name=message.name), caller)
         assert isinstance(outcome, o.LockState)
         return pb.LockState(name=message.name, is_locked=outcome.holders_count > 0)
 
@@ -44,21 +43,17 @@ class Locking:
         call = self._new_call()
         wants = (c.Want(message.name, c.Mode.EXCLUSIVE),)
         acquire = c.Acquire(call=call, request=self._request(call, caller), wants=wants, owner=owner, by_name=True)
-        outcome = await self._commit(acquire, caller)
+        outcome = await self._admission.commit(acquire, caller)
         return LockResponse(**translate.lock_response(outcome, self._admission.clock_ms))
 
     async def Free(self, message: pb.LockName, caller: Caller) -> UnlockResponse:  # noqa: N802 - as its neighbours
         """Only what was taken by name alone, without a lease, by this caller."""
         call = self._new_call()
         release = c.Release(call=call, request=self._request(call, caller), name=message.name, by_name=True)
-        outcome = await self._commit(release, caller)
+        outcome = await self._admission.commit(release, caller)
         if isinstance(outcome, o.NotHeld) and outcome.holders:
             log.info("unlock by name refused", name=message.name, peer=caller.peer, token=outcome.holders[0].token)
         return UnlockResponse(**translate.unlock_response(outcome, self._admission.clock_ms))
-
-    async def _commit(self, command: c.Command, caller: Caller) -> o.Outcome:
-        patience = self._admission.patience(command) if caller.timeout_s is None else Patience(caller.timeout_s)
-        return await self._admission.commit(command, caller, patience)
 
     def _new_call(self) -> c.Call:
         return self._admission.replica.calls.new_call()

@@ -8,7 +8,9 @@ from msgspec import Struct
 from lockd.access import bounds
 from lockd.access.own_ids import own_request
 from lockd.machine import commands as c
+from lockd.machine.commands import made
 from lockd.machine.marks import NOTHING
+from lockd.machine.soundness import SEQUENCE_MAX
 from lockd_client.proto import lockd_pb2 as pb
 
 QuotaChange = pb.SetQuotaRequest | pb.RemoveQuotaRequest
@@ -35,12 +37,14 @@ def request(message: Identified, call: c.Call, asker: Asker) -> c.Request:
     not_after_ms = id.not_after_ms
     if not not_after_ms and not message.HasField("request"):
         return own_request(call, asker.identity, asker.clock_ms)
-    its_key, answered = key(id, asker.identity), None
-    if its_key.id[:1] == c.CLIENT_ID:
-        below, spans = id.answered_below, id.answered
-        ranges = tuple([(span.first, span.last) for span in spans]) if spans else ()
-        answered = c.Answered(below, ranges) if below or ranges else NOTHING
-    return c.Request(its_key, asked(message), not_after_ms, answered)
+    client, sequence = id.client, id.sequence
+    if len(client) != bounds.CLIENT_BYTES or not 0 < sequence <= SEQUENCE_MAX or id.id:
+        return c.Request(key(id, asker.identity), asked(message), not_after_ms)
+    below, spans, answered = id.answered_below, id.answered, NOTHING
+    if below or spans:
+        answered = c.Answered(below, tuple([(span.first, span.last) for span in spans[:]]) if spans else ())
+    its_key = made(c.Key, (asker.identity, c.CLIENT_ID + client + sequence.to_bytes(8)))
+    return made(c.Request, (its_key, asked(message), not_after_ms, answered))
 
 
 def key(id: pb.RequestId, caller: str) -> c.Key:
@@ -56,8 +60,9 @@ def asked(message: Identified) -> bytes:
     plain: Any = kind()
     plain.CopyFrom(message)
     plain.ClearField("request")
+    has_map = False  # the only thing whose order protobuf leaves open; to ask for an order takes time
     if kind is pb.LockRequest:
-        plain.attempt = 0
+        plain.attempt, has_map = 0, bool(plain.metadata)
     digest = _DIGESTS[kind].copy()
-    digest.update(plain.SerializeToString(deterministic=True))
+    digest.update(plain.SerializeToString(deterministic=True) if has_map else plain.SerializeToString())
     return digest.digest()

@@ -9,7 +9,6 @@ from google.protobuf.message import Message
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.machine.commands import Command
-from lockd.raft.calls import Patience
 
 from . import translate
 from .ids import Asker
@@ -39,8 +38,7 @@ async def answer(admission: Admission, method: Method, message: Any, caller: Cal
     command = method.command(message, admission.replica.calls.new_call(), asker)
     if method.may_be_stale and translate.is_stale(message):
         return method.response(**stale(admission, method, command, caller))
-    patience = admission.patience(command) if caller.timeout_s is None else Patience(caller.timeout_s)
-    outcome = await admission.commit(command, caller, patience)
+    outcome = await admission.commit(command, caller)
     return method.response(**method.encode(outcome, admission.clock_ms))
 
 

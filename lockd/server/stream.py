@@ -1,26 +1,26 @@
 """LockService.Stream: many operations in flight on one connection, answered as they end.
 
-No operation has a task of its own. What comes in one message goes one way together: each operation is translated and
-admitted, then all are submitted to the log at once. What an entry says to them goes back in one message. A client that
+No operation has a task of its own. What comes in one message goes one way together: all operations are translated, then
+checked, then submitted to the log. What an entry says to them goes back in one message. A client that
 reads slowly is not read from until it has caught up.
 """
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import structlog
 
-from lockd.access.admission import Admission, Pending
+from lockd.access.admission import Admission, Answer, Pending
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
 from lockd.access.room import Room
 from lockd.access.shares import Places, check_limit
-from lockd.machine.outcomes import Granted, Queued
-from lockd.metrics.calls import LEFT, OK, Calls
-from lockd.raft.calls import Told
+from lockd.machine.outcomes import Queued
+from lockd.metrics.calls import LEFT, OK, Answered, Calls
+from lockd.raft.proposals import weight
 from lockd_client.proto import lockd_pb2 as pb
 
 from . import service, translate
@@ -49,6 +49,11 @@ ROOM_S = 0.02
 
 REFUSED_A_PAUSE, REFUSED_PAUSE_S = 16, 0.05
 """So many operations that met a limit, and the stream is read on after this time: asking faster serves nobody."""
+
+
+class _Operation(Pending, kw_only=True):
+    id: int
+    method: Method
 
 
 class Streams:
@@ -120,13 +125,11 @@ class _Stream:
         self._admission, self._cluster, self.caller = admission, cluster, caller
         self._refusals, self._shared, self._calls = refusals, room, calls
         self._receive, self._send = receive, send
-        self._in_flight: dict[int, tuple[int, Method, Pending]] = {}
-        """By the number of the call: the operation's id, and what it asks for."""
-        self._ids: set[int] = set()
-        """Of those operations."""
-        self._results: list[tuple[bytes, Sequence[Pending | None]]] = []
-        """Each a StreamResponse of its own: joined, they are one with all their results. Beside it what was granted,
-        which is taken back if the results are never sent."""
+        self._in_flight: dict[int, _Operation] = {}
+        """By their ids."""
+        self._results: list[tuple[bytes, Sequence[_Operation | None]]] = []
+        """Each a StreamResponse of its own: joined, they are one with all their results. Beside it the operations that
+        it ends: their grants are taken back if the results are never sent."""
         self._unsent = 0
         """Bytes."""
         self._alarm: asyncio.Future[None] | None = None
@@ -160,14 +163,13 @@ class _Stream:
         """What is in flight, and what was answered and is not sent."""
         now = time.monotonic()
         in_flight = list(self._in_flight.values())
-        unsent = [pending for _, granted in self._results for pending in granted if pending]
+        unsent = [pending for _, ended in self._results for pending in ended if pending]
         self._in_flight.clear()
-        self._ids.clear()
         self._results.clear()
         self._shared.unsent.drop(self.caller.key, self._unsent)
         self._unsent = 0
-        for _, method, pending in in_flight:
-            self._calls.count(NAMES[method.field], LEFT, now - pending.begun)
+        for pending in in_flight:
+            self._calls.count(NAMES[pending.method.field], LEFT, now - pending.begun)
             self._admission.leave(pending)
         for pending in unsent:
             self._admission.leave(pending)
@@ -182,36 +184,30 @@ class _Stream:
     async def _read_all(self) -> None:
         try:
             while not self._is_read_to_end and (message := await self._receive()) is not None:
-                await self._begin_all(message.operations)
+                await self._begin_all(message.operations[:])
         except Exception as error:  # noqa: BLE001  # run() raises it
             self._fail(error)
         self._is_read_to_end = True
         _ring(self._alarm)
 
-    async def _begin_all(self, operations: Iterable[pb.Operation]) -> None:
+    async def _begin_all(self, operations: Sequence[pb.Operation]) -> None:
         """What came in one message: together, as far as there is room for it, and this caller's turn goes."""
-        caller, turns = self.caller, self._shared.turns
-        asker = Asker(caller.identity, caller.credential, self._admission.clock_ms)
-        admitted: list[Pending] = []
-        for operation in operations:
-            what = operation.WhichOneof("what")
-            method = BY_FIELD.get(what)
-            frees = method is not None and method.rule.frees
-            if not (self._has_room(frees=frees) and turns.take_at_once()):
-                self._submit(admitted)  # others may wait for it to end
-                admitted = []
-                await self._find_room(frees=frees)
-                await turns.take(caller.key)
-            if pending := self._begin(operation, what, method, asker):
-                admitted.append(pending)
-        self._submit(admitted)
+        turns, place = self._shared.turns, 0
+        while place < len(operations):
+            if not (self._has_room(frees=False) and turns.take_at_once()):
+                method = BY_FIELD.get(operations[place].WhichOneof("what"))
+                await self._find_room(frees=method is not None and method.rule.frees)
+                await turns.take(self.caller.key)
+            begun = self._begin(operations[place : place + 1 + turns.left])
+            turns.spend(begun - 1)
+            place += begun
 
     def _has_room(self, *, frees: bool) -> bool:
         """For an answer, and among the caller's calls in work, where what frees has more room."""
         return (
             self._unsent <= UNSENT_BYTES_MAX
             and self._refused < REFUSED_A_PAUSE
-            and self._admission.allowance.has_room(self.caller.key, frees=frees)
+            and self._admission.allowance.room(self.caller.key, frees=frees) > 0
             and self._shared.unsent.has_room(self.caller.key)
         )
 
@@ -225,101 +221,108 @@ class _Stream:
         while not self._is_read_to_end and not self._has_room(frees=frees):  # noqa: ASYNC110  # any call's end may
             await asyncio.sleep(ROOM_S)  # make room, and an event for each would cost more than looking
 
-    def _begin(self, operation: pb.Operation, what: str | None, method: Method | None, asker: Asker) -> Pending | None:
-        """Translates and admits it. None where it is answered already."""
-        id, admission, in_flight = operation.id, self._admission, self._in_flight
-        try:
-            if id in self._ids:
-                raise Refused(Reason.INVALID_ARGUMENT, f"operations.id: {id} is in flight already")
-            if method is None:
-                self._put_at_once(id, "status", self._status(id, what))
-                return None
-            message = getattr(operation, method.field)
+    def _begin(self, operations: Sequence[pb.Operation]) -> int:
+        """Translates and submits the first operation, and those after it that can go with it. Returns how many.
+
+        An operation that is answered at once, or that may meet a limit, goes with no other.
+        """
+        admission, caller, in_flight = self._admission, self.caller, self._in_flight
+        asker = Asker(caller.identity, caller.credential, admission.clock_ms)
+        new_call = admission.replica.calls.new_call
+        room = min(admission.allowance.room(caller.key), admission.limits.stream_operations_max - len(in_flight))
+        timeout_ms, now = operations[0].timeout_ms, time.monotonic()
+        asked: list[_Operation] = []
+        for operation in operations:
+            id, what = operation.id, operation.WhichOneof("what")
+            method = BY_FIELD.get(what)
+            is_usual = method is not None and not method.may_be_stale and room > 0 and id not in in_flight
+            if asked and not (is_usual and operation.timeout_ms == timeout_ms):
+                break
+            try:
+                if not is_usual and self._is_answered_here(operation, what, method, asker):
+                    return 1
+                assert method is not None
+                command = method.command(getattr(operation, method.field), new_call(), asker)
+            except Exception as error:  # noqa: BLE001  # the edge: the others in flight go on
+                if asked:
+                    break
+                self._put([self._error(id, error, what)])
+                return 1
+            pending = in_flight[id] = _Operation(command, weight(command), caller, now, id=id, method=method)
+            asked.append(pending)
+            room -= pending.weight
+        admission.submit(asked, admission.patience(timeout_ms), self._hear)
+        return len(asked)
+
+    def _is_answered_here(self, operation: pb.Operation, what: str | None, method: Method | None, asker: Asker) -> bool:
+        """Answers what takes no way through the log. Raises Refused, also for what this stream cannot take."""
+        id, admission = operation.id, self._admission
+        if id in self._in_flight:
+            raise Refused(Reason.INVALID_ARGUMENT, f"operations.id: {id} is in flight already")
+        if method is None:
+            if what != "status":
+                raise Refused(Reason.INVALID_ARGUMENT, f"operations: {id} asks for nothing that this node knows")
+            self._put_at_once(id, what, self._cluster.status(self.caller))
+            return True
+        message = getattr(operation, method.field)
+        if method.may_be_stale and translate.is_stale(message):
             command = method.command(message, admission.replica.calls.new_call(), asker)
-            if method.may_be_stale and translate.is_stale(message):
-                self._put_at_once(id, method.field, service.stale(admission, method, command, self.caller))
-                if method is LIST:
-                    self._shared.turns.use_up()  # it may have looked at thousands of names
-                return None
-            if len(in_flight) >= admission.limits.stream_operations_max:  # what frees has room for as many again
-                bound = admission.limits.stream_operations_max * (2 if method.rule.frees else 1)
-                check_limit("stream_operations_max", len(in_flight), bound)
-            pending = admission.admit(command, self.caller, admission.patience(command, operation.timeout_ms))
-        except Refused as refused:
-            self._refused += refused.reason is Reason.LIMIT_REACHED
-            self._put([self._error(id, refused, what)])
-        except Exception as error:  # the edge: the others in flight go on
-            log.exception("an operation failed", operation=what)
-            self._put([self._fault(id, error, what)])
-        else:
-            self._ids.add(id)
-            in_flight[command.call.number] = id, method, pending
-            return pending
-        return None
-
-    def _status(self, id: int, what: str | None) -> pb.StatusResponse:
-        """Raises Refused."""
-        if what != "status":
-            raise Refused(Reason.INVALID_ARGUMENT, f"operations: {id} asks for nothing that this node knows")
-        return self._cluster.status(self.caller)
-
-    def _submit(self, admitted: Sequence[Pending]) -> None:
-        if admitted:
-            self._admission.submit(admitted, self.caller, self._hear)
+            self._put_at_once(id, method.field, service.stale(admission, method, command, self.caller))
+            if method is LIST:
+                self._shared.turns.use_up()  # it may have looked at thousands of names
+            return True
+        bound = admission.limits.stream_operations_max * (2 if method.rule.frees else 1)
+        check_limit("stream_operations_max", len(self._in_flight), bound)
+        return False
 
     # -- what it is answered
 
-    def _hear(self, told: Sequence[Told]) -> None:
-        """What an entry says to operations of this stream, or that their time is over."""
+    def _hear(self, told: Sequence[tuple[_Operation, Answer]]) -> None:
+        """What an entry says to operations of this stream, or that they are refused, or that their time is over."""
         results: list[Fields] = []
-        granted: list[Pending | None] = []
-        clock_ms, now = self._admission.clock_ms, time.monotonic()
-        for call, outcome in told:
-            id, method, pending = self._in_flight.pop(call)
+        ended: list[_Operation | None] = []
+        answered: list[Answered] = []
+        clock_ms = self._admission.clock_ms
+        for pending, answer in told:
+            method, is_over = pending.method, type(answer) is not Queued
+            if is_over:
+                del self._in_flight[pending.id]
+            ended.append(pending if is_over else None)
             try:
-                answer = self._admission.answer(pending, outcome)
-                is_queued = type(answer) is Queued
-                if answer is None or is_queued:
-                    self._in_flight[pending.command.call.number] = id, method, pending
-                else:
-                    self._ids.remove(id)
-                if answer is None:
-                    self._submit([pending])
-                    continue
-                if isinstance(answer, Refused):
+                if isinstance(answer, Exception):
                     raise answer
                 fields = method.encode(answer, clock_ms)
-                if not is_queued:
-                    self._calls.answered(NAMES[method.field], fields, now - pending.begun)
-                results.append({"id": id, method.field: fields})
-            except Refused as refused:
-                results.append(self._error(id, refused, method.field))
-            except Exception as error:  # the same; and it must not reach the replica's loop
-                log.exception("an operation failed", operation=method.field)
-                results.append(self._fault(id, error, method.field))
-            granted.append(pending if type(outcome) is Granted else None)
+            except Exception as error:  # noqa: BLE001  # the same; and it must not reach the replica's loop
+                results.append(self._error(pending.id, error, method.field))
+                continue
+            results.append({"id": pending.id, method.field: fields})
+            if is_over:
+                answered.append((NAMES[method.field], fields, pending.begun))
+        self._calls.answered(answered)
         try:
-            self._put(results, granted)
+            self._put(results, ended)
         except (TypeError, ValueError):  # one of them does not fit its message: each is tried alone, and logged there
-            for result, pending_grant in zip(results, granted, strict=True):
-                self._put_alone(result, pending_grant)
+            for result, its_operation in zip(results, ended, strict=True):
+                self._put_alone(result, its_operation)
 
-    def _error(self, id: int, refused: Refused, field: str | None) -> Fields:
-        """The result of an operation that is refused."""
+    def _error(self, id: int, error: Exception, field: str | None) -> Fields:
+        """The result of an operation that is refused, or that has met a fault of ours."""
+        if isinstance(error, Refused):
+            refused = error
+            self._refused += refused.reason is Reason.LIMIT_REACHED
+            self._refusals.note(refused, self.caller.peer, self.caller.identity)
+        else:
+            log.error("an operation failed", operation=field, exc_info=error)
+            refused = Refused(Reason.INTERNAL, f"{Reason.INTERNAL.value}: {type(error).__name__}")
         self._calls.count(_name(field), refused.reason.name)
-        self._refusals.note(refused, self.caller.peer, self.caller.identity)
-        return _failed(id, refused)
+        code = number(CODES[refused.reason])
+        return {"id": id, "error": {"code": code, "reason": refused.reason.name, "message": str(refused)}}
 
-    def _fault(self, id: int, error: Exception, field: str | None) -> Fields:
-        self._calls.count(_name(field), Reason.INTERNAL.name)
-        return _failed(id, Refused(Reason.INTERNAL, f"{Reason.INTERNAL.value}: {type(error).__name__}"))
-
-    def _put_alone(self, result: Fields, granted: Pending | None) -> None:
+    def _put_alone(self, result: Fields, ended: _Operation | None) -> None:
         try:
-            self._put([result], [granted])
-        except Exception as error:  # the same
-            log.exception("an operation failed", operation=list(result)[-1])
-            self._put([self._fault(result["id"], error, list(result)[-1])])
+            self._put([result], [ended])
+        except Exception as error:  # noqa: BLE001  # the same
+            self._put([self._error(result["id"], error, list(result)[-1])])
 
     def _put_at_once(self, id: int, field: str, answer: Any) -> None:
         """An answer that took no way through the log."""
@@ -328,19 +331,17 @@ class _Stream:
         self._calls.count(_name(field), OK)
         self._shared.turns.charge(self._unsent - before)
 
-    def _put(self, results: Sequence[Fields], granted: Sequence[Pending | None] = ()) -> None:
-        """granted: beside each result what was granted by it."""
-        if not results:
-            return
+    def _put(self, results: Sequence[Fields], ended: Sequence[_Operation | None] = ()) -> None:
+        """ended: beside each result the operation that it ends."""
         data = pb.StreamResponse(results=results).SerializeToString()
         if len(data) > MESSAGE_BYTES_MAX and len(results) > 1:
             half = len(results) // 2
-            self._put(results[:half], granted[:half])
-            self._put(results[half:], granted[half:])
+            self._put(results[:half], ended[:half])
+            self._put(results[half:], ended[half:])
             return
         if not self._results:
             _ring(self._alarm)
-        self._results.append((data, granted))
+        self._results.append((data, ended))
         self._unsent += len(data)
         self._shared.unsent.add(self.caller.key, len(data))
 
@@ -366,21 +367,22 @@ class _Stream:
         if isinstance(self._failure, Refused) and self._failure.reason is Reason.STOPPING:
             return False
         if isinstance(self._failure, Refused) and self._failure.reason is Reason.RECONNECT:
-            return all(pending.is_parked for _, _, pending in self._in_flight.values())
+            return all(pending.is_parked for pending in self._in_flight.values())
         return self._failure is not None
 
     def _take(self) -> bytes:
         """The next message. What is in it counts as delivered from now on."""
-        taken = size = 0
-        for data, _ in self._results:
-            if taken and size + len(data) > MESSAGE_BYTES_MAX:
+        results, size = self._results, 0
+        parts: list[bytes] = []
+        for data, _ in results:
+            if parts and size + len(data) > MESSAGE_BYTES_MAX:
                 break
-            taken, size = taken + 1, size + len(data)
-        message = b"".join([data for data, _ in self._results[:taken]]) + self._leader_part()
-        del self._results[:taken]
+            parts.append(data)
+            size += len(data)
+        del results[: len(parts)]
         self._unsent -= size
         self._shared.unsent.drop(self.caller.key, size)
-        return message
+        return b"".join(parts) + self._leader_part()
 
     def _leader_part(self) -> bytes:
         address = self._cluster.leader_address
@@ -392,11 +394,6 @@ class _Stream:
 def _ring(alarm: "asyncio.Future[None] | None") -> None:
     if alarm is not None and not alarm.done():
         alarm.set_result(None)
-
-
-def _failed(id: int, refused: Refused) -> Fields:
-    code = number(CODES[refused.reason])
-    return {"id": id, "error": {"code": code, "reason": refused.reason.name, "message": str(refused)}}
 
 
 def _name(field: str | None) -> str:

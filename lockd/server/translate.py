@@ -62,7 +62,8 @@ def acquire(message: pb.LockRequest, call: c.Call, asker: Asker) -> c.Acquire:
 def _wants(message: pb.LockRequest) -> tuple[c.Want, ...]:
     wants = message.wants
     if not wants:
-        return (c.Want(message.name, _one_of(_MODES, "mode", message.mode)),)
+        mode = message.mode
+        return (c.made(c.Want, (message.name, _one_of(_MODES, "mode", mode) if mode else _MODES[0])),)
     if message.name or message.mode:
         raise Refused(Reason.INVALID_ARGUMENT, "wants stands beside name and mode; a request has one of them")
     return tuple([c.Want(want.name, _one_of(_MODES, "mode", want.mode)) for want in wants])

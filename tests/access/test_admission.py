@@ -1,5 +1,6 @@
 """Admission: limits, audit, and answers that do not guess."""
 
+import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -7,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from lockd.access.admission import NO_ANSWERS, REFUSALS, Admission
+from lockd.access.admission import NO_ANSWERS, REFUSALS, Admission, Answer, Pending
 from lockd.access.authority import Authority
 from lockd.access.caller import Caller
 from lockd.access.own_ids import own_request
@@ -16,7 +17,7 @@ from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.state import State
-from lockd.raft.calls import Patience, Told
+from lockd.raft.calls import Patience
 from tests.engine.cluster import Cluster
 
 CALLER = Caller("peer", 1.0)
@@ -275,17 +276,11 @@ def test_an_id_of_the_nodes_own_survives_a_clock_that_lies_behind():
     admission = asker.admission
 
     async def commit() -> None:
-        pending = admission.admit(asker.with_old_id("in a message"), CALLER, Patience(1.0))
+        def tell(told: Sequence[tuple[Pending, Answer]]) -> None:
+            ((_, ended["in a message"]),) = told
 
-        def hear(told: Sequence[Told]) -> None:
-            ((_, outcome),) = told
-            answer = admission.answer(pending, outcome)
-            if answer is None:
-                admission.submit([pending], CALLER, hear)
-            else:
-                ended["in a message"] = answer
-
-        admission.submit([pending], CALLER, hear)
+        pending = Pending(asker.with_old_id("in a message"), 1, CALLER, time.monotonic())
+        admission.submit([pending], Patience(1.0), tell)
         ended["alone"] = await admission.commit(asker.with_old_id("alone"), CALLER, Patience(1.0))
 
     asker.leader.process.call(lambda: asker.leader.process.start(commit()))

@@ -190,6 +190,7 @@ class Ours:
         for _ in range(times):
             self._clock.go(0.001)
             self.engine.tick()
+            self.engine.apply()
 
     def wins(self, *voters: int) -> None:
         self._clock.go(5.0)
@@ -202,6 +203,7 @@ class Ours:
         return [(peer, message) for peer, _, message in sent]
 
     def writes(self) -> None:
+        self.journal.note_state(is_stored=True)
         asyncio.run(self.store.write(self.batch.take()))
 
     def records(self) -> dict[bytes, bytes]:

@@ -76,10 +76,11 @@ def test_a_call_that_was_queued_is_sent_until_it_is_known_what_became_of_it(clus
     assert isinstance(done[0], Queued)
     leader = (cluster.leader.id, cluster.leader.replica.engine.term)
     calls.send_all_again()
-    (queued,) = calls._parked.values()
+    (queued,) = calls.errands.values()
     assert queued.is_queued
-    assert [one.commands for one in calls.to_send(leader, 1000.0)] == [[queued.asked.command]]
-    assert [one.commands for one in calls.to_send(leader, 1001.0)] == [[queued.asked.command]]  # the first was lost
+    (command,) = queued.commands.values()
+    assert [one.commands for one in calls.to_send(leader, 1000.0)] == [[command]]
+    assert [one.commands for one in calls.to_send(leader, 1001.0)] == [[command]]  # the first was lost
 
 
 def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster):
@@ -88,7 +89,7 @@ def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster
     for number in range(5):
         start(follower, number)
         cluster.run(4.0)
-    asked = [parked.asked.command for parked in follower.replica.calls._parked.values()]
+    asked = [errand.commands[number] for number, errand in follower.replica.calls.errands.items()]
     assert len([command for command in asked if isinstance(command, c.OpenNode)]) == 1
 
 
@@ -112,5 +113,4 @@ def test_what_is_asked_together_is_answered_together(cluster: Cluster):
 
 def ask_together(node: Member, heard: list[Sequence[Told]], locks: range) -> None:
     calls = node.replica.calls
-    asked = [(acquire(calls.new_call(), lock), Patience(WORK_S)) for lock in locks]
-    calls.submit_all(asked, heard.append)
+    calls.submit_all([acquire(calls.new_call(), lock) for lock in locks], Patience(WORK_S), heard.append)

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from lockd.raft.envelopes import Content, Envelope
-from lockd.raft.replica import TICK_S
+from lockd.raft.pace import TICK_S
 from tests.engine.cluster import HOP_S, WRITE_S, Cluster
 
 HANDFUL = 4 * (HOP_S + WRITE_S)
@@ -81,8 +81,22 @@ def test_the_others_hear_when_nothing_more_comes(cluster: Cluster):
     assert len(seen) <= 2, "who has heard it is not told again"
 
 
-def test_a_follower_acknowledges_before_it_applies(cluster: Cluster):
+def test_a_follower_applies_small_entries_together_and_within_a_tick(cluster: Cluster):
+    leader, follower = cluster.leader, cluster.followers[0].replica
+    committed_at: dict[int, float] = {}
+    lags = []
+    for number in range(10, 110):
+        cluster.do(range(number, number + 1), through=leader)
+        committed_at.setdefault(follower.journal.commit, cluster.world.now)
+        waiting = [at for index, at in committed_at.items() if index > follower.journal.applied]
+        assert cluster.world.now - min(waiting, default=cluster.world.now) <= TICK_S
+        lags.append(len(waiting))
+    assert max(lags) > 2
+
+
+def test_a_follower_acknowledges_before_it_applies(cluster: Cluster, monkeypatch: pytest.MonkeyPatch):
     """The next entry waits for the one, and for nobody's other."""
+    monkeypatch.setattr("lockd.raft.replica.SMALL_BYTES", 0)
     leader, follower = cluster.leader, cluster.followers[0]
     seen: list[tuple[int, int]] = []
 

@@ -38,7 +38,7 @@ def court(cluster: Cluster) -> Court:
 def open_session(member: Member) -> "asyncio.Task[Any]":
     request = c.Request(c.Key("eve", c.FREE_ID + b"session"), b"asked", 240_000)
     ask = c.OpenSession(call=member.replica.calls.new_call(), request=request, ttl_ms=60_000)
-    return member.process.start(member.replica.calls.propose(ask, None, None, "token:1"))
+    return member.process.start(member.replica.calls.propose(ask, None, "token:1"))
 
 
 def asking(member: Member, number: int, wait_ms: int = 0, session: int = 0) -> c.Acquire:
@@ -49,7 +49,7 @@ def asking(member: Member, number: int, wait_ms: int = 0, session: int = 0) -> c
 
 
 def start(member: Member, number: int, wait_ms: int = 0) -> "asyncio.Task[Any]":
-    return member.process.start(member.replica.calls.propose(asking(member, number, wait_ms), None, None, "token:1"))
+    return member.process.start(member.replica.calls.propose(asking(member, number, wait_ms), None, "token:1"))
 
 
 def ended(cluster: Cluster, task: "asyncio.Task[Any]") -> Any:
@@ -61,7 +61,7 @@ def wait_in_line(cluster: Cluster, member: Member) -> list[Any]:
     """Behind a hold. What the call is told."""
     told: list[Any] = []
     assert isinstance(ended(cluster, start(cluster.leader, 1)), Granted)
-    member.process.call(lambda: member.replica.calls.submit(asking(member, 2, -1), told.append, None, None, "token:1"))
+    member.process.call(lambda: member.replica.calls.submit(asking(member, 2, -1), told.append, None, "token:1"))
     cluster.until(lambda: told)
     assert isinstance(told[0], Queued)
     return told
@@ -109,10 +109,10 @@ def test_a_denial_of_a_wait_in_a_session_does_not_say_that_nothing_was_done(clus
     assert isinstance(ended(cluster, start(cluster.leader, 1)), Granted)
     told: list[Any] = []
     waits = asking(follower, 2, -1, session=opened.session)
-    follower.process.call(lambda: follower.replica.calls.submit(waits, told.append, None, None, "token:1"))
+    follower.process.call(lambda: follower.replica.calls.submit(waits, told.append, None, "token:1"))
     cluster.until(lambda: told)
     court.shut_out.add("token:1")
-    (parked,) = follower.replica.calls._parked.values()
+    (parked,) = follower.replica.calls.errands.values()
     follower.process.call(lambda: follower.replica.calls._send_again(parked))
     cluster.until(lambda: len(told) == 2)
     assert isinstance(told[1], OutcomeUnknown)

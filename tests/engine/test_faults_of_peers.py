@@ -407,5 +407,5 @@ def test_14_small_entries_that_take_long_are_applied_in_parts_too(clock: HandClo
     monkeypatch.setattr(ours.engine, "_apply", lambda *_: clock.go(0.6 * engine.APPLY_S_PER_TICK))
     ours.receives(2, append(1, 1, 0, entries(2, 20, 1), commit=20))
     for applied in (3, 5, 7):
-        ours.engine.tick()
+        ours.engine.apply()
         assert ours.engine.journal.applied == applied

@@ -25,6 +25,7 @@ class Kept:
         self.journal = Journal(self.store, self.batch)
 
     def write(self) -> None:
+        self.journal.note_state(is_stored=True)
         asyncio.run(self.store.write(self.batch.take()))
 
     def reloaded(self) -> Journal:
@@ -38,7 +39,7 @@ def three() -> Kept:
     for index, term in ((1, 0), (2, 1), (3, 1)):
         kept.journal.add(b"\x00%d" % index, index, term)
     kept.journal.setRaftCommitIndex(2)
-    kept.journal.set_applied(2)
+    kept.journal.applied = 2
     kept.write()
     return kept
 
@@ -88,13 +89,13 @@ def test_it_does_as_the_librarys_journal_does_and_a_reload_is_what_memory_was(st
             case "to":
                 twins.do("deleteEntriesTo", min(number, len(twins.plain) - 1))
                 twins.ours.setRaftCommitIndex(max(twins.ours.getRaftCommitIndex(), twins.ours.first))
-                twins.ours.set_applied(twins.ours.getRaftCommitIndex())
+                twins.ours.applied = twins.ours.getRaftCommitIndex()
             case "clear":
                 start = twins.plain[-1][1]
                 twins.do("clear")
                 twins.do("add", b"\x01", start + number, term)
                 twins.ours.setRaftCommitIndex(start + number)
-                twins.ours.set_applied(start + number)
+                twins.ours.applied = start + number
             case "vote":
                 term += number
                 twins.do("setCurrentTerm", term, number or None)
@@ -102,7 +103,7 @@ def test_it_does_as_the_librarys_journal_does_and_a_reload_is_what_memory_was(st
                 twins.kept.write()
         committed = min(twins.ours.getRaftCommitIndex(), twins.ours.last)
         twins.ours.setRaftCommitIndex(committed)
-        twins.ours.set_applied(max(twins.ours.first, min(twins.ours.applied, committed)))
+        twins.ours.applied = max(twins.ours.first, min(twins.ours.applied, committed))
         twins.compare()
     twins.kept.write()
     again, ours = twins.kept.reloaded(), twins.ours
@@ -116,7 +117,7 @@ def test_what_a_promise_depends_on_is_urgent():
     """An entry, a cut and a vote ask for a sync; the commit and applied indices can be had again from the log."""
     kept = three()
     kept.journal.setRaftCommitIndex(3)
-    kept.journal.set_applied(3)
+    kept.journal.applied = 3
     assert not kept.batch.urgent
     for change in (
         lambda: kept.journal.add(b"\x00", 4, 1),

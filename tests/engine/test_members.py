@@ -141,8 +141,9 @@ def test_who_was_let_in_and_crashes_before_it_has_noted_that_goes_on():
 def test_who_looks_for_members_and_is_let_in_meanwhile_does_not_rejoin_by_its_number():
     cluster = grown()
     member = cluster.followers[0]
+    cluster.settle()
     before = member.replica.members.roster
-    member.process.start(member.replica._entering._catch_up(highest_term=0))
+    member.process.start(member.replica.entering._catch_up(highest_term=0))
     cluster.run(1.0)
     assert member.replica.members.roster == before
 

@@ -5,6 +5,7 @@ import pytest
 from lockd.machine import commands as c
 from lockd.machine.constants import RECORD_KEEP_MS
 from lockd.machine.outcomes import HeldByOther, Refusal
+from lockd.machine.state import State
 from lockd.raft import codec
 from lockd.raft.proposals import (
     BYTES_MAX,
@@ -12,12 +13,12 @@ from lockd.raft.proposals import (
     NODES,
     PRESENT_TAKES,
     WEIGHT_MAX,
-    Asked,
     Commands,
     Proposal,
     together,
     weight,
 )
+from lockd.raft.proposals import proposed as from_follower
 from tests.engine.cluster import Cluster
 
 
@@ -80,7 +81,7 @@ def proposed(number: int, encoded: bytes, lane: str = "", *, weight: int = 1) ->
 
 
 def of_eve(command: c.Command) -> Proposal:
-    (proposal,) = together([Asked(command, codec.pack(command), "eve")])
+    (proposal,) = together([command], "eve")
     return proposal
 
 
@@ -141,7 +142,7 @@ def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands(
         c.Renew(call=c.Call(1, 1, 4), caller="ann", token=1, ttl_ms=5_000),
     ]
     commands = Commands()
-    for each in together([Asked(command, codec.pack(command), "", "ann") for command in asked]):
+    for each in together(asked, "", "ann"):
         commands.put(each)
     taken = [codec.unpack(each).call.number for each in encoded(commands.take(10**6, weight_max=1000))]
     assert sorted(taken[:2]) == [2, 4]
@@ -149,26 +150,35 @@ def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands(
 
 
 def test_what_was_asked_for_at_a_time_stays_together():
-    """Until it is as heavy, or as long, as one piece may be; and each caller's by itself."""
+    """Until it is as heavy, or as long, as one piece may be."""
     locks = [c.IsLocked(call=c.Call(1, 1, number), name="a") for number in range(WEIGHT_MAX + 1)]
-    asked = [Asked(command, b"x", "token:1", "ann") for command in locks]
-    asked.insert(1, Asked(locks[0], b"x", "token:2", "bob"))
-    assert [(each.lane, len(each.commands), each.weight) for each in together(asked)] == [
+    pieces = together(locks, "token:1", "ann")
+    assert [(each.lane, len(each.commands), each.weight) for each in pieces] == [
         ("ann", WEIGHT_MAX, WEIGHT_MAX),
-        ("bob", 1, 1),
         ("ann", 1, 1),
     ]
-    long = [Asked(command, bytes(BYTES_MAX // 2), "token:1", "ann") for command in locks[:3]]
-    assert [len(each.commands) for each in together(long)] == [2, 1]
+    kept = c.KeepAlive(call=c.Call(1, 1, 99), caller="ann", session=1)
+    assert together([*locks, kept], "token:1", "ann")[:-1] == pieces, "the same where each command is looked at"
+    long = [c.IsLocked(call=command.call, name="a" * (BYTES_MAX // 2 - 20)) for command in locks[:3]]
+    assert [len(each.commands) for each in together(long, "token:1", "ann")] == [2, 1]
+
+
+def test_what_a_follower_proposes_stays_together_for_each_caller():
+    asked = [(c.IsLocked(call=c.Call(2, 1, number), name="a"), who) for number, who in enumerate(["ann", "bob", "ann"])]
+    found = from_follower([(codec.encode_command(command), who) for command, who in asked], 2, State())
+    assert [(each.lane, [command.call.number for command in each.commands]) for each in found] == [
+        ("ann", [0, 2]),
+        ("bob", [1]),
+    ]
 
 
 def test_a_piece_of_which_some_waits_already_adds_the_rest():
     commands = Commands()
-    asked = [Asked(c.IsLocked(call=c.Call(1, 1, number), name="a"), b"%d" % number) for number in range(4)]
+    asked = [c.IsLocked(call=c.Call(1, 1, number), name="a") for number in range(4)]
     for part in (asked[:2], asked[1:], asked):
         for each in together(part):
             commands.put(each)
-    assert encoded(commands.take(10**6, weight_max=1000)) == [b"0", b"1", b"2", b"3"]
+    assert list(map(codec.unpack, encoded(commands.take(10**6, weight_max=1000)))) == asked
 
 
 def test_a_caller_fills_an_entry_only_while_it_is_the_only_one():
@@ -242,5 +252,5 @@ def test_what_reads_much_weighs_much(command, expected):
     ],
 )
 def test_what_a_node_does_for_those_who_left_takes_turns_with_callers(command, lane):
-    (proposal,) = together([Asked(command, b"encoded", "token:1", "token:1")])
+    (proposal,) = together([command], "token:1", "token:1")
     assert proposal.lane == lane

@@ -8,8 +8,11 @@ from lockd.machine import sorted_set
 from lockd.machine.bounds import NEVER, Bounds
 
 
-def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: pytest.MonkeyPatch):
+@pytest.mark.parametrize("looks_every", [1, 97])
+def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: pytest.MonkeyPatch, looks_every: int):
+    """To look at the first one sorts all in. Who seldom looks has keys of both kinds."""
     monkeypatch.setattr(sorted_set, "PART", 2)
+    monkeypatch.setattr("lockd.machine.bounds.UNSORTED_MAX", 5)
     chance, bounds, plain = random.Random(1), Bounds[int](), dict[int, int]()
     for clock in range(3_000):
         key = chance.randrange(60)
@@ -24,4 +27,7 @@ def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: p
             bounds.drop(due)
             del plain[due]
         assert bounds.due(clock) is None
-        assert bounds.first == min(plain.values(), default=NEVER)
+        assert bounds.floor <= min(plain.values(), default=NEVER)
+        assert len(bounds) == len(plain)
+        if clock % looks_every == 0:
+            assert bounds.first == min(plain.values(), default=NEVER)

@@ -153,10 +153,9 @@ def test_a_change_is_told_once_and_as_it_is_now(busy):
     assert state.take_changes() == []
 
 
-def test_what_came_and_went_in_one_entry_is_told_as_gone(replica):
+def test_what_came_and_went_in_one_entry_is_not_told(replica):
     replica.run(acquire("1", "jobs", ttl_ms=5_000), release("2", 1))
-    gone = {(change.table, change.key) for change in replica.changes if change.value is None}
-    assert gone == {("holds", 1), ("leases", 1)}
+    assert {change.table for change in replica.changes} == {"scalars", "records"}
 
 
 def test_a_store_that_hears_now_and_then_need_not_hear_of_what_came_and_went(replica):
@@ -169,7 +168,7 @@ def test_a_store_that_hears_now_and_then_need_not_hear_of_what_came_and_went(rep
     run(acquire("1", "jobs", ttl_ms=5_000))
     run(release("2", 2), release("3", 1), acquire("4", "jobs"))
     run(c.Cancel(call=CALL, key=free_key("5")))
-    told = replica.state.take_changes(lasting=True)
+    told = replica.state.take_changes()
     assert {(change.table, change.key) for change in told if change.value is None} == {("holds", 1)}
     for key, value in map(codec.encode_change, told):
         if value is None:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -363,13 +364,14 @@ def test_a_message_of_many_operations_leaves_others_their_turns():
     class Roomy:
         limits, authority = Limits(), Authority(None, State)
         clock_ms = 0
+        replica = SimpleNamespace(calls=SimpleNamespace(new_call=None))
 
         @property
         def allowance(self) -> "Roomy":
             return self
 
-        def has_room(self, key: str, *, frees: bool) -> bool:
-            return True
+        def room(self, key: str, *, frees: bool = False) -> int:
+            return count
 
     async def run() -> None:
         nonlocal turns
