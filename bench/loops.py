@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import psutil
+from msgspec import Struct
 
 from bench.services import Service, Taker
 
@@ -19,9 +20,11 @@ WARM_UP_PAIRS = 35
 OWN_NAMES = 8
 
 
-@dataclass(frozen=True)
-class Pair:
-    """One lock that was taken and released: when each of it was over. turn: how many the same task took before."""
+class Pair(Struct, frozen=True, gc=False):
+    """One lock that was taken and released: when each of it was over. turn: how many the same task took before.
+
+    The garbage collector passes these over: its passes over all that was measured so far would be measured, too.
+    """
 
     turn: int
     asked: float

@@ -33,6 +33,10 @@ class News:
         self._kept: deque[_Item] = deque()
         """In the order of the log."""
 
+    @property
+    def is_waiting(self) -> bool:
+        return bool(self._kept)
+
     def note(self, index: int, applied: Applied, revision: int) -> None:
         if applied.answers or applied.events:
             self._kept.append(_Item(index, applied.answers, applied.events, revision))

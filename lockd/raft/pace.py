@@ -9,6 +9,9 @@ from lockd.clock import Clock
 TICK_S = 0.02
 """A node looks after everything this often: elections and heartbeats are late by at most this."""
 
+GATHER_TURNS = 4
+"""Of the loop. So many a leader lets pass between answering an entry and closing the next, if commands wait already."""
+
 
 class Pace:
     """A quick turn moves commands and entries on, and nothing else. A full turn looks after everything."""
@@ -23,7 +26,7 @@ class Pace:
         """If the next turn comes later than this, the node has stood still since then."""
         self.stood_still_s = 0.0
         """Before the present turn."""
-        self._wants_full = True
+        self._wants_full, self._gathers = True, 0
         self._busy_at = clock.monotonic()
         self._alarm: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle
@@ -47,6 +50,14 @@ class Pace:
         if not is_full:
             self._busy_at = now
         return is_full
+
+    def gathers(self, *, has_answers: bool) -> bool:
+        """Whether the next entry waits for another turn. Meanwhile the answers leave, which would wait for its write,
+        and what has arrived is read. So a busy leader makes fewer entries, and no timer is waited for.
+        """
+        self._gathers = GATHER_TURNS if has_answers else max(0, self._gathers - 1)
+        self.is_woken |= self._gathers > 0
+        return self._gathers > 0
 
     def rest(self, loop: asyncio.AbstractEventLoop) -> "asyncio.Future[None]":
         """Done when another turn is wanted."""
