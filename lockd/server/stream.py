@@ -224,7 +224,7 @@ class _Stream:
     def _begin(self, operations: Sequence[pb.Operation]) -> int:
         """Translates and submits the first operation, and those after it that can go with it. Returns how many.
 
-        An operation that is answered at once, or that may meet a limit, goes with no other.
+        Where an operation is answered at once, or may meet a limit, those before it go first.
         """
         admission, caller, in_flight = self._admission, self.caller, self._in_flight
         asker = Asker(caller.identity, caller.credential, admission.clock_ms)
@@ -235,14 +235,15 @@ class _Stream:
         for operation in operations:
             id, what = operation.id, operation.WhichOneof("what")
             method = BY_FIELD.get(what)
-            is_usual = method is not None and not method.may_be_stale and room > 0 and id not in in_flight
+            message = getattr(operation, method.field) if method else None
+            is_usual = room > 0 and id not in in_flight and _goes_to_the_log(method, message)
             if asked and not (is_usual and operation.timeout_ms == timeout_ms):
                 break
             try:
                 if not is_usual and self._is_answered_here(operation, what, method, asker):
                     return 1
                 assert method is not None
-                command = method.command(getattr(operation, method.field), new_call(), asker)
+                command = method.command(message, new_call(), asker)
             except Exception as error:  # noqa: BLE001  # the edge: the others in flight go on
                 if asked:
                     break
@@ -389,6 +390,10 @@ class _Stream:
         if address != self._leader[0]:
             self._leader = (address, pb.StreamResponse(leader_address=address).SerializeToString())
         return self._leader[1]
+
+
+def _goes_to_the_log(method: Method | None, message: Any) -> bool:
+    return method is not None and not (method.may_be_stale and message.consistency)
 
 
 def _ring(alarm: "asyncio.Future[None] | None") -> None:
