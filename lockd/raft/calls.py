@@ -214,8 +214,9 @@ class Calls:
     def send_away(self) -> None:
         """Ends the calls that wait for locks with NodeStopping. They are not withdrawn: their clients come back."""
         for number, errand in [(number, errand) for number, errand in self.errands.items() if errand.is_queued]:
-            self._drop(errand, number)
-            errand.hear([(number, NodeStopping("this node is stopping; ask another one with the same request id"))])
+            if errand.commands:  # else whoever was told before left this one, too
+                self._drop(errand, number)
+                errand.hear([(number, NodeStopping("this node is stopping; ask another one with the same request id"))])
 
     def _drop(self, errand: Errand, number: int) -> Command:
         del self.errands[number]

@@ -1,10 +1,13 @@
 """Followers that answer late (fault 20 of docs/engine.md), and disks that take their time."""
 
+import itertools
+
 import pytest
 
 from lockd.machine.outcomes import Granted
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.guard import Message
+from lockd.raft.pace import TICK_S
 from lockd.raft.snapshot import stored_state
 from tests.engine.cluster import Cluster, Member
 from tests.engine.rig import HandClock, Ours, Plain, acknowledgement
@@ -93,3 +96,49 @@ def test_a_backup_that_is_asked_for_during_a_write_has_all_that_is_applied():
     cluster.until(asked[0].done)
     backup = MemoryStore(dict(asked[0].result().view.scan(b"")))
     assert len(stored_state(backup).holds) >= 3
+
+
+@pytest.mark.parametrize("step", ["installed", "apply"])
+@pytest.mark.parametrize("seed", range(1, 4))
+def test_a_follower_that_is_busy_inside_a_turn_deposes_no_leader(seed: int, step: str, monkeypatch: pytest.MonkeyPatch):
+    """Fault 19, where it is a snapshot or an entry that takes seconds."""
+    cluster = Cluster(seed=seed, compact_entries=10)
+    leader, follower = cluster.leader, cluster.followers[0]
+    cluster.settle()
+    follower.kill()
+    cluster.do(range(20), through=leader)
+    spent: list[float] = []
+    clock = follower.monotonic
+    monkeypatch.setattr(follower, "monotonic", lambda: clock() + sum(spent))
+    follower.boot()
+    quick = getattr(follower.replica.engine, step)
+
+    def slowly() -> None:
+        spent.append(2.0)
+        quick()
+
+    monkeypatch.setattr(follower.replica.engine, step, slowly)
+    term = leader.replica.engine.term
+    cluster.run(1.0)
+    cluster.do(range(20, 25), through=leader)
+    cluster.run(0.3)
+    assert spent
+    assert (cluster.leader, leader.replica.engine.term) == (leader, term)
+
+
+def test_a_follower_that_lags_stands_at_once_when_the_leader_is_known_dead(monkeypatch: pytest.MonkeyPatch):
+    cluster = Cluster()
+    leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)
+    number = 0
+    while not first.replica.engine.has_backlog:
+        number += 1
+        cluster.do(range(number, number + 1), through=leader)
+    term = leader.replica.engine.term
+    cluster.isolate(leader)
+    cluster.run(TICK_S / 8)
+    assert first.replica.engine.has_backlog
+    first.process.call(first.replica.link_refused, leader.id)
+    clock, readings = first.monotonic, itertools.count()
+    monkeypatch.setattr(first, "monotonic", lambda: clock() + 1e-9 * next(readings))  # as a real clock goes on
+    cluster.run(TICK_S / 4)
+    assert first.replica.engine.term > term
