@@ -48,7 +48,7 @@ ROOM_S = 0.02
 """How often it is looked whether a caller, who has as many calls in work as it may, has room for another."""
 
 REFUSED_A_PAUSE, REFUSED_PAUSE_S = 16, 0.05
-"""So many operations that met a limit, and the stream is read on after this time: asking faster serves nobody."""
+"""For every so many operations that met a limit, the stream is not read for this time: asking faster serves nobody."""
 
 
 class _Operation(Pending, kw_only=True):
@@ -216,8 +216,8 @@ class _Stream:
             self._room = asyncio.get_running_loop().create_future()
             await self._room
         if self._refused >= REFUSED_A_PAUSE:
-            self._refused = 0
-            await asyncio.sleep(REFUSED_PAUSE_S)
+            pauses, self._refused = divmod(self._refused, REFUSED_A_PAUSE)
+            await asyncio.sleep(pauses * REFUSED_PAUSE_S)
         while not self._is_read_to_end and not self._has_room(frees=frees):  # noqa: ASYNC110  # any call's end may
             await asyncio.sleep(ROOM_S)  # make room, and an event for each would cost more than looking
 

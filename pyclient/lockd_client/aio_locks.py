@@ -5,6 +5,7 @@ import math
 import os
 import weakref
 from collections.abc import Callable
+from functools import cached_property
 from itertools import count
 from types import TracebackType
 from typing import Self
@@ -107,7 +108,7 @@ class AsyncLock(_Lock):
         if hasattr(self, "_holding"):  # else its arguments were refused
             self._holding.forsake()
 
-    @property
+    @cached_property
     def lost(self) -> asyncio.Event:
         """Set when the lock is lost, cleared when it is acquired again."""
         return self._loss.event()

@@ -10,6 +10,7 @@ What is inherited stands in each class that offers it, so that private base clas
 import ast
 import dataclasses
 import enum
+import functools
 import inspect
 import re
 import textwrap
@@ -111,6 +112,8 @@ def _members(described: type) -> Iterator[str]:
             yield f"{name} = {value.value!r}"
         elif found.kind == "property":
             yield f"{name}: {_annotation(inspect.signature(value.fget).return_annotation)}"
+        elif isinstance(value, functools.cached_property):
+            yield f"{name}: {_annotation(inspect.signature(value.func).return_annotation)}"
         elif found.kind in ("class method", "static method"):
             yield "@" + found.kind.replace(" ", "")
             yield from _function(name, value.__func__)
