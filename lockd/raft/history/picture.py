@@ -1,6 +1,8 @@
 """The history at one moment: what the store has, and what is on its way there. It may be read in another thread."""
 
+from bisect import bisect_left
 from collections.abc import Iterator
+from functools import cached_property
 from heapq import merge
 from operator import itemgetter
 from types import TracebackType
@@ -17,9 +19,17 @@ class Picture:
         self._view = history.store.view()
         self._unwritten = history.unwritten
 
+    @cached_property
+    def _unwritten_keys(self) -> list[bytes]:
+        """Sorted once: there may be thousands, and thinning scans once for each entry."""
+        return sorted(self._unwritten)
+
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """As a store's."""
-        changed = sorted(item for item in self._unwritten.items() if item[0].startswith(prefix) and item[0] >= start)
+        keys = self._unwritten_keys
+        first = bisect_left(keys, max(prefix, start))
+        end = bisect_left(keys, True, first, key=lambda key: not key.startswith(prefix))
+        changed = [(key, self._unwritten[key]) for key in keys[first:end]]
         stored = self._view.scan(prefix, start)
         return _joined(changed, stored) if changed else stored
 
