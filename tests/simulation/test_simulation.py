@@ -14,19 +14,19 @@ SEEDS_TO_MISS_IT = 100
 """Looked at until one of them notices that a defence is off."""
 
 QUICK = {
-    "3": 7,
-    "5": 1,
+    "3": 2,
+    "5": 2,
     "8": 1,
     "9": 1,
-    "lost": 12,
-    "remaining": 4,
-    "triple": 3,
-    "base": 6,
-    "head": 1,
-    "set": 6,
+    "lost": 9,
+    "remaining": 7,
+    "triple": 7,
+    "base": 16,
+    "head": 2,
+    "set": 7,
     "record": 7,
-    "quota": 15,
-    "sent": 11,
+    "quota": 10,
+    "sent": 9,
 }
 """Faults that few seeds are enough to notice (docs/simulation.md marks them), and the first seed that does. When lockd
 changes it may be a later one. `make mutants` tries the other faults.
@@ -57,7 +57,7 @@ def test_a_defence_that_is_switched_off_is_missed(number: str, first: int) -> No
 
 def test_a_removed_leader_that_leads_on_is_noticed() -> None:
     """One of the rules of membership; `--hunt` tries the others."""
-    first = 6  # as in QUICK
+    first = 2  # as in QUICK
     results = many(range(first, first + SEEDS_TO_MISS_IT), nodes=3, jobs=2, mutant="reign", simulate=members.simulate)
     assert any(result.failure for result in results)
 
