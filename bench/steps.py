@@ -1,7 +1,8 @@
-"""Counts the Python calls, and the files, that one acquire() takes: in the client, in the leader and in a follower.
+"""Counts the Python calls, and the files, that one acquire() takes: in the client, and in the nodes.
 
-Starts three nodes on free ports of loopback and has every process count what it calls. Other load on the machine makes
-little difference to these figures. Stops what it started.
+Starts one node, then three, on free ports of loopback and has every process note what it calls. "On the way" is what a
+process calls between the beginning of an acquire() and its return. "In all" also has what is done for it later, and for
+many at a time. Other load on the machine makes little difference to these figures. Stops what it started.
 """
 
 import argparse
@@ -14,12 +15,11 @@ import sys
 import tempfile
 import threading
 import time
+from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
-from types import FrameType
-from typing import Any
+from types import CodeType, FrameType
+from typing import NamedTuple
 
 HERE = Path(__file__).resolve().parent.parent
 ROOT = Path(os.environ.get("STEPS_CHECKOUT", HERE))
@@ -30,165 +30,162 @@ IDLE_S = 1.0
 Calls = dict[str, int]
 """How often each function was called, by `file:line name`."""
 
+Trace = list[tuple[float, str]]
+"""When each function was called, by time.monotonic(), which all processes share."""
 
-class Counting:
-    """Counts the calls of all threads that begin after start(), and of the one that calls it."""
+Span = tuple[float, float]
+
+
+class Counts(NamedTuple):
+    on_the_way: Calls
+    in_all: Calls
+
+
+class Tracing:
+    """Notes the calls of all threads that begin after start(), and of the one that calls it."""
 
     def __init__(self) -> None:
-        self.is_on = True
-        self._calls: Counter[Any] = Counter()
+        self._calls: list[tuple[float, CodeType]] = []
 
     def start(self) -> None:
         threading.setprofile(self._profile)
         sys.setprofile(self._profile)
 
-    def _profile(self, frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and self.is_on:
-            self._calls[frame.f_code] += 1
-
-    def calls(self) -> Calls:
+    def stop(self) -> Trace:
         """Of lockd's own functions, generated code left out."""
-        counted = list(self._calls.items())
-        named = [(code.co_filename, code, calls) for code, calls in counted if code.co_filename.startswith(OURS)]
-        return {
-            f"{os.path.relpath(file, ROOT)}:{code.co_firstlineno} {code.co_qualname}": calls
-            for file, code, calls in named
-            if not file.endswith("_pb2.py")
+        sys.setprofile(None)
+        threading.setprofile(None)
+        calls, self._calls = self._calls, []
+        names = {
+            code: f"{os.path.relpath(code.co_filename, ROOT)}:{code.co_firstlineno} {code.co_qualname}"
+            for code in {code for _, code in calls}
+            if not code.co_filename.endswith("_pb2.py")
         }
+        return sorted((at, names[code]) for at, code in calls if code in names)
+
+    def _profile(self, frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code.co_filename.startswith(OURS):
+            self._calls.append((time.monotonic(), frame.f_code))
 
 
 # ---- in the node's process
 
 
 def be_a_node(out: Path, arguments: list[str]) -> None:
-    """Runs `python -m lockd ...` and writes what it has called to the file each time that SIGUSR2 comes."""
-    counting = Counting()
+    """Runs `python -m lockd ...` and writes what it has called to the file when SIGUSR2 comes."""
+    tracing = Tracing()
 
     def write(_number: int, _frame: object) -> None:
-        counting.is_on = False
         new = out.with_suffix(".new")
-        new.write_text(json.dumps(counting.calls()))
+        new.write_text(json.dumps(tracing.stop()))
         new.replace(out)
-        counting.is_on = True
 
     signal.signal(signal.SIGUSR2, write)
     sys.argv = arguments[2:]
-    counting.start()
+    tracing.start()
     runpy.run_module("lockd", run_name="__main__", alter_sys=True)
 
 
-def counted_by(pid: int, out: Path) -> Calls:
-    out.unlink(missing_ok=True)
+def trace_of(pid: int, out: Path) -> Trace:
     os.kill(pid, signal.SIGUSR2)
     end = time.monotonic() + WITHIN_S
     while not out.exists():
         assert time.monotonic() < end, f"{out} was not written"
         time.sleep(0.01)
-    found: Calls = json.loads(out.read_text())
-    return found
+    return [(at, name) for at, name in json.loads(out.read_text())]
 
 
 # ---- in the client's
 
 
-def each(calls: Calls, times: int) -> Calls:
-    """What is called every time."""
-    found = {name: round(number / times) for name, number in calls.items()}
-    return {name: number for name, number in found.items() if number}
+def within(trace: Trace, span: Span) -> Counter[str]:
+    first, last = (bisect_left(trace, (at, "")) for at in span)
+    return Counter(name for _, name in trace[first:last])
 
 
-@dataclass
-class Look:
-    """What a process had called at a moment."""
+def counts(trace: Trace, acquires: list[Span]) -> Counts:
+    """The process has had nothing to do for IDLE_S before the first acquire, and after the last one.
 
-    at: float
-    calls: Calls
-
-
-def between(idle: Look, begin: Look, end: Look) -> Calls:
-    """The calls from `begin` to `end`, without what the process calls in as long a time of its own accord."""
-    share = (end.at - begin.at) / (begin.at - idle.at)
-
-    def caused(name: str, number: int) -> int:
-        before = begin.calls.get(name, 0)
-        return round(number - before - share * (before - idle.calls.get(name, 0)))
-
-    return {name: caused(name, number) for name, number in end.calls.items()}
+    What a timer does falls into some acquires only: on the way is what is called in three of four.
+    """
+    each = [within(trace, span) for span in acquires]
+    way = {name: sorted(one[name] for one in each)[len(each) // 4] for name in sum(each, Counter())}
+    begin, end = acquires[0][0], acquires[-1][1] + IDLE_S
+    idle, share = within(trace, (begin - IDLE_S, begin)), (end - begin) / IDLE_S
+    caused = {name: (calls - share * idle[name]) / len(each) for name, calls in within(trace, (begin, end)).items()}
+    return Counts(
+        {name: calls for name, calls in way.items() if calls},
+        {name: round(calls) for name, calls in caused.items() if round(calls) > 0},
+    )
 
 
-async def of_asyncio(endpoint: str, times: int, around: Callable[[], None]) -> Calls:
+async def of_asyncio(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
     from lockd_client import AsyncLockdClient
 
-    counting = Counting()
-    counting.is_on = False
+    tracing, acquires = Tracing(), []
     async with AsyncLockdClient(endpoints=[endpoint]) as client:
-        await client.is_locked("connected")
-        around()
-        await asyncio.sleep(IDLE_S)
-        counting.start()
-        locks = [client.lock(f"steps/{number}") for number in range(times)]
-        around()
-        for lock in locks:
-            counting.is_on = True
+        locks = [client.lock(f"steps/{number}") for number in range(times + 1)]
+        await locks[0].acquire()
+        tracing.start()
+        await asyncio.sleep(1.1 * IDLE_S)
+        for lock in locks[1:]:
+            begin = time.monotonic()
             acquired = await lock.acquire()
-            counting.is_on = False
+            acquires.append((begin, time.monotonic()))
             assert acquired
-        around()
-        sys.setprofile(None)
+        await asyncio.sleep(IDLE_S)
+        trace = tracing.stop()
         for lock in locks:
             await lock.release()
-    return each(counting.calls(), times)
+    return trace, acquires
 
 
-def of_threads(endpoint: str, times: int) -> Calls:
+def of_threads(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
     from lockd_client import LockdClient
 
-    counting = Counting()
-    counting.is_on = False
-    counting.start()
+    tracing, acquires = Tracing(), []
+    tracing.start()
     with LockdClient(endpoints=[endpoint]) as client:
-        client.is_locked("connected")
-        locks = [client.lock(f"steps/{number}") for number in range(times)]
-        for lock in locks:
-            counting.is_on = True
+        locks = [client.lock(f"steps/{number}") for number in range(times + 1)]
+        locks[0].acquire()
+        time.sleep(1.1 * IDLE_S)
+        for lock in locks[1:]:
+            begin = time.monotonic()
             acquired = lock.acquire()
-            counting.is_on = False
+            acquires.append((begin, time.monotonic()))
             assert acquired
-        sys.setprofile(None)
-        threading.setprofile(None)
+        time.sleep(IDLE_S)
+        trace = tracing.stop()
         for lock in locks:
             lock.release()
-    return each(counting.calls(), times)
+    return trace, acquires
 
 
-def measured(folder: Path, times: int) -> dict[str, Calls]:
+def measured(folder: Path, size: int, times: int) -> dict[str, Counts]:
+    """The clients are counted beside the single node."""
     from tests.integration.cluster import running
 
-    outs = {id: folder / f"calls{id}.json" for id in (1, 2, 3)}
-    with running(folder / "three", under=lambda id: [sys.executable, __file__, "--node", str(outs[id])]) as cluster:
-        leader = cluster.wait_until_whole()
-        seen: dict[int, list[Look]] = {leader: [], cluster.others(leader)[0]: []}
-
-        def look() -> None:
-            for id, counted in seen.items():
-                counted.append(Look(time.monotonic(), counted_by(cluster.nodes[id].pid, outs[id])))
-
-        endpoint = cluster.nodes[leader].endpoint
-        found = {"asyncio client": asyncio.run(of_asyncio(endpoint, times, look))}
-        found["blocking client"] = of_threads(endpoint, times)
-        for id, looks in seen.items():
-            found["leader" if id == leader else "follower"] = each(between(*looks), times)
+    outs = {id: folder / f"calls{id}of{size}.json" for id in range(1, size + 1)}
+    with running(folder / str(size), size, under=lambda id: [sys.executable, __file__, "--node", str(outs[id])]) as up:
+        leader = up.wait_until_whole()
+        endpoint, found = up.nodes[leader].endpoint, {}
+        trace, acquires = asyncio.run(of_asyncio(endpoint, times))
+        if size == 1:
+            found = {"asyncio client": counts(trace, acquires), "blocking client": counts(*of_threads(endpoint, times))}
+        nodes = {"single node": leader} if size == 1 else {"leader of three": leader, "follower": up.others(leader)[0]}
+        for title, id in nodes.items():
+            found[title] = counts(trace_of(up.nodes[id].pid, outs[id]), acquires)
     return found
 
 
-def file_of(call: str) -> str:
-    return call.partition(":")[0]
+def cells(calls: Calls) -> str:
+    return f"{sum(calls.values())} | {len({call.partition(':')[0] for call in calls})}"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--times", type=int, default=200, help="acquire so often; default: 200")
-    parser.add_argument("--list", action="store_true", help="print each function too, with its calls")
+    parser.add_argument("--list", action="store_true", help="print each function on the way too, in their order")
     parser.add_argument("--checkout", type=Path, help="another one to count in")
     arguments = parser.parse_args()
     if arguments.times < 1:
@@ -198,12 +195,12 @@ def main() -> int:
         listing = ["--list"] if arguments.list else []
         os.execv(sys.executable, [sys.executable, __file__, "--times", str(arguments.times), *listing])
     with tempfile.TemporaryDirectory(prefix="lockd-bench-") as scratch:
-        found = measured(Path(scratch), arguments.times)
-    print("| one acquire() | Python calls | files |\n| --- | ---: | ---: |")
-    for title, calls in found.items():
-        print(f"| {title} | {sum(calls.values())} | {len(set(map(file_of, calls)))} |")
+        found = measured(Path(scratch), 1, arguments.times) | measured(Path(scratch), 3, arguments.times)
+    print("| one acquire() | calls on the way | files | calls in all | files |\n| --- | ---: | ---: | ---: | ---: |")
+    for title, (on_the_way, in_all) in found.items():
+        print(f"| {title} | {cells(on_the_way)} | {cells(in_all)} |")
     if arguments.list:
-        for title, calls in found.items():
+        for title, (calls, _) in found.items():
             print(f"\n{title}:", *(f"{number:4} {name}" for name, number in calls.items()), sep="\n")
     return 0
 
