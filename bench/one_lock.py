@@ -28,11 +28,8 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 import grpc  # noqa: E402  # they are found through the lines before
 
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402
-from lockd.persistence.leveldb import (  # noqa: E402
-    WRITE_BUFFER_BYTES,
-    LevelStore,
-    plyvel,
-)
+from lockd.persistence.leveldb import WRITE_BUFFER_BYTES, plyvel  # noqa: E402
+from lockd.persistence.opening import open_store  # noqa: E402
 from lockd_client import LockdClient, methods  # noqa: E402
 from lockd_client.proto import lockd_pb2  # noqa: E402
 from tests.integration.cluster import Cluster, running  # noqa: E402
@@ -118,7 +115,7 @@ class Disk:
 
     def __init__(self, folder: Path) -> None:
         self._db = plyvel.DB(str(folder / "leveldb"), create_if_missing=True, write_buffer_size=WRITE_BUFFER_BYTES)
-        self._store = LevelStore.open(folder / "store", node_id=1)
+        self._store = open_store(folder / "store", node_id=1)
 
     def leveldb(self) -> float:
         batch = new_batch()

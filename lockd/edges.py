@@ -9,13 +9,12 @@ from google.protobuf.descriptor import ServiceDescriptor
 
 from lockd import __version__
 from lockd.access.admission import Admission
+from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.access.authentication import Authentication
 from lockd.access.authority import Authority
 from lockd.access.feed import Feed
 from lockd.access.freshness import Freshness
-from lockd.access.room import Room
-from lockd.access.unsent import Unsent
 from lockd.config import Config, NodeAddress, address
 from lockd.gateway.application import application
 from lockd.gateway.calls import Edge as HttpEdge
@@ -27,7 +26,8 @@ from lockd.metrics.families import Sources
 from lockd.metrics.health import Health as Checkup
 from lockd.metrics.locks import Locks
 from lockd.metrics.monitor import Monitor
-from lockd.metrics.writes import TimedStore
+from lockd.metrics.writes import Writes
+from lockd.raft.news import Write
 from lockd.raft.replica import Replica
 from lockd.server.backups import Backups
 from lockd.server.callers import Callers
@@ -59,22 +59,21 @@ class Edges:
         self,
         config: Config,
         replica: Replica,
-        store: TimedStore,
         authority: Authority,
         is_node: Callable[[frozenset[str]], bool],
         expires: Callable[[], datetime | None],
         options: ServerOptions,
         guests: Guests | None,
     ) -> None:
-        """store: the replica's. is_node: whether a certificate with these names is a member's. expires: when this
-        node's own one does; None where it has none. options: of gRPC, for clients' connections. guests: None without
-        TLS.
+        """is_node: whether a certificate with these names is a member's. expires: when this node's own one does; None
+        where it has none. options: of gRPC, for clients' connections. guests: None without TLS.
         """
         limits = config.limits
         self.admission = Admission(replica, limits, authority)
         self.feed = Feed(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
-        calls, self._locks = Calls(spans.wanted()), Locks()
-        replica.news.publish = self._publish
+        calls = self._calls = Calls(spans.wanted())
+        self._locks, self._writes = Locks(), Writes()
+        replica.news.publish, replica.news.count = self._publish, self._count
         refusals, room = Refusals(), Room(Unsent(limits.unsent_bytes_max))
         self._addresses: dict[int, str] = {}
         self._web_addresses: dict[int, str] = {}
@@ -89,7 +88,7 @@ class Edges:
             state_bytes_max=limits.state_bytes_max,
             expires=expires,
             web=self._web_addresses,
-            store=store,
+            writes=self._writes,
             disk=self.disk,
         )
         self.streams = Streams(self.admission, cluster, refusals, room, calls)
@@ -114,11 +113,11 @@ class Edges:
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }
         authentication = Authentication(authority, Freshness(replica.calls.pass_barrier).catch_up, is_node)
-        self.checkup = Checkup(self.admission, store, expires)
+        self.checkup = Checkup(self.admission, expires)
         monitor = Monitor(
             Sources(
                 replica=replica,
-                store=store,
+                writes=self._writes,
                 calls=calls,
                 locks=self._locks,
                 refusals=refusals,
@@ -163,6 +162,10 @@ class Edges:
         """What an entry did to locks."""
         self.feed.publish(events, revision)
         self._locks.note(events)
+
+    def _count(self, writes: Sequence[Write]) -> None:
+        self._writes.note(writes)
+        self._calls.work_in()
 
     def meet(self, nodes: Iterable[NodeAddress]) -> None:
         """Where the members serve clients, and HTTP."""

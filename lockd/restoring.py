@@ -6,8 +6,8 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.memory import MemoryStore
+from lockd.persistence.opening import open_store
 from lockd.persistence.shelf import sync_directory
 from lockd.raft.backup import Backup
 from lockd.raft.restored import founding_records
@@ -41,7 +41,7 @@ def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int)
         shutil.rmtree(left)
     aside = Path(tempfile.mkdtemp(prefix=_ASIDE, dir=directory))
     try:
-        store = LevelStore.open(aside / STORE, node_id=node_id)
+        store = open_store(aside / STORE, node_id=node_id)
         try:
             asyncio.run(store.write(founding_records(backup.state, MemoryStore(), backup.head.index, quiet_ms)))
         finally:

@@ -17,9 +17,8 @@ from msgspec import Struct
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.raft.calls import Patience, Told
+from lockd.raft.calls import Patience, Told, weight
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
-from lockd.raft.proposals import weight
 from lockd.raft.replica import Replica
 
 from . import audit

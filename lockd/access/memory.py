@@ -35,6 +35,8 @@ class Memory:
         self._complaints = Complaints(log)
         self._used = 0
         self._count_at = float("-inf")
+        self.roomy_until = float("-inf") if bytes_max else float("inf")
+        """Until then is_roomy() need not be asked."""
 
     def is_roomy(self, state: State) -> bool:
         """Whether the bound is so far that nothing has to be said."""
@@ -43,6 +45,8 @@ class Memory:
         now = monotonic()
         if now >= self._count_at:
             self._used, self._count_at = state.bytes, now + COUNTED_S
+            if self._used < WARNED_FROM * self._bytes_max:
+                self.roomy_until = self._count_at
         return self._used < WARNED_FROM * self._bytes_max
 
     def check(self, command: c.Command, state: State) -> None:

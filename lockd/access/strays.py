@@ -4,8 +4,8 @@ import asyncio
 
 from lockd.machine.commands import Cancel, Key
 from lockd.machine.outcomes import Outcome
+from lockd.raft.calls import NODES
 from lockd.raft.errors import RaftError
-from lockd.raft.proposals import NODES
 from lockd.raft.replica import Replica
 
 from .authority import Authority

@@ -14,11 +14,11 @@ from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from lockd.access.allowance import Room
 from lockd.access.audit import Refusals
 from lockd.access.authentication import HEADER, Certificate, KnowsCallers
 from lockd.access.caller import Caller
 from lockd.access.refusal import FULL, Reason, Refused
-from lockd.access.room import Room
 from lockd.metrics.calls import HTTP, Calls, label
 from lockd.metrics.health import Checks
 

@@ -1,10 +1,12 @@
 """Derived from the tables: what stands on a name, and what hangs on a session, a lease or an agent."""
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from typing import TypeVar
 
+from . import sizes
 from .commands import Key, Mode
 from .names import Names
+from .tables import Hold, Waiter
 
 KeyT = TypeVar("KeyT")
 
@@ -132,3 +134,74 @@ def take_out(uses: dict[KeyT, Use], of: KeyT, hung: int | Key) -> None:
 
 NO_LOCK, NO_USE = Lock(), Use()
 """Of names and keys on which nothing stands."""
+
+
+class Index:
+    """Agents are plain tuples here, which are quicker to make than named ones."""
+
+    def __init__(self) -> None:
+        self.locks = Locks()
+        self.leases: dict[int, Use] = {}
+        self.agents: dict[tuple[str, int, str], Use] = {}
+        self.owners: dict[str, int] = {}
+        """How many holds and waiters each has, if any."""
+        self.names_held: defaultdict[str, int] = defaultdict(int)
+        self.names_awaited: defaultdict[str, int] = defaultdict(int)
+        """Both by identity: what a new quota begins with."""
+        self.bytes = 0
+        """Of names and texts, besides what each row takes."""
+
+    def add_hold(self, hold: Hold) -> None:
+        """In the order of their tokens."""
+        self.bytes += sizes.of_hold(hold)
+        for name, mode in hold.wants:
+            self.locks.taken(name, by_hold=True).holders[hold.token] = mode
+        if hold.lease:
+            use_of(self.leases, hold.lease).holds[hold.token] = None
+        if hold.agent:
+            use_of(self.agents, (hold.key.caller, hold.session, hold.agent)).holds[hold.token] = None
+        self.owners[hold.owner] = self.owners.get(hold.owner, 0) + 1
+        self.names_held[hold.key.caller] += len(hold.wants)
+
+    def remove_hold(self, hold: Hold) -> None:
+        self.bytes -= sizes.of_hold(hold)
+        for name, _ in hold.wants:
+            del self.locks.by_name[name].holders[hold.token]
+            self.locks.forget_if_idle(name)
+        if hold.lease:
+            take_out(self.leases, hold.lease, hold.token)
+        if hold.agent:
+            take_out(self.agents, (hold.key.caller, hold.session, hold.agent), hold.token)
+        self._disown(hold.owner)
+        self.names_held[hold.key.caller] -= len(hold.wants)
+
+    def add_waiter(self, waiter: Waiter) -> None:
+        """At the ends of its queues."""
+        self.bytes += sizes.of_waiter(waiter)
+        for name, mode in waiter.wants:
+            self.locks.taken(name).enqueue(waiter.key, waiter.arrival, mode)
+        if waiter.session:
+            use_of(self.leases, waiter.session).wait(waiter.key)
+        if who := waiter.who:
+            use_of(self.agents, who).wait(waiter.key)
+        self.owners[waiter.owner] = self.owners.get(waiter.owner, 0) + 1
+        self.names_awaited[waiter.key.caller] += len(waiter.wants)
+
+    def remove_waiter(self, waiter: Waiter) -> None:
+        self.bytes -= sizes.of_waiter(waiter)
+        for name, _ in waiter.wants:
+            lock = self.locks.by_name[name]
+            del lock.queue[waiter.key]
+            lock.exclusives.pop(waiter.key, None)
+            self.locks.forget_if_idle(name)
+        if waiter.session:
+            take_out(self.leases, waiter.session, waiter.key)
+        if who := waiter.who:
+            take_out(self.agents, who, waiter.key)
+        self._disown(waiter.owner)
+        self.names_awaited[waiter.key.caller] -= len(waiter.wants)
+
+    def _disown(self, owner: str) -> None:
+        self.owners[owner] -= 1
+        if not self.owners[owner]:
+            del self.owners[owner]

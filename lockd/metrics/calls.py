@@ -50,6 +50,11 @@ class Calls:
         self._counts: defaultdict[tuple[str, int | str], int] = defaultdict(int)
         self.durations: dict[str, Distribution] = {}
         """By method. Of calls that were answered, without those that waited for a lock."""
+        self._noted: list[tuple[float, Iterable[Answered]]] = []
+        self.note = self._count_answered if spans else self._noted.append
+        """Takes when calls of a stream were answered, and the calls. They are counted by work_in(), unless spans say
+        when they ended.
+        """
 
     def one(self, method: str, *gone: type[BaseException]) -> "Call":
         """A context for one call, from its arrival to its answer. gone: with these its caller has left."""
@@ -68,13 +73,19 @@ class Calls:
             self.count(method, refused.reason.name)
             raise
 
-    def answered(self, calls: Iterable[Answered]) -> None:
-        """A moment ago. Those that are alike, as most of one message are, are counted together."""
+    def work_in(self) -> None:
+        """Counts what was noted."""
+        for answered in self._noted:
+            self._count_answered(answered)
+        self._noted.clear()
+
+    def _count_answered(self, answered: tuple[float, Iterable[Answered]]) -> None:
+        """Those that are alike, as most of one message are, are counted together."""
+        now, calls = answered
         alike: dict[tuple[str, int, float, bool], int] = {}
         for method, fields, begun in calls:
             kind = method, fields.get("outcome", OK), begun, not fields.get("waited_ms")
             alike[kind] = alike.get(kind, 0) + 1
-        now = monotonic()
         for (method, outcome, begun, is_prompt), times in alike.items():
             self.count(method, outcome, now - begun, times)
             if is_prompt and outcome != pb.TIMED_OUT:
@@ -95,6 +106,7 @@ class Calls:
 
     def counts(self) -> Counter[tuple[str, str]]:
         """By method and outcome, with the names that the API gives them."""
+        self.work_in()
         found: Counter[tuple[str, str]] = Counter()
         for (method, outcome), count in self._counts.items():
             found[method, _name(outcome)] += count

@@ -25,7 +25,7 @@ from .distribution import Distribution
 from .health import Health, all_hold
 from .locks import Locks
 from .names import head
-from .writes import TimedStore
+from .writes import Writes
 
 ROLES = ("follower", "candidate", "leader", "joining")
 
@@ -57,7 +57,7 @@ class Sources:
     replica: Replica
     calls: Calls
     locks: Locks
-    store: TimedStore
+    writes: Writes
     refusals: Refusals
     authority: Authority
     health: Health
@@ -79,6 +79,7 @@ class Families(Collector):
         self._sees = sources.authority.sight(credential)
 
     def collect(self) -> Iterator[Metric]:
+        self._sources.replica.news.hand_on()
         yield from self._node()
         if not self._is_bound:
             yield from self._calls()
@@ -169,7 +170,7 @@ class Families(Collector):
             yield histogram(f"lockd_lock_{name}_seconds", help, "name", seen)
 
     def _raft(self) -> Iterator[Metric]:
-        replica, store = self._sources.replica, self._sources.store
+        replica, writes = self._sources.replica, self._sources.writes
         own = replica.engine.role if replica.journal.joined else "joining"
         role = Gauge("lockd_raft_role", "1 for the role that this node has.", labels=["role"])
         for each in ROLES:
@@ -177,9 +178,9 @@ class Families(Collector):
         yield role
         for name, help, value in _RAFT:
             yield Gauge(f"lockd_raft_{name}", help, value(replica))
-        sizes = {"": store.entries}
+        sizes = {"": writes.entries}
         yield histogram("lockd_raft_entry_size_bytes", "Log entries that this node wrote, by their size.", "", sizes)
-        times = {"": store.durations}
+        times = {"": writes.durations}
         yield histogram("lockd_store_write_duration_seconds", "Until a write of this node was on disk.", "", times)
 
     def _peers(self) -> Iterator[Metric]:

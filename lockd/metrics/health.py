@@ -5,8 +5,6 @@ from datetime import UTC, datetime
 
 from lockd.access.admission import Admission
 
-from .writes import TimedStore
-
 Checks = Mapping[str, str]
 """By name, what is wrong; empty where nothing is."""
 
@@ -15,9 +13,9 @@ SLOW_S, STUCK_S = 2.0, 60.0
 
 
 class Health:
-    def __init__(self, admission: Admission, store: TimedStore, expires: Callable[[], datetime | None]) -> None:
+    def __init__(self, admission: Admission, expires: Callable[[], datetime | None]) -> None:
         """expires: when the node's certificate does; None: it has none."""
-        self._admission, self._store, self._expires = admission, store, expires
+        self._admission, self._expires = admission, expires
 
     def live(self) -> Checks:
         """Where one of these fails, only a new start helps."""
@@ -36,7 +34,7 @@ class Health:
         }
 
     def _disk(self, bound_s: float) -> str:
-        writing_s = self._store.writing_s
+        writing_s = self._admission.replica.writing_s
         return f"a write has not ended for {writing_s:.0f} s" if writing_s > bound_s else ""
 
     def _leader(self) -> str:

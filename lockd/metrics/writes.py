@@ -1,13 +1,11 @@
-"""A store whose writes are timed, and the entries of the log among them measured."""
+"""How long a node's writes take, and how large the entries of the log are among them."""
 
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable
 from statistics import median
-from time import perf_counter
-from typing import Any
 
 from lockd.raft.journal import LOG
-from lockd.raft.ports import Store, View
+from lockd.raft.news import Write
 
 from .distribution import Distribution
 
@@ -18,14 +16,10 @@ LATEST = 256
 """Writes that are remembered one by one."""
 
 
-class TimedStore:
-    """As the store that it is given."""
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
+class Writes:
+    def __init__(self) -> None:
         self.durations = Distribution(SECONDS)
         self.entries = Distribution(BYTES)
-        self._begun: float | None = None
         self._latest: deque[float] = deque(maxlen=LATEST)
 
     @property
@@ -35,26 +29,10 @@ class TimedStore:
             return 0.0, 0.0
         return median(self._latest), max(self._latest)
 
-    @property
-    def writing_s(self) -> float:
-        """For how long a write has been under way; 0: there is none."""
-        return 0.0 if self._begun is None else perf_counter() - self._begun
-
-    def scan(self, *arguments: Any, **named: Any) -> Iterator[tuple[bytes, bytes]]:
-        return self._store.scan(*arguments, **named)
-
-    def view(self) -> View:
-        return self._store.view()
-
-    async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
-        begun = self._begun = perf_counter()
-        try:
-            await self._store.write(batch)
-            took_s = perf_counter() - begun
+    def note(self, writes: Iterable[Write]) -> None:
+        for took_s, records in writes:
             self.durations.put(took_s)
             self._latest.append(took_s)
-        finally:
-            self._begun = None
-        for key, value in batch.items():
-            if value is not None and key.startswith(LOG):
-                self.entries.put(len(value))
+            for key, value in records.items():
+                if value is not None and key.startswith(LOG):
+                    self.entries.put(len(value))

@@ -1,12 +1,13 @@
 """The durable store: LevelDB, and what it takes to notice when LevelDB lost something. The only importer of plyvel.
 
 Each write is one LevelDB batch, written synced. What LevelDB guarantees is less than a voter in Raft needs: a damaged
-write-ahead log opens with batches missing and without complaint. Three things close that:
+write-ahead log opens with batches missing and without complaint. Three things close that, which
+opening.py looks at:
 
 - `wal` reads the log files before LevelDB does and refuses damage in their middle.
 - Every batch carries a numbered record. At open the numbers must have no hole, which also catches a log or table file
   that vanished as a whole.
-- `mark` remembers the last acknowledged number beside LevelDB, so that a cut end is noticed too.
+- `Mark` remembers the last acknowledged number beside LevelDB, so that a cut end is noticed too.
 
 Every record ends in a checksum over its key and value. LevelDB has checksums of blocks, which say nothing of a record
 that was damaged before it reached one, or stands under another key than it was written for.
@@ -28,10 +29,12 @@ CRC-32C of key and value (4):
 In format 1 only the numbered records have seals. A store in it is written in format 2 when it is opened, in one batch.
 """
 
+import fcntl
+import os
 import struct
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -43,22 +46,10 @@ try:
 except ImportError:  # the same under another name, for platforms without wheels of plyvel: docs/adr/0032
     import plyvel_next as plyvel
 
-from lockd.persistence import wal
-from lockd.persistence.errors import (
-    StoreClosed,
-    StoreCorrupt,
-    StoreError,
-    StoreFailed,
-    StoreForeign,
-    StoreInUse,
-    StoreTooNew,
-)
-from lockd.persistence.mark import FILE_NAME as MARK_NAME
-from lockd.persistence.mark import Mark
-from lockd.persistence.shelf import sync_directory
-from lockd.persistence.store import RESERVED, Store, View, checked, checked_prefix
+from lockd.persistence.errors import StoreClosed, StoreCorrupt, StoreError, StoreFailed, StoreInUse
+from lockd.persistence.store import FIRST_KEY, RESERVED, Store, View, bad_key, checked_prefix
 
-FORMAT = 2
+MARK_NAME = "ACKNOWLEDGED"
 
 WRITE_BUFFER_BYTES = 1024 * 1024
 
@@ -77,21 +68,13 @@ own kind has at least one operation of the caller (1 + 8 + 2 + 16 = 27): 115 byt
 batches. Before the window is full nothing is deleted and every number since 1 is there.
 """
 
-_FIRST_KEY = b"\x01"
-_IDENTITY = RESERVED + b"i"
-_NUMBER = RESERVED + b"n"
-_FORMAT_FIELD = struct.Struct(">H")
-_IDENTITY_FIELDS = struct.Struct(">HQ")
+IDENTITY = RESERVED + b"i"
+NUMBERED = RESERVED + b"n"
+_MARK = struct.Struct(">QI")
 _SUMMARY = struct.Struct(">IQ")
 _SEAL = struct.Struct(">I")
 
 _RECORDS_PER_READ = 64
-
-_REMEDY_FOR_CUT = (
-    "Nothing was repaired and nothing is served from it. A member of a cluster: move the directory away and start "
-    "this node again, it fetches everything from the others. A single node: restore a backup (lockd restore), or, "
-    f"to go on without what is gone, delete the file {MARK_NAME} in it."
-)
 
 Offload = Callable[[Callable[[], object]], Awaitable[object]]
 """Runs a blocking function in a thread."""
@@ -115,18 +98,73 @@ class _Batch(Protocol):
     def write(self) -> None: ...
 
 
-class _Source(Protocol):
+class Source(Protocol):
     """What plyvel's DB and snapshot have in common."""
 
     def raw_iterator(self, *, verify_checksums: bool = False, fill_cache: bool = True) -> _Cursor: ...
     def close(self) -> None: ...
 
 
+class Mark:
+    """How far a store had acknowledged, kept beside LevelDB, and the lock on the directory.
+
+    A log that was cut off at its end looks to LevelDB, and to the search in `wal`, like one that never got further. So
+    the number of each acknowledged batch is put into a small file after the batch is on disk. The file is not synced:
+    that would double the price of a write. After a killed process it is exact; after a power failure it may be some
+    seconds old or unreadable, and then it proves less, but it never claims a batch that was not on disk before.
+
+    Held by one store at a time, also within one process. `hold` raises StoreInUse and StoreFailed.
+    """
+
+    def __init__(self, path: Path, descriptor: int) -> None:
+        self._path = path
+        self._descriptor = descriptor
+
+    @classmethod
+    def hold(cls, path: Path) -> "Mark":
+        try:
+            descriptor = os.open(path / MARK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        except OSError as error:
+            raise StoreFailed(path / MARK_NAME, error.strerror or str(error)) from error
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            os.close(descriptor)
+            raise StoreInUse(path) from error
+        except OSError as error:
+            os.close(descriptor)
+            raise StoreFailed(path / MARK_NAME, error.strerror or str(error)) from error
+        return cls(path, descriptor)
+
+    def read(self) -> int:
+        """The last acknowledged batch's number; 0 where that is unknown."""
+        try:
+            content = os.pread(self._descriptor, _MARK.size, 0)
+        except OSError as error:
+            raise StoreFailed(self._path / MARK_NAME, error.strerror or str(error)) from error
+        if len(content) < _MARK.size:
+            return 0
+        number, checksum = _MARK.unpack(content)
+        return int(number) if checksum == google_crc32c.value(content[:8]) else 0
+
+    def write(self, number: int) -> None:
+        """Costs a few microseconds: nothing waits for the disk."""
+        encoded = number.to_bytes(8, "big")
+        try:
+            os.pwrite(self._descriptor, _MARK.pack(number, google_crc32c.value(encoded)), 0)
+        except OSError as error:
+            raise StoreFailed(self._path / MARK_NAME, error.strerror or str(error)) from error
+
+    def release(self) -> None:
+        """Ends the lock."""
+        os.close(self._descriptor)
+
+
 class LevelStore(Store):
-    """See `open`. One thread writes at a time; scans of views may run in others."""
+    """Made by opening.open_store. One thread writes at a time; scans of views may run in others."""
 
     def __init__(self, path: Path, db: plyvel.DB, mark: Mark, newest: int, offload: Offload | None) -> None:
-        """For `open` only: db and mark are this store's from now on; newest is the last batch's number."""
+        """For open_store only: db and mark are this store's from now on; newest is the last batch's number."""
         self._path = path
         self._db = db
         self._mark = mark
@@ -138,36 +176,11 @@ class LevelStore(Store):
         self._writing = threading.Lock()
         self._reader = _Reader(path)
 
-    @classmethod
-    def open(cls, path: Path, *, node_id: int, offload: Offload | None = None) -> "LevelStore":
-        """The store in the directory, which is made (mode 0700) if it is missing. Reads every record once. Blocks.
-
-        offload is what large writes go through, and those with `inline=False`.
-
-        Raises StoreInUse, StoreCorrupt, StoreTooNew, StoreForeign and StoreFailed; in none of these cases is a record
-        changed that could still be read.
-        """
-        _make_directory(path)
-        with ExitStack() as undo:
-            mark = Mark.hold(path)
-            undo.callback(mark.release)
-            torn = wal.examine_directory(path)
-            acknowledged = mark.read()
-            _refuse_without_head(path, acknowledged)
-            db = _open_database(path, torn=torn)
-            undo.callback(db.close)
-            with _translated(path):
-                found_format, newest = _examine(path, db, node_id)
-            _refuse_if_cut(path, newest, acknowledged)
-            store = cls(path, db, mark, newest, offload)
-            if found_format < FORMAT:
-                with _translated(path):
-                    before = {key: value for key, value in _everything(db) if not key.startswith(RESERVED)}
-                records = {_IDENTITY: _IDENTITY_FIELDS.pack(FORMAT, node_id), **before}
-                store._commit(records, store._filled(records))
-                store._was_blank = not before
-            undo.pop_all()
-        return store
+    def begin_format(self, identity: bytes, before: Mapping[bytes, bytes]) -> None:
+        """For open_store only: writes the identity, and anew what an earlier format had, in one batch."""
+        records = {IDENTITY: identity, **before}
+        self._commit(records, self._filled(records))
+        self._was_blank = not before
 
     @property
     def was_blank(self) -> bool:
@@ -177,14 +190,15 @@ class LevelStore(Store):
         return self._reader.scan(lambda: self._db, prefix, start)
 
     async def write(self, batch: Mapping[bytes, bytes | None], *, inline: bool = True) -> None:
-        operations = checked(batch)
+        if batch and min(batch) < FIRST_KEY:
+            raise bad_key(min(batch))
         self._reader.refuse_if_closed()
-        if not operations:
+        if not batch:
             return
-        if self._offload is None or (inline and len(operations) < LARGE):
-            self._commit(operations, self._filled(operations))
+        if self._offload is None or (inline and len(batch) < LARGE):
+            self._commit(batch, self._filled(batch))
         else:
-            await self._offload(partial(self._commit, operations, self._filled(operations)))
+            await self._offload(partial(self._commit, dict(batch), self._filled(batch)))
 
     def view(self) -> View:
         with self._reader.turn:
@@ -233,9 +247,9 @@ class LevelStore(Store):
 
 
 class _LevelView(View):
-    def __init__(self, reader: "_Reader", snapshot: _Source) -> None:
+    def __init__(self, reader: "_Reader", snapshot: Source) -> None:
         self._reader = reader
-        self._snapshot: _Source | None = snapshot
+        self._snapshot: Source | None = snapshot
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._reader.scan(lambda: self._snapshot, prefix, start)
@@ -255,7 +269,7 @@ class _Reader:
         self.closed = False
         self._path = path
 
-    def scan(self, source: Callable[[], _Source | None], prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan(self, source: Callable[[], Source | None], prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         """source answers the DB or Snapshot to read, None once it is closed."""
         checked_prefix(prefix)
         with self.turn:
@@ -263,19 +277,19 @@ class _Reader:
             opened = source()
             if opened is None:
                 raise StoreClosed
-            with _translated(self._path):
+            with translated(self._path):
                 cursor = opened.raw_iterator(verify_checksums=True)
-                cursor.seek(max(prefix, start) or _FIRST_KEY)
+                cursor.seek(max(prefix, start) or FIRST_KEY)
         return self._follow(cursor, prefix)
 
     def _follow(self, cursor: _Cursor, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         while True:
             with self.turn:
                 self.refuse_if_closed()
-                with _translated(self._path):
+                with translated(self._path):
                     records = _read(cursor, prefix)
             for key, value in records:
-                yield key, _unsealed(self._path, key, value)
+                yield key, unsealed(self._path, key, value)
             if len(records) < _RECORDS_PER_READ:
                 return
 
@@ -285,29 +299,9 @@ class _Reader:
             raise StoreClosed
 
 
-def _make_directory(path: Path) -> None:
-    try:
-        if not path.exists():
-            path.mkdir(mode=0o700, parents=True)
-            sync_directory(path.parent)
-    except OSError as error:
-        raise StoreFailed(path, error.strerror or str(error)) from error
-
-
-def _refuse_without_head(path: Path, acknowledged: int) -> None:
-    """LevelDB makes a new database where CURRENT is missing, and deletes the old one's files."""
-    if (path / "CURRENT").exists():
-        return
-    orphans = sorted(file.name for pattern in ("*.log", "*.ldb", "*.sst") for file in path.glob(pattern))
-    if orphans:
-        raise StoreCorrupt(path, f"CURRENT is missing, but there is {orphans[0]}")
-    if acknowledged:
-        raise StoreCorrupt(path, f"LevelDB's files are missing, but {acknowledged} batches were acknowledged")
-
-
-def _open_database(path: Path, *, torn: bool) -> plyvel.DB:
+def open_database(path: Path, *, torn: bool) -> plyvel.DB:
     def opened(paranoid_checks: bool) -> plyvel.DB:
-        with _translated(path):
+        with translated(path):
             return plyvel.DB(
                 str(path),
                 create_if_missing=True,
@@ -321,71 +315,8 @@ def _open_database(path: Path, *, torn: bool) -> plyvel.DB:
     return opened(paranoid_checks=True)
 
 
-def _examine(path: Path, db: plyvel.DB, node_id: int) -> tuple[int, int]:
-    """Reads everything once; the format, and the newest batch's number, both 0 for a new database."""
-    records = _ascending(path, _everything(db))
-    first = next(records, None)
-    if first is None:
-        return 0, 0
-    found_format = _check_identity(path, first, node_id)
-    oldest = newest = 0
-    for key, value in records:
-        if key.startswith(_NUMBER):
-            number = _check_number(path, key, value)
-            if newest and number != newest + 1:
-                raise _hole(path, newest + 1, number - 1)
-            oldest, newest = oldest or number, number
-        elif found_format > 1:
-            _unsealed(path, key, value)
-    _check_oldest(path, oldest, newest)
-    return found_format, newest
-
-
-def _check_identity(path: Path, record: tuple[bytes, bytes], node_id: int) -> int:
-    """The format."""
-    key, value = record
-    if key != _IDENTITY or len(value) < _FORMAT_FIELD.size:
-        raise StoreCorrupt(path, "there are records, but not the one that says which node wrote them")
-    (found_format,) = _FORMAT_FIELD.unpack_from(value)
-    if found_format > FORMAT:
-        raise StoreTooNew(path, found=found_format, known=FORMAT)
-    fields = value if found_format == 1 else _unsealed(path, key, value)
-    if found_format < 1 or len(fields) != _IDENTITY_FIELDS.size:
-        raise StoreCorrupt(path, f"the identity record reads {value.hex()}")
-    _, found_id = _IDENTITY_FIELDS.unpack(fields)
-    if found_id != node_id:
-        raise StoreForeign(path, found=found_id, wanted=node_id)
-    return int(found_format)
-
-
-def _check_number(path: Path, key: bytes, value: bytes) -> int:
-    number = int.from_bytes(key[len(_NUMBER) :], "big")
-    if len(value) != _SUMMARY.size + _SEAL.size or value != _sealed(key, value[: _SUMMARY.size]):
-        raise StoreCorrupt(path, f"the record of batch {number} does not match its checksum")
-    return number
-
-
-def _check_oldest(path: Path, oldest: int, newest: int) -> None:
-    expected = max(1, newest - WINDOW + 1)
-    if not newest or oldest > expected:
-        raise _hole(path, expected, max(oldest - 1, 1))
-    if oldest < expected:
-        raise StoreCorrupt(path, f"batch {oldest} is still on record although the newest is {newest}")
-
-
-def _hole(path: Path, first: int, last: int) -> StoreCorrupt:
-    which = f"batch {first} is missing" if first == last else f"batches {first} to {last} are missing"
-    return StoreCorrupt(path, which)
-
-
-def _refuse_if_cut(path: Path, newest: int, acknowledged: int) -> None:
-    if newest < acknowledged:
-        hole = _hole(path, newest + 1, acknowledged)
-        raise StoreCorrupt(path, f"{hole.damage} at the end, after they were acknowledged", _REMEDY_FOR_CUT)
-
-
 def _number_key(number: int) -> bytes:
-    return _NUMBER + number.to_bytes(8, "big")
+    return NUMBERED + number.to_bytes(8, "big")
 
 
 def _number_value(number: int, operations: Mapping[bytes, bytes | None]) -> bytes:
@@ -393,18 +324,23 @@ def _number_value(number: int, operations: Mapping[bytes, bytes | None]) -> byte
     return _sealed(_number_key(number), _SUMMARY.pack(len(operations), size))
 
 
+def is_whole_summary(key: bytes, value: bytes) -> bool:
+    """Of a numbered record."""
+    return len(value) == _SUMMARY.size + _SEAL.size and value == _sealed(key, value[: _SUMMARY.size])
+
+
 def _sealed(key: bytes, value: bytes) -> bytes:
     return value + _SEAL.pack(google_crc32c.value(key + value))
 
 
-def _unsealed(path: Path, key: bytes, sealed: bytes) -> bytes:
+def unsealed(path: Path, key: bytes, sealed: bytes) -> bytes:
     value = sealed[: -_SEAL.size]
     if sealed != _sealed(key, value):
         raise StoreCorrupt(path, f"the record {key!r} does not match its checksum")
     return value
 
 
-def _everything(db: _Source) -> Iterator[tuple[bytes, bytes]]:
+def everything(db: Source) -> Iterator[tuple[bytes, bytes]]:
     cursor = db.raw_iterator(verify_checksums=True, fill_cache=False)
     cursor.seek_to_first()
     while records := _read(cursor, b""):
@@ -426,18 +362,8 @@ def _read(cursor: _Cursor, prefix: bytes) -> list[tuple[bytes, bytes]]:
     return records
 
 
-def _ascending(path: Path, records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """LevelDB does not notice that two of its table files changed places; their order does."""
-    previous = b""
-    for record in records:
-        if record[0] <= previous:
-            raise StoreCorrupt(path, f"key {record[0]!r} comes after {previous!r}")
-        previous = record[0]
-        yield record
-
-
 @contextmanager
-def _translated(path: Path) -> Iterator[None]:
+def translated(path: Path) -> Iterator[None]:
     try:
         yield
     except plyvel.Error as error:

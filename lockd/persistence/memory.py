@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from lockd.persistence.errors import StoreClosed
 from lockd.persistence.shelf import append_checked, name_checked, no_such_file
-from lockd.persistence.store import Store, View, checked, checked_prefix
+from lockd.persistence.store import FIRST_KEY, Store, View, bad_key, checked_prefix
 
 
 class MemoryView(View):
@@ -41,7 +41,9 @@ class MemoryStore(Store):
         return _sorted(self._records, prefix, start)
 
     async def write(self, batch: Mapping[bytes, bytes | None], *, inline: bool = True) -> None:
-        operations = checked(batch)
+        if batch and min(batch) < FIRST_KEY:
+            raise bad_key(min(batch))
+        operations = dict(batch)
         self._refuse_if_closed()
         for key, value in operations.items():
             if value is None:

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping
 RESERVED = b"\x00"
 """Keys that begin with this byte are the store's own bookkeeping: never taken, never shown."""
 
+FIRST_KEY = b"\x01"
+
 
 class View(ABC):
     """A frozen picture of a store."""
@@ -64,11 +66,9 @@ class Store(ABC):
         """Waits for the write and the read that are under way. Harmless when repeated."""
 
 
-def checked(batch: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
-    """The batch as it is at this moment. ValueError for a key that no store takes."""
-    if batch and (least := min(batch))[:1] <= RESERVED:
-        raise ValueError(f"key {least!r}: must not be empty or begin with a zero byte")
-    return dict(batch)
+def bad_key(key: bytes) -> ValueError:
+    """For one below FIRST_KEY."""
+    return ValueError(f"key {key!r}: must not be empty or begin with a zero byte")
 
 
 def checked_prefix(prefix: bytes) -> bytes:

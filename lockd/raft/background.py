@@ -16,7 +16,7 @@ class Tasks:
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self.failure: BaseException | None = None
-        self._wake = wake
+        self.wake = wake
         self._running: set[asyncio.Task[None]] = set()
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
@@ -28,7 +28,7 @@ class Tasks:
         self._running.discard(task)
         if not task.cancelled() and task.exception():
             self.failure = task.exception()
-            self._wake()
+            self.wake()
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Calls that wait for their commands' answers on this node, and what is done about those whose callers have gone."""
+"""This node's calls: their commands go to the leader, as often as it takes, and their answers come back."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -9,27 +9,38 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lockd.clock import Clock
-from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Withdraw, made
-from lockd.machine.constants import RECORD_KEEP_MS, WAIT_GRACE_MS
+from lockd.machine import commands as c
+from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Release, Withdraw, made
+from lockd.machine.constants import NAMES_PER_PAGE, QUOTAS_MAX, SET_MAX, WAIT_GRACE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
 
+from .codec import pack
 from .errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
-from .proposals import Proposal, together
+from .withdrawals import Withdrawals, withdrawn_by
 
 RESEND_S = 0.7
 """A command without an answer is sent again after this time, and at once when the leader changes."""
 
-COME_BACK_S = 2.0
-"""A call that broke off is withdrawn after this time, so that its client can come back through another node."""
-
 NODE_LEASE_S = WAIT_GRACE_MS / 3000
 """A node that parks calls renews its lease this often."""
 
-FORGET_S = RECORD_KEEP_MS / 1000
-"""A call that ended is remembered this long: by then a late copy of its command is too old to act."""
-
 LATE_S, LATE_PART = 0.02, 0.01
 """A deadline may come late by this time, or by this part of its own if that is less. Later calls then share it."""
+
+FIRST, NODES = "\0first", "\0nodes"
+"""Lanes of what nodes ask for themselves: what others rest on, and the rest."""
+
+_OF_NODES: dict[type, str] = {OpenNode: FIRST, Withdraw: NODES, Barrier: NODES}
+_KEEPING = (c.KeepAlive, c.Renew)
+_APART = frozenset((*_OF_NODES, *_KEEPING))
+
+ROWS_A_WEIGHT = 10
+"""Rows that are read and sent."""
+
+WEIGHT_MAX, BYTES_MAX = 16, 64 * 1024
+"""Of commands that stay together: a heavier one, or a longer one, goes alone. While there are other callers, one may
+give as much to an entry, and no more.
+"""
 
 Done = Callable[[Outcome | RaftError], None]
 
@@ -82,23 +93,66 @@ class Errand(Struct, eq=False):
     sent_at: float = 0.0
 
 
-def withdrawn_by(command: Command) -> Key | None:
-    """The id by which it is withdrawn when its caller goes: of an Acquire without a session."""
-    return command.request.key if isinstance(command, Acquire) and not command.session else None
+class Proposal(Struct):
+    """What one caller asked for at a time. It stays together on its way into the log."""
+
+    credential: str = ""
+    """By which its caller is known; empty where nobody is asked, and for the node's own."""
+    lane: str = ""
+    """With whom it takes turns: a caller's commands with those of other callers."""
+    keeps: bool = False
+    """These commands keep what their caller has, and go before what else that one asks for."""
+    commands: list[Command] = []
+    encoded: list[bytes] = []
+    """Each of them, packed."""
+    weight: int = 0
+    size: int = 0
+    """Bytes."""
 
 
-@dataclass(slots=True)
-class Gone:
-    """An Acquire whose caller has gone before it was answered."""
+def together(commands: Sequence[Command], credential: str = "", lane: str = "") -> list[Proposal]:
+    """What one caller asked for at a time, packed, in pieces that stay together."""
+    encoded, weights = list(map(pack, commands)), list(map(weight, commands))
+    if sum(weights) == len(weights) and _APART.isdisjoint(map(type, commands)) and sum(map(len, encoded)) <= BYTES_MAX:
+        found = []
+        for first in range(0, len(commands), WEIGHT_MAX):  # the same pieces as below, without a look at each command
+            part, packed = list(commands[first : first + WEIGHT_MAX]), encoded[first : first + WEIGHT_MAX]
+            found.append(Proposal(credential, lane, False, part, packed, len(part), sum(map(len, packed))))
+        return found
+    found = []
+    latest: dict[tuple[str, bool], Proposal] = {}
+    for command, data, weighs in zip(commands, encoded, weights, strict=True):
+        place = _OF_NODES.get(type(command), lane), type(command) in _KEEPING
+        proposal = latest.get(place)
+        if proposal is None or proposal.weight + weighs > WEIGHT_MAX or proposal.size + len(data) > BYTES_MAX:
+            proposal = latest[place] = Proposal(credential, *place)
+            found.append(proposal)
+        proposal.commands.append(command)
+        proposal.encoded.append(data)
+        proposal.weight += weighs
+        proposal.size += len(data)
+    return found
 
-    key: Key
-    since: float
-    is_withdrawing: bool = True
-    """A withdrawal is on its way, or waits for its time."""
-    is_waiting: bool = False
-    """For its client to come back."""
-    was_seen: bool = False
-    """Parked or granted, meanwhile: the withdrawal on its way may come before that."""
+
+def weight(command: Command) -> int:
+    """About how many times the work of a lock of one name it is, to apply it and to answer it."""
+    if type(command) is Acquire:
+        return len(command.wants)
+    if type(command) is Release:
+        return 1
+    match command:
+        case c.ListHolds(token=token) if token:
+            return 1 + SET_MAX // ROWS_A_WEIGHT
+        case c.ListRegistered(name=name, id=id) if name or id:
+            return 1
+        case c.ListHolds(limit=limit):
+            is_filtered = bool(command.owner) or command.mode is not None
+            return 1 + max(limit, NAMES_PER_PAGE if is_filtered else 0) // ROWS_A_WEIGHT
+        case c.Get(limit=limit) | c.ListRegistered(limit=limit) | c.ListCredentials(limit=limit):
+            return 1 + limit // ROWS_A_WEIGHT
+        case c.ListQuotas():
+            return 1 + QUOTAS_MAX // ROWS_A_WEIGHT
+    return 1
 
 
 @dataclass(slots=True)
@@ -114,7 +168,7 @@ class Calls:
     """By the number of each of their calls."""
     _unsent: dict[Errand, None] = field(default_factory=dict)
     _latest: Deadline | None = None
-    _gone: dict[int, Gone] = field(default_factory=dict)
+    withdrawals: Withdrawals = field(init=False)
     _waiting: dict[Errand, None] = field(default_factory=dict)
     """Those that are queued without a session: they need this node's lease."""
     _may_wait: bool = False
@@ -123,6 +177,9 @@ class Calls:
     _opening: Call | None = None
     _swept_at: float = 0.0
     _swept_for: tuple[int, int] | None = None
+
+    def __post_init__(self) -> None:
+        self.withdrawals = Withdrawals(self.clock, self._withdraw)
 
     def __len__(self) -> int:
         return len(self.errands)
@@ -149,7 +206,7 @@ class Calls:
         node, OutcomeUnknown if it did and no answer came in time, or NodeStopping. What an entry says of calls that
         follow each other is told together: whoever leaves one of them meanwhile takes its grant back. credential: whose
         commands they are; empty for the node's own, and where nobody is asked. lane: with whom they take turns
-        (proposals.py).
+        (leading.py).
         """
         numbers = list(map(_number_of, commands))
         errand = Errand(dict(zip(numbers, commands, strict=True)), hear, patience, credential, lane)
@@ -204,12 +261,15 @@ class Calls:
         """The caller has gone: `done` is not called any more, and what it asked for without a session is withdrawn."""
         errand = self.errands.get(call.number)
         if errand and (key := withdrawn_by(self._drop(errand, call.number))) and errand.sent_to:
-            self._withdraw_later(call, key, COME_BACK_S if broke_off else 0.0)
+            self.withdrawals.add(call, key, broke_off=broke_off)
 
     def take_back(self, command: Command) -> None:
         """It was answered, and the answer was not handed on: as if its caller broke off."""
         if key := withdrawn_by(command):
-            self._withdraw_later(command.call, key, COME_BACK_S)
+            self.withdrawals.add(command.call, key, broke_off=True)
+
+    def _withdraw(self, key: Key, ended: Call, done: Done) -> None:
+        self.submit(Withdraw(call=self.new_call(), key=key, ended=ended), done, None)
 
     def send_away(self) -> None:
         """Ends the calls that wait for locks with NodeStopping. They are not withdrawn: their clients come back."""
@@ -291,7 +351,7 @@ class Calls:
             last, outcome = errand, answer.outcome
             if errand is None:
                 if isinstance(outcome, Queued | Granted):
-                    self._see_again(answer)
+                    self.withdrawals.see_again(answer)
             elif type(outcome) is not Queued and type(outcome) is not Refusal:
                 self._drop(errand, number)
                 told.append((number, outcome))
@@ -333,60 +393,6 @@ class Calls:
             if command.wait_ms >= 0:
                 self._bound(errand, errand.patience.work_s + command.wait_ms / 1000)
 
-    # -- whose callers have gone
-
-    def _withdraw_later(self, call: Call, key: Key, delay_s: float) -> None:
-        now = self.clock.monotonic()
-        while self._gone:
-            oldest = next(iter(self._gone))
-            if now - self._gone[oldest].since < FORGET_S:
-                break
-            del self._gone[oldest]
-        self._gone[call.number] = Gone(key, now, is_waiting=delay_s > 0)
-        if delay_s:
-            asyncio.get_running_loop().call_later(delay_s, self._withdraw_waiting, call)
-        else:
-            self._withdraw(call)
-
-    def _withdraw_waiting(self, call: Call) -> None:
-        gone = self._gone.get(call.number)
-        if gone and gone.is_waiting:
-            self._withdraw(call)
-
-    def _withdraw(self, call: Call) -> None:
-        gone = self._gone.get(call.number)
-        if gone is None:
-            return
-        gone.is_withdrawing, gone.is_waiting, gone.was_seen = True, False, False
-
-        def done(_: Outcome | RaftError) -> None:
-            gone.is_withdrawing = False
-            if gone.was_seen:
-                self._withdraw(call)
-
-        self.submit(Withdraw(call=self.new_call(), key=gone.key, ended=call), done, None)
-
-    def _see_again(self, answer: Answer) -> None:
-        """A call whose caller has gone was parked or granted: only a withdrawal that is applied later undoes that.
-
-        A call that parks after it was answered was taken over by another attempt, and then by a late copy of itself:
-        nobody waits for it, and nobody was told of a grant.
-        """
-        gone = self._gone.get(answer.call.number)
-        if gone is None:
-            if isinstance(answer.outcome, Queued) and answer.key:
-                self._withdraw_later(answer.call, answer.key, COME_BACK_S)
-        elif gone.is_withdrawing:
-            gone.was_seen = True
-        else:
-            self._withdraw(answer.call)
-
-    def flush(self) -> None:
-        """Before the node stops: withdrawals that wait for their clients to come back are proposed now."""
-        for number, gone in self._gone.items():
-            if gone.is_waiting:
-                self._withdraw(Call(self.node, self.life, number))
-
     # -- this node's lease
 
     def tend(self) -> None:
@@ -415,9 +421,7 @@ class Calls:
         for errand in self.errands.values():
             errand.was_skipped |= errand.sent_to is not None
             self._send_again(errand)
-        for number, gone in list(self._gone.items()):
-            if not gone.is_withdrawing:
-                self._withdraw(Call(self.node, self.life, number))
+        self.withdrawals.repeat()
 
     def _send_again(self, errand: Errand) -> None:
         errand.is_unsure = errand.is_queued

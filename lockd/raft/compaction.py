@@ -1,4 +1,4 @@
-"""How long the log is kept, when the state is stored, and when a snapshot is made for a node that fell behind."""
+"""How long the log is kept, and when a snapshot is made for a node that fell behind."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -14,9 +14,6 @@ HOLD_S = 60.0
 
 HOLD_FACTOR = 4
 """But never longer than this many times its bound."""
-
-ENTRIES_MAX, CHANGES_MAX = 128, 2048
-"""The state is stored after so many entries, or changes. A restart applies no more than that again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,15 +50,6 @@ class Compaction:
         if newest and now - self._offered_at < HOLD_S and size < HOLD_FACTOR * self.bytes:
             index = min(index, newest.index)
         self.journal.compact(max(index, self.journal.first))
-
-    def stores_state(self, changes: int) -> bool:
-        """Whether the coming write has to have the state, of which so many records changed since it was stored.
-
-        In between the log says what became of it, and records that came and went are never written.
-        """
-        journal = self.journal
-        is_cut = journal.first > journal.stored
-        return is_cut or self.wanted or journal.applied - journal.stored >= ENTRIES_MAX or changes >= CHANGES_MAX
 
     def offer(self, now: float) -> Manifest:
         """A snapshot from which our log goes on; none yet, and one is wanted."""

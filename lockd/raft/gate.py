@@ -23,28 +23,21 @@ class Gate:
     def __init__(self, knows: int) -> None:
         """knows: the newest version that this node knows."""
         self.knows = knows
-        self._said: dict[int, int] = {}
+        self.said: dict[int, tuple[int, int]] = {}
+        """By peer, over its present connection: the newest version that it knows (0: the first), and the one that
+        somebody waits for there (0: none).
+        """
         self._wanted: list[int] = []
         self.wanted = 0
         """The version that somebody waits for at this node; 0: none."""
-        self._wanted_by: dict[int, int] = {}
-
-    def hear(self, peer: int, version: int, wanted: int = 0) -> None:
-        """wanted: the version that somebody waits for at that peer."""
-        self._said[peer] = version or FIRST
-        if wanted:
-            self._wanted_by[peer] = wanted
-        elif self._wanted_by:
-            self._wanted_by.pop(peer, None)
 
     def forget(self, peer: int) -> None:
         """Its connection ended: it may come back with another release."""
-        self._said.pop(peer, None)
-        self._wanted_by.pop(peer, None)
+        self.said.pop(peer, None)
 
     def known_by(self, peer: int) -> int:
         """The newest version that this peer knows; 0: it has not said so over its present connection."""
-        return self._said.get(peer, 0)
+        return (self.said[peer][0] or FIRST) if peer in self.said else 0
 
     def older(self, version: int, others: Iterable[int]) -> list[int]:
         """Which of the others have said that they do not know this version."""
@@ -66,7 +59,7 @@ class Gate:
         wanted. 0 while one of them has not said what it knows.
         """
         known = min([self.knows, *map(self.known_by, others)])
-        return known if known <= AUTOMATIC else min(known, max(AUTOMATIC, self.wanted, *self._wanted_by.values()))
+        return min(known, max(AUTOMATIC, self.wanted, *[wanted for _, wanted in self.said.values()]))
 
     def check_entry(self, index: int, entry: c.Entry) -> None:
         """Raises Fatal for one that raises the version to a newer one than this node knows."""

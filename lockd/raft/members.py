@@ -34,13 +34,11 @@ from lockd.machine.members import DRAWN, Roster
 from lockd.machine.state import State
 from lockd.machine.tables import GONE, LEARNS, VOTES
 
-from . import codec
 from .engine import Engine
 from .envelopes import Ask, Content, Envelope, Gone, Report
 from .errors import Removed
 from .joining import ASK_EVERY_S
 from .journal import Journal
-from .proposals import Proposal
 from .settings import Timing
 
 log = structlog.get_logger(__name__)
@@ -97,9 +95,11 @@ class Members:
         """By node."""
         self._told_gone = 0
         self._is_noted = False
-        self._settled = Roster({})
+        self.settled = Roster({})
         """The members by whom an entry was committed last: most of them know it, and need nobody who left."""
-        self._asked_at = self._leads_since = self._hands_over_until = float("-inf")
+        self.hands_over_until = float("-inf")
+        """Any voter may take over until then, since this leader is to be removed."""
+        self._asked_at = self._leads_since = float("-inf")
         self.roster = Roster({})
         self.others: frozenset[int]
         """Who votes, but for this node."""
@@ -203,7 +203,7 @@ class Members:
             self._told_gone = content.disk
             return None
         if disk in self.roster.gone:
-            if disk in self._settled.gone:  # else the others may still need its vote
+            if disk in self.settled.gone:  # else the others may still need its vote
                 self._say(peer, Gone(disk))
             return None
         if isinstance(content, Ask) and content.applies:
@@ -245,23 +245,14 @@ class Members:
     # -- a leader's changes
 
     def begin_reign(self) -> None:
-        self._leads_since, self._hands_over_until = self._clock.monotonic(), float("-inf")
+        self._leads_since, self.hands_over_until = self._clock.monotonic(), float("-inf")
         self._founders.clear()
         self.note_leader()
-
-    def note_batch(self) -> None:
-        """A batch is about to be applied: who closed it had applied all before it, and counted by that."""
-        self._settled = self.roster
 
     @property
     def is_due(self) -> bool:
         """Whether the last change waits for an entry that is committed by the members after it."""
-        return self.roster.is_listed and self._settled != self.roster
-
-    @property
-    def heirs(self) -> frozenset[int]:
-        """Who may take over, if this leader is to be removed."""
-        return self.others if self._clock.monotonic() < self._hands_over_until else frozenset()
+        return self.roster.is_listed and self.settled != self.roster
 
     def next_change(self) -> c.ChangeMember | None:
         """What this leader changes by itself: lost disks are replaced, and who has learned the state votes."""
@@ -287,25 +278,13 @@ class Members:
         heard_at = self._heard_at.get(self.roster.disk_of(node), self._leads_since)
         return self._clock.monotonic() - max(heard_at, self._leads_since)
 
-    def decide_all(self, own: c.ChangeMember | None, taken: list[Proposal]) -> list[Proposal]:
-        """What this leader closes with these: at most one change is in an entry."""
-        is_taken = own is not None
-        for proposal in taken:
-            if c.ChangeMember not in map(type, proposal.commands):
-                continue
-            for place, command in enumerate(proposal.commands):
-                if isinstance(command, c.ChangeMember):
-                    busy = replace(command, refused=BUSY, is_passing=True)
-                    decided = busy if is_taken else self.decide(command)
-                    is_taken |= not decided.refused
-                    proposal.commands[place], proposal.encoded[place] = decided, codec.pack(decided)
-        return [Proposal(commands=[own], encoded=[codec.pack(own)]), *taken] if own else taken
-
-    def decide(self, ask: c.ChangeMember) -> c.ChangeMember:
-        """What this leader, which has begun its epoch, makes of it."""
+    def decide(self, ask: c.ChangeMember, *, is_busy: bool = False) -> c.ChangeMember:
+        """What this leader, which has begun its epoch, makes of it. is_busy: its entry has another change."""
+        if is_busy:
+            return replace(ask, refused=BUSY, is_passing=True)
         node, part, roster = ask.node, ask.part, self.roster
         if part == GONE and node == self.me and self.others:
-            self._hands_over_until = self._clock.monotonic() + HAND_OVER_S
+            self.hands_over_until = self._clock.monotonic() + HAND_OVER_S
             return replace(ask, refused=f"node {node} leads, and hands over", is_passing=True)
         founders = {} if roster.is_listed else {voter: self._disk_of(voter) for voter in roster.voters}
         disk = self.applicant(node) if part == LEARNS else self._disk_of(node)

@@ -1,55 +1,43 @@
-"""What entries have to say to this node's callers and watchers, kept back until it is on this node's disk."""
+"""What a node has done, for those who watch and count. No caller waits for that, so it piles up until the next tick."""
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
-from msgspec import Struct
+from lockd.machine.outcomes import Event
 
-from lockd.machine.outcomes import Answer, Applied, Event
-
-from .calls import Calls
-from .journal import Journal
-
-Publish = Callable[[Sequence[Event], int], None]
+Write = tuple[float, Mapping[bytes, bytes | None]]
+"""How many seconds it took, and its records."""
 
 
-class _Item(Struct, frozen=True):
-    index: int
-    answers: tuple[Answer, ...]
-    events: tuple[Event, ...]
-    revision: int
-
-
-def _to_nobody(_events: Sequence[Event], _revision: int) -> None:
-    """Events of a node that nobody watches."""
+def _to_nobody(*_: object) -> None:
+    """Of a node without edges."""
 
 
 class News:
-    """publish: is given events, and the revision reached. A gap in revisions means that a snapshot was installed."""
+    def __init__(self) -> None:
+        self.publish: Callable[[Sequence[Event], int], None] = _to_nobody
+        """Is given events, and the revision reached. A gap in revisions means that a snapshot was installed."""
+        self.count: Callable[[Sequence[Write]], None] = _to_nobody
+        """Is called each time, with or without writes."""
+        self.events: list[tuple[Sequence[Event], int]] = []
+        """Of entries that are on this node's disk, in the order of the log."""
+        self.writes: list[Write] = []
+        self.watchers = 0
+        """While there are any, events are handed on at once."""
 
-    def __init__(self, calls: Calls, journal: Journal) -> None:
-        self.publish: Publish = _to_nobody
-        self._calls, self._journal = calls, journal
-        self._kept: deque[_Item] = deque()
-        """In the order of the log."""
+    def hand_on(self) -> None:
+        """All that has piled up. Whoever is about to read the counts calls this, too."""
+        events, self.events, writes, self.writes = self.events, [], self.writes, []
+        for of_an_entry, revision in events:
+            self.publish(of_an_entry, revision)
+        self.count(writes)
 
-    @property
-    def is_waiting(self) -> bool:
-        return bool(self._kept)
-
-    def note(self, index: int, applied: Applied, revision: int) -> None:
-        if applied.answers or applied.events:
-            self._kept.append(_Item(index, applied.answers, applied.events, revision))
-
-    def note_jump(self, index: int, revision: int) -> None:
-        """The state at index came as a whole: what happened on the way is not known here."""
-        self._kept.append(_Item(index, (), (), revision))
-
-    def tell(self) -> None:
-        """Of the entries that are on disk here."""
-        while self._kept and self._kept[0].index <= self._journal.synced:
-            item = self._kept.popleft()
-            if item.answers:
-                self._calls.answer_all(item.answers)
-            if item.events or not item.answers:
-                self.publish(item.events, item.revision)
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """What happened before is published first."""
+        self.hand_on()
+        self.watchers += 1
+        try:
+            yield
+        finally:
+            self.watchers -= 1

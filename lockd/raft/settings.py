@@ -29,6 +29,3 @@ class Settings:
 
     machine_version: int = VERSION
     """The newest that this node knows."""
-
-    def wall_ms(self) -> int:
-        return int(1000 * self.wall())

@@ -10,7 +10,7 @@ from lockd.access.authority import Authority
 from lockd.access.caller import Caller
 from lockd.machine.apply import VERSION
 from lockd.metrics.disk import Disk, Room
-from lockd.metrics.writes import TimedStore
+from lockd.metrics.writes import Writes
 from lockd.raft.replica import Replica
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -32,21 +32,21 @@ class ClusterService:
         state_bytes_max: int = 0,
         expires: Callable[[], datetime | None] = lambda: None,
         web: Mapping[int, str] | None = None,
-        store: TimedStore | None = None,
+        writes: Writes | None = None,
         disk: Disk | None = None,
     ) -> None:
         """addresses, web: where each member serves clients, and HTTP, by node id. expires: when this node's
         certificate does.
         """
-        self._web, self._store, self._disk = {} if web is None else web, store, disk
+        self._web, self._writes, self._disk = {} if web is None else web, writes, disk
         self._state_bytes_max, self._expires = state_bytes_max, expires
-        self._replica, self._addresses, self._version = replica, addresses, version
+        self._replica, self.addresses, self._version = replica, addresses, version
         self._authority, self._refusals = authority, refusals
 
     @property
     def leader_address(self) -> str:
         """Where the leader serves clients; empty where none is known."""
-        return self._addresses.get(self._replica.leader or 0, "")
+        return self.addresses.get(self._replica.leader or 0, "")
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
         return self.status(caller)
@@ -82,7 +82,7 @@ class ClusterService:
             peers=[
                 pb.Peer(
                     node_id=peer,
-                    address=self._addresses.get(peer, ""),
+                    address=self.addresses.get(peer, ""),
                     connected=peer in replica.connected,
                     match_index=engine.match_index(peer),
                     machine_version=replica.gate.known_by(peer) if engine.is_leader else 0,
@@ -92,7 +92,7 @@ class ClusterService:
             ],
             unix_ms=int(time() * 1000),
             **self._of_disk(),
-            members=listed(replica.members, replica.connected, self._addresses),
+            members=listed(replica.members, replica.connected, self.addresses),
             members_settled=not replica.members.is_due,
             members_complaint=replica.members.complaint,
             quotas=nearly_used(self._authority, caller.credential),
@@ -101,7 +101,7 @@ class ClusterService:
 
     def _of_disk(self) -> dict[str, Any]:
         room = self._disk.room() if self._disk else Room()
-        median_s, longest_s = self._store.latest if self._store else (0.0, 0.0)
+        median_s, longest_s = self._writes.latest if self._writes else (0.0, 0.0)
         return {
             "disk_free_bytes": room.free,
             "disk_bytes": room.size,

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from lockd.access import bounds
+from lockd.access import rules
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
@@ -31,10 +31,10 @@ class Histories:
         """Raises Refused."""
         admission, ask = self._admission, _ask(message)
         if ask.name:
-            bounds.check_name(ask.name, admission.limits)
+            rules.check_name(ask.name, admission.limits)
         else:
-            bounds.check_text("prefix", ask.prefix, admission.limits.name_bytes, "name_bytes")
-        bounds.check_text("after", message.after, AFTER_BYTES_MAX)
+            rules.check_text("prefix", ask.prefix, admission.limits.name_bytes, "name_bytes")
+        rules.check_text("after", message.after, AFTER_BYTES_MAX)
         admission.authority.check_watch(caller.credential, ask.name or ask.prefix)
         replica = admission.replica
         with self._places.one(caller.key):

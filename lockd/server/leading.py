@@ -58,12 +58,12 @@ class Leading:
 
         if not heirs & replica.connected or not await _comes(lambda: not engine.is_leader or is_ready(), CATCH_UP_S):
             raise Refused(Reason.BUSY, f"node {who} is not up, or lags behind; node {replica.me} goes on leading")
-        replica.hands_over_to = heirs
+        replica.leading.hands_over_to = heirs
         replica.wake()
         try:
             is_done = await _comes(lambda: not engine.is_leader and replica.reaches_leader, TAKE_OVER_S)
         finally:
-            replica.hands_over_to = frozenset()
+            replica.leading.hands_over_to = frozenset()
         if not is_done:
             raise Refused(Reason.BUSY, f"node {who} did not take over in time; see `lockd status` for who leads")
 

@@ -13,10 +13,9 @@ from lockd.machine.versions import is_in_force
 from lockd.raft.members import Members
 from lockd_client.proto import lockd_pb2 as pb
 
-from .ids import Asker
 from .methods import Method
 from .service import answer
-from .translate import Fields
+from .translate import Asker, Fields
 
 TOO_OLD = "not every member runs a lockd that knows this: upgrade all of them first"
 

@@ -12,9 +12,8 @@ from lockd.machine import commands as c
 from lockd.machine.outcomes import Outcome
 from lockd_client.proto import lockd_pb2 as pb
 
-from . import translate
-from .ids import Asker
-from .translate import Fields
+from . import lists, translate
+from .translate import Asker, Fields
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,22 +128,22 @@ ACCESS_METHODS = {
         field="",
         response=pb.CreateTokenResponse,
         asks=c.CreateCredential,
-        command=translate.create_token,
-        encode=translate.create_token_response,
+        command=lists.create_token,
+        encode=lists.create_token_response,
     ),
     "ListTokens": Method(
         field="",
         response=pb.ListTokensResponse,
         asks=c.ListCredentials,
-        command=translate.list_tokens,
-        encode=translate.list_tokens_response,
+        command=lists.list_tokens,
+        encode=lists.list_tokens_response,
     ),
     "RevokeToken": Method(
         field="",
         response=pb.RevokeTokenResponse,
         asks=c.RevokeCredential,
-        command=translate.revoke_token,
-        encode=translate.revoke_token_response,
+        command=lists.revoke_token,
+        encode=lists.revoke_token_response,
     ),
 }
 """Of AccessService. No stream carries them."""
@@ -154,22 +153,22 @@ REGISTRY_METHODS = {
         field="",
         response=pb.RegisterResponse,
         asks=c.Register,
-        command=translate.register,
-        encode=translate.register_response,
+        command=lists.register,
+        encode=lists.register_response,
     ),
     "Unregister": Method(
         field="",
         response=pb.UnregisterResponse,
         asks=c.Unregister,
-        command=translate.unregister,
-        encode=translate.unregister_response,
+        command=lists.unregister,
+        encode=lists.unregister_response,
     ),
     "ListRegistered": Method(
         field="",
         response=pb.ListRegisteredResponse,
         asks=c.ListRegistered,
-        command=translate.list_registered,
-        encode=translate.list_registered_response,
+        command=lists.list_registered,
+        encode=lists.list_registered_response,
     ),
 }
 """Of RegistryService. No stream carries them."""

@@ -15,10 +15,9 @@ from lockd.machine import outcomes as o
 from lockd.machine.versions import QUOTAS, is_in_force
 from lockd_client.proto import lockd_pb2 as pb
 
-from .ids import Asker, QuotaChange, request
 from .methods import Method
 from .service import answer
-from .translate import Fields
+from .translate import Asker, Fields, QuotaChange, request
 
 IN_FORCE_S, LOOK_EVERY_S = 3.0, 0.02
 """How long the first quota waits for the machine version that knows quotas, and how often it looks."""

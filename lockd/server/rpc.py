@@ -3,23 +3,23 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NoReturn
 
 import grpc
 import structlog
 from google.protobuf import message_factory
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
-from google.protobuf.message import DecodeError, Message
 from google.rpc import error_details_pb2, status_pb2
 
+from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.access.refusal import FULL, Reason, Refused
-from lockd.access.room import Room
-from lockd.access.unsent import Unsent
 from lockd.metrics.calls import Calls, label
 
 from .callers import Callers, Context
 from .status import CODES, LEADER_TRAILER, REASON_TRAILER, number
+from .translate import decoded
 
 log = structlog.get_logger(__name__)
 
@@ -37,7 +37,7 @@ a longer one would reach the caller as another error.
 """
 
 Receive = Callable[[], Awaitable[Any]]
-"""The next message of a stream; None after the last. Raises Refused where it does not decode."""
+"""The next message of a stream, Refused in place of one that does not decode, and something false after the last."""
 
 Send = Callable[[bytes], Awaitable[None]]
 """Sends one encoded message; returns when gRPC has taken it, which a slow reader delays."""
@@ -76,7 +76,7 @@ def _implementation(method: MethodDescriptor, implementations: tuple[object, ...
 
 
 def _method_handler(method: MethodDescriptor, implementation: Any, edge: Edge) -> "grpc.RpcMethodHandler[Any, Any]":
-    decode = _deserializer(method, edge.message_bytes)
+    decode = partial(decoded, message_factory.GetMessageClass(method.input_type), edge.message_bytes)
     # Serializers that are missing leave bytes as they are.
     if not method.server_streaming:
         return grpc.unary_unary_rpc_method_handler(
@@ -84,26 +84,6 @@ def _method_handler(method: MethodDescriptor, implementation: Any, edge: Edge) -
         )
     make = grpc.stream_stream_rpc_method_handler if method.client_streaming else grpc.unary_stream_rpc_method_handler
     return make(_streaming(implementation, method, edge), request_deserializer=decode, response_serializer=None)
-
-
-def _deserializer(method: MethodDescriptor, bytes_max: int) -> Callable[[bytes], Message | Refused]:
-    """Refused stands in for a request that cannot be looked at: to what is raised here, gRPC would answer UNKNOWN."""
-    request_class = message_factory.GetMessageClass(method.input_type)
-
-    def deserialize(data: bytes) -> Message | Refused:
-        if len(data) > bytes_max:
-            what = f"message_bytes: the request has {len(data)} bytes; the bound is {bytes_max}"
-            return Refused(Reason.INVALID_ARGUMENT, what, limit="message_bytes")
-        try:
-            return request_class.FromString(data)
-        except (DecodeError, UnicodeDecodeError):
-            return Refused(
-                Reason.INVALID_ARGUMENT,
-                f"{method.input_type.name} does not decode: it is no protobuf of this form, or a text field is not "
-                "valid UTF-8",
-            )
-
-    return deserialize
 
 
 def _decoded(request: Any) -> Any:
@@ -147,16 +127,10 @@ def _streaming(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any
     name = label(method.containing_service, method.name)
 
     async def stream(request: Any, context: Context) -> None:
-        async def receive() -> Any:
-            message = await context.read()
-            if isinstance(message, Refused):
-                raise message
-            return None if message is grpc.aio.EOF else message
-
         try:
             with edge.calls.one(name, grpc.aio.InternalError):
                 caller = await edge.callers.caller(context)
-                message = receive if method.client_streaming else _decoded(request)
+                message = context.read if method.client_streaming else _decoded(request)
                 await implementation(message, caller, context.write)
         except Refused as refused:
             await _refuse(context, refused, edge)

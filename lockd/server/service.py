@@ -11,9 +11,8 @@ from lockd.access.caller import Caller
 from lockd.machine.commands import Command
 
 from . import translate
-from .ids import Asker
 from .methods import METHODS, Method
-from .translate import Fields
+from .translate import Asker, Fields
 
 
 class Service:

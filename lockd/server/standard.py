@@ -89,7 +89,9 @@ class Reflection:
 
     async def _answer(self, receive: Receive, send: Send) -> None:
         async def requests() -> AsyncIterator[asked.ServerReflectionRequest]:
-            while (message := await receive()) is not None:
+            while message := await receive():
+                if isinstance(message, Refused):
+                    raise message
                 yield message
 
         responses: Any = self._servicer.ServerReflectionInfo(requests(), None)

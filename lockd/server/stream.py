@@ -13,23 +13,22 @@ from typing import Any
 import structlog
 
 from lockd.access.admission import Admission, Answer, Pending
+from lockd.access.allowance import Room
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
-from lockd.access.room import Room
 from lockd.access.shares import Places, check_limit
 from lockd.machine.outcomes import Queued
 from lockd.metrics.calls import LEFT, OK, Answered, Calls
-from lockd.raft.proposals import weight
+from lockd.raft.calls import weight
 from lockd_client.proto import lockd_pb2 as pb
 
 from . import service, translate
 from .cluster import ClusterService
-from .ids import Asker
 from .methods import BY_FIELD, METHODS, NAMES, Method
 from .rpc import Receive, Send
 from .status import CODES, number
-from .translate import Fields
+from .translate import Asker, Fields
 
 log = structlog.get_logger(__name__)
 
@@ -183,7 +182,9 @@ class _Stream:
 
     async def _read_all(self) -> None:
         try:
-            while not self._is_read_to_end and (message := await self._receive()) is not None:
+            while not self._is_read_to_end and (message := await self._receive()):
+                if isinstance(message, Refused):
+                    raise message
                 await self._begin_all(message.operations[:])
         except Exception as error:  # noqa: BLE001  # run() raises it
             self._fail(error)
@@ -299,7 +300,8 @@ class _Stream:
             results.append({"id": pending.id, method.field: fields})
             if is_over:
                 answered.append((NAMES[method.field], fields, pending.begun))
-        self._calls.answered(answered)
+        if answered:
+            self._calls.note((time.monotonic(), answered))
         try:
             self._put(results, ended)
         except (TypeError, ValueError):  # one of them does not fit its message: each is tried alone, and logged there
@@ -386,7 +388,7 @@ class _Stream:
         return b"".join(parts) + self._leader_part()
 
     def _leader_part(self) -> bytes:
-        address = self._cluster.leader_address
+        address = self._cluster.addresses.get(self._admission.replica.leader or 0, "")
         if address != self._leader[0]:
             self._leader = (address, pb.StreamResponse(leader_address=address).SerializeToString())
         return self._leader[1]

@@ -1,19 +1,26 @@
-"""Public messages <-> machine values. Pure.
+"""The messages of locks and sessions <-> machine values. Pure.
 
 An answer is made as a dict of the response's fields, zeros left out: protobuf fills a message from it, also where the
 message is part of another, without an object in between.
 """
 
+import hashlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_args
 
+from google.protobuf.message import DecodeError, Message
+from msgspec import Struct
+
+from lockd.access import rules
+from lockd.access.own_ids import own_request
 from lockd.access.refusal import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.commands import NOTHING, made
+from lockd.machine.soundness import SEQUENCE_MAX
 from lockd_client.proto import lockd_pb2 as pb
 
 from . import pages
-from .ids import Asker, key, request
 
 LIST_PAGE = 100
 
@@ -21,8 +28,6 @@ Value = TypeVar("Value")
 Fields = dict[str, Any]
 
 _MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED)
-_ROLES = {pb.READ: c.Role.READ, pb.LOCK: c.Role.LOCK, pb.ADMIN: c.Role.ADMIN}
-_KINDS: dict[int, c.Kind] = {pb.CLIENT: c.Kind.CLIENT, pb.RESOURCE: c.Kind.RESOURCE}
 _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
 
@@ -35,6 +40,75 @@ EVENT_KINDS = {
     o.What.LEFT: pb.EVENT_LEFT,
     o.What.DELAY_ENDED: pb.EVENT_DELAY_ENDED,
 }
+
+QuotaChange = pb.SetQuotaRequest | pb.RemoveQuotaRequest
+Identified = pb.LockRequest | pb.UnlockRequest | pb.OpenSessionRequest | pb.CreateTokenRequest | QuotaChange
+
+_DIGESTS = {
+    kind: hashlib.blake2b(f"{kind.DESCRIPTOR.name}\n".encode(), digest_size=16) for kind in get_args(Identified)
+}
+"""How the digest of each kind of message begins."""
+
+
+class Asker(Struct, frozen=True):
+    """Who asks and when, as far as a command says it."""
+
+    identity: str
+    credential: str
+    clock_ms: int
+    """The cluster's clock, as this node has it."""
+
+
+def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refused:
+    """Refused stands in for a request that cannot be looked at: to what is raised here, gRPC would answer UNKNOWN."""
+    if len(data) > bytes_max:
+        what = f"message_bytes: the request has {len(data)} bytes; the bound is {bytes_max}"
+        return Refused(Reason.INVALID_ARGUMENT, what, limit="message_bytes")
+    try:
+        return kind.FromString(data)
+    except (DecodeError, UnicodeDecodeError):
+        what = "does not decode: it is no protobuf of this form, or a text field is not valid UTF-8"
+        return Refused(Reason.INVALID_ARGUMENT, f"{kind.DESCRIPTOR.name} {what}")
+
+
+# -- request ids
+
+
+def request(message: Identified, call: c.Call, asker: Asker) -> c.Request:
+    """What makes it act once: by the id that it brings, else by one that this node makes. Raises Refused."""
+    id = message.request
+    not_after_ms = id.not_after_ms
+    if not not_after_ms and not message.HasField("request"):
+        return own_request(call, asker.identity, asker.clock_ms)
+    client, sequence = id.client, id.sequence
+    if len(client) != rules.CLIENT_BYTES or not 0 < sequence <= SEQUENCE_MAX or id.id:
+        return c.Request(key(id, asker.identity), asked(message), not_after_ms)
+    below, spans, answered = id.answered_below, id.answered, NOTHING
+    if below or spans:
+        answered = c.Answered(below, tuple([(span.first, span.last) for span in spans[:]]) if spans else ())
+    its_key = made(c.Key, (asker.identity, c.CLIENT_ID + client + sequence.to_bytes(8)))
+    return made(c.Request, (its_key, asked(message), not_after_ms, answered))
+
+
+def key(id: pb.RequestId, caller: str) -> c.Key:
+    """Raises Refused."""
+    free, client, sequence = id.id, id.client, id.sequence
+    rules.check_id(free, client, sequence)
+    return c.Key(caller, c.CLIENT_ID + client + sequence.to_bytes(8) if client else c.FREE_ID + free)
+
+
+def asked(message: Identified) -> bytes:
+    """A digest of everything in the request but its id and the attempt: what a repeated id is compared by."""
+    kind = type(message)
+    plain: Any = kind()
+    plain.CopyFrom(message)
+    plain.ClearField("request")
+    has_map = False  # the only thing whose order protobuf leaves open; to ask for an order takes time
+    if kind is pb.LockRequest:
+        plain.attempt, has_map = 0, bool(plain.metadata)
+    digest = _DIGESTS[kind].copy()
+    digest.update(plain.SerializeToString(deterministic=True) if has_map else plain.SerializeToString())
+    return digest.digest()
 
 
 # -- commands
@@ -63,7 +137,7 @@ def _wants(message: pb.LockRequest) -> tuple[c.Want, ...]:
     wants = message.wants
     if not wants:
         mode = message.mode
-        return (c.made(c.Want, (message.name, _one_of(_MODES, "mode", mode) if mode else _MODES[0])),)
+        return (made(c.Want, (message.name, _one_of(_MODES, "mode", mode) if mode else _MODES[0])),)
     if message.name or message.mode:
         raise Refused(Reason.INVALID_ARGUMENT, "wants stands beside name and mode; a request has one of them")
     return tuple([c.Want(want.name, _one_of(_MODES, "mode", want.mode)) for want in wants])
@@ -138,58 +212,6 @@ def list_holds(message: pb.ListRequest, call: c.Call, _asker: Asker) -> c.ListHo
 
 def check_token(message: pb.CheckTokenRequest, call: c.Call, _asker: Asker) -> c.CheckToken:
     return c.CheckToken(call=call, name=message.name, token=message.token)
-
-
-def create_token(message: pb.CreateTokenRequest, call: c.Call, asker: Asker) -> c.CreateCredential:
-    """Raises Refused."""
-    role = _ROLES.get(message.role)
-    if role is None:
-        raise Refused(Reason.INVALID_ARGUMENT, f"role is {message.role}; it takes 1 (READ), 2 (LOCK) or 3 (ADMIN)")
-    return c.CreateCredential(
-        call=call,
-        request=request(message, call, asker),
-        name=message.name,
-        role=role,
-        prefixes=tuple(message.prefixes),
-        sha256=message.secret_sha256,
-    )
-
-
-def list_tokens(message: pb.ListTokensRequest, call: c.Call, _asker: Asker) -> c.ListCredentials:
-    return c.ListCredentials(call=call, after=message.after, limit=message.limit or LIST_PAGE)
-
-
-def revoke_token(message: pb.RevokeTokenRequest, call: c.Call, _asker: Asker) -> c.RevokeCredential:
-    return c.RevokeCredential(call=call, id=message.token_id)
-
-
-def register(message: pb.RegisterRequest, call: c.Call, _asker: Asker) -> c.Register:
-    """Raises Refused."""
-    return c.Register(call=call, kind=_kind(message.kind), name=message.name)
-
-
-def unregister(message: pb.UnregisterRequest, call: c.Call, _asker: Asker) -> c.Unregister:
-    """Raises Refused."""
-    return c.Unregister(call=call, kind=_kind(message.kind), id=message.id)
-
-
-def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _asker: Asker) -> c.ListRegistered:
-    """Raises Refused."""
-    return c.ListRegistered(
-        call=call,
-        kind=_kind(message.kind),
-        after=message.after,
-        limit=message.limit or LIST_PAGE,
-        name=message.name,
-        id=message.id,
-    )
-
-
-def _kind(number: int) -> c.Kind:
-    kind = _KINDS.get(number)
-    if kind is None:
-        raise Refused(Reason.INVALID_ARGUMENT, f"kind is {number}; it takes 1 (CLIENT) or 2 (RESOURCE)")
-    return kind
 
 
 def is_stale(message: pb.IsLockedRequest | pb.GetRequest | pb.ListRequest) -> bool:
@@ -318,56 +340,6 @@ def list_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 def check_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.TokenState)
     return {"is_current": outcome.is_current, "holders": holders(outcome.holders), "clock_ms": clock_ms}
-
-
-def create_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    """Raises Refused."""
-    match outcome:
-        case o.CredentialCreated(id):
-            return {"token_id": id, "clock_ms": clock_ms}
-        case o.Cancelled():
-            raise Refused(Reason.CANCELLED)
-    raise AssertionError(f"a CreateToken cannot end as {outcome}")
-
-
-def list_tokens_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Credentials)
-    page = pages.credentials(outcome)
-    tokens = [
-        {
-            "token_id": each.id,
-            "name": each.name,
-            "role": each.role.value,
-            "prefixes": each.prefixes,
-            "created_ms": each.created_ms,
-            "created_by": each.created_by,
-        }
-        for each in page.shown
-    ]
-    return {"tokens": tokens, "next": page.next, "clock_ms": clock_ms}
-
-
-def revoke_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.CredentialRevoked)
-    return {"revoked": outcome.found, "clock_ms": clock_ms}
-
-
-def register_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Registered)
-    ((id, _),) = outcome.entries
-    return {"id": id, "clock_ms": clock_ms}
-
-
-def unregister_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Unregistered)
-    return {"removed": outcome.found and not outcome.in_use, "in_use": outcome.in_use, "clock_ms": clock_ms}
-
-
-def list_registered_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Registered)
-    page = pages.registered(outcome)
-    entries = [{"id": id, "name": name} for id, name in page.entries]
-    return {"entries": entries, "next": page.next, "clock_ms": clock_ms}
 
 
 # -- parts

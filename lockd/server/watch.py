@@ -5,12 +5,12 @@ Reading the past is work like any other. It goes in parts, and watchers take tur
 
 from collections.abc import Callable, Sequence
 
-from lockd.access import bounds
+from lockd.access import rules
 from lockd.access.admission import Admission
+from lockd.access.allowance import BYTES_A_START, Turns
 from lockd.access.caller import Caller
 from lockd.access.feed import Feed, Watcher
 from lockd.access.refusal import Reason, Refused
-from lockd.access.room import BYTES_A_START, Turns
 from lockd.access.shares import Places
 from lockd.machine.outcomes import Event
 from lockd_client.proto import lockd_pb2 as pb
@@ -44,9 +44,9 @@ class Watches:
         The first message comes at once, be it without events: from then on nothing is missed.
         """
         authority, credential = self._admission.authority, caller.credential
-        bounds.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
+        rules.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
         authority.check_watch(credential, message.prefix)
-        with self._places.one(caller.key):
+        with self._places.one(caller.key), self._admission.replica.news.watched():
             await self._watch(message, caller, send)
 
     async def _watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:

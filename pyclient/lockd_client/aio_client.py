@@ -13,12 +13,12 @@ from lockd_client import aio_feeds, aio_locks, calls, explaining, history, metho
 from lockd_client.aio_administration import _Administration
 from lockd_client.aio_transport import AioTransport
 from lockd_client.attempts import Route
-from lockd_client.calls import Wants
 from lockd_client.clock import now
 from lockd_client.credentials import Credentials
 from lockd_client.elections import VALUE, leader_in
 from lockd_client.endpoints import parse_endpoint
-from lockd_client.holding import checked_progress, taken_at_once
+from lockd_client.holding import Wants, checked_progress, taken_at_once
+from lockd_client.operations import cancel
 from lockd_client.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
 from lockd_client.sessions import OwnSessions
 from lockd_client.settings import Given, checked_timeout, resolve
@@ -325,7 +325,7 @@ class AsyncLockdClient(_Administration):
         """Undoes a Lock by its request id, whether it waits, was granted or has not arrived yet. Afterwards it holds
         nothing and never will. Raises RequestTooOld if it was answered long ago.
         """
-        await self._transport.ask(calls.cancel(request))
+        await self._transport.ask(cancel(request))
 
     async def is_locked(self, name: str) -> bool:
         """Whether anybody holds the lock now."""

@@ -11,11 +11,11 @@ from types import TracebackType
 from typing import Self
 
 from lockd_client.aio_transport import AioTransport
-from lockd_client.calls import AGENT_BYTES, Flow, Wants, seconds
+from lockd_client.calls import AGENT_BYTES, Flow, seconds
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, InvalidArgument, LockdError, LockTimeout, NotOwned
 from lockd_client.held import _Lock, _Session
-from lockd_client.holding import Holding
+from lockd_client.holding import Holding, Wants
 from lockd_client.sessions import SessionHold
 from lockd_client.values import CycleLink
 

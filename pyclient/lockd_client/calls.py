@@ -4,25 +4,21 @@ import getpass
 import math
 import os
 import socket
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
-from functools import cache, partial
+from functools import cache
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
 from lockd_client import methods, translate
 from lockd_client.attempts import Repeat
-from lockd_client.clock import deadline_of
 from lockd_client.errors import InvalidArgument
 from lockd_client.methods import Method
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from lockd_client.values import (
-    NO_DEADLINE,
-    PASSED,
     Holder,
-    LockAnswer,
     LockInfo,
     Mode,
     Outcome,
@@ -34,7 +30,6 @@ from lockd_client.values import (
 )
 
 PAGE = 1000  # the least that a node may be configured to allow
-FOREVER_MS = -1  # of a wait
 AGENT_BYTES = 6  # of chance in the labels of a client's threads or tasks
 
 T = TypeVar("T")
@@ -67,7 +62,7 @@ class Call(Generic[T]):
     endpoint: str = ""
 
 
-_SAFE, _CANCEL, _FINISH = Repeat.SAFE, Gone.CANCEL, Gone.FINISH  # Python 3.11 is slow to find a member in its Enum
+_SAFE, _FINISH = Repeat.SAFE, Gone.FINISH  # Python 3.11 is slow to find a member in its Enum
 
 Flow = Generator[Call[Any], Any, T]
 """Calls that depend on each other. It yields each, is sent what it answers, and returns the outcome."""
@@ -102,165 +97,6 @@ def default_owner() -> str:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=default_owner.cache_clear)
-
-
-class Wants:
-    """What a Lock asks for. names: with `shared` each. ttl: seconds; not used where a session carries the hold."""
-
-    def __init__(
-        self,
-        *,
-        names: tuple[tuple[str, bool], ...],
-        ttl: float,
-        owner: str | None = None,
-        reason: str = "",
-        metadata: Mapping[str, str] | None = None,
-        lock_delay: float = 0.0,
-        reentrant: bool = False,
-    ) -> None:
-        """Raises InvalidArgument."""
-        self.names, self.ttl, self.reentrant = names, ttl, reentrant
-        self._owner, self._metadata = owner, metadata
-        self._same: lockd_pb2.LockRequest | None = None
-        """What all its messages have, unless that is one name."""
-        if type(ttl) is int and 0 <= ttl < 2**32 and owner is None and len(names) == 1 and not (metadata or reentrant):
-            name, shared = names[0]
-            if type(name) is str and name.isascii() and not shared and reason == "" and lock_delay == 0:
-                self._ttl_ms = 1000 * ttl
-                return  # as most are: a message can hold all of it
-        with arguments():
-            self._ttl_ms = translate.milliseconds(ttl)
-            same = self._same = lockd_pb2.LockRequest(
-                ttl_ms=self._ttl_ms,
-                owner=owner or "",
-                reason=reason,
-                reentrant=reentrant,
-                lock_delay_ms=translate.milliseconds(lock_delay, "lock_delay") if lock_delay != 0 else 0,
-            )
-            if len(names) == 1:
-                same.name, shared = names[0]
-                if shared:
-                    same.mode = lockd_pb2.SHARED
-            else:
-                for name, shared in names:
-                    same.wants.add(name=name, mode=translate.mode_message(shared))
-            same.ClearField("ttl_ms")  # it fits; a session's lock goes without it
-        if metadata:
-            self.message()  # whoever makes a lock is told at once what cannot be sent
-
-    def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
-        """Raises InvalidArgument."""
-        message = lockd_pb2.LockRequest()
-        if self._same is None:
-            message.name = self.names[0][0]
-        else:
-            message.CopyFrom(self._same)
-        if self._owner is None:
-            message.owner = default_owner()
-        if self._metadata:
-            with arguments():
-                message.metadata.update(self._metadata)
-        if session_id:
-            message.session_id = session_id
-        else:
-            message.ttl_ms = self._ttl_ms
-        message.agent = agent
-        if wait:
-            message.wait_ms = FOREVER_MS if wait == math.inf else translate.milliseconds(wait, "wait")
-        return message
-
-
-@dataclass(slots=True)
-class OwnId:
-    """A RequestId that this client has made, while no caller sees it. It takes a fifth of the time to make."""
-
-    not_after_ms: int
-    client: bytes
-    sequence: int
-    id: bytes = b""
-
-
-def write_id(
-    message: Any, request: RequestId | OwnId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
-) -> None:
-    """Into the message's empty field `request`. answered_below, answered: only where the request has a client."""
-    wire = message.request
-    wire.not_after_ms = request.not_after_ms
-    if request.id:
-        wire.id = request.id
-    else:
-        wire.client, wire.sequence = request.client, request.sequence
-        if answered_below:
-            wire.answered_below = answered_below
-        for first, last in answered:
-            wire.answered.add(first=first, last=last)
-
-
-def lock(
-    wants: Wants,
-    *,
-    session_id: int = 0,
-    agent: str = "",
-    wait: float = 0.0,
-    request: RequestId | None = None,
-    timeout: float | None = None,
-    gone: Gone = Gone.DROP,
-) -> Call[LockAnswer]:
-    message = wants.message(session_id=session_id, agent=agent, wait=wait)
-    return Call(
-        method=methods.LOCK,
-        message=message,
-        decode=partial(_lock_answer, bool(message.ttl_ms)),
-        repeat=Repeat.SAFE,
-        identified=True,
-        request=request,
-        wait=wait,
-        timeout=timeout,
-        gone=gone,
-    )
-
-
-def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) -> LockAnswer:
-    """has_lease: whether the hold has one of its own."""
-    remaining, waited = message.lease_remaining_ms / 1000, message.waited_ms / 1000
-    deadline = PASSED
-    if message.acquired:
-        deadline = deadline_of(sent, remaining, waited) if has_lease else NO_DEADLINE
-    return LockAnswer(
-        acquired=message.acquired,
-        outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
-        token=message.token,
-        lease_remaining=remaining,
-        deadline=deadline,
-        holders=translate.holders_of(message.holders, message.clock_ms) if message.holders else (),
-        clock_ms=message.clock_ms,
-        waited=waited,
-        waiters=message.waiters,
-        delayed_until_ms=message.delayed_until_ms,
-        cycle=translate.cycle_of(message.cycle) if message.cycle else (),
-        count=message.count,
-        sent=sent,
-    )
-
-
-@dataclass(slots=True)
-class Grant:
-    """What a lock object needs of a LockAnswer. deadline: as if the hold had a lease of its own."""
-
-    token: int
-    deadline: float
-    sent: float
-
-
-def take(wants: Wants, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
-    """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
-    return Call(methods.LOCK, wants.message(session_id, agent, wait), _grant, _SAFE, True, None, wait, None, _CANCEL)
-
-
-def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
-    if not message.acquired:
-        return _lock_answer(False, message, sent)
-    return Grant(message.token, deadline_of(sent, message.lease_remaining_ms / 1000, message.waited_ms / 1000), sent)
 
 
 def give(token: int) -> Call[UnlockAnswer]:
@@ -302,20 +138,6 @@ def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAns
         outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
         holders=translate.holders_of(message.holders, message.clock_ms) if message.holders else (),
         count=message.count,
-    )
-
-
-def cancel(request: RequestId | OwnId, timeout: float | None = None) -> Call[None]:
-    message = lockd_pb2.CancelRequest()
-    with arguments():
-        write_id(message, request)
-    return Call(
-        method=methods.CANCEL,
-        message=message,
-        decode=lambda _answer, _sent: None,
-        repeat=Repeat.SAFE,
-        timeout=timeout,
-        gone=Gone.FINISH,
     )
 
 

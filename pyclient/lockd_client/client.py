@@ -14,12 +14,12 @@ from typing import ParamSpec, Self, TypeVar, Unpack
 from lockd_client import calls, explaining, feeds, history, locks, methods
 from lockd_client.administration import _Administration
 from lockd_client.attempts import Route
-from lockd_client.calls import Wants
 from lockd_client.clock import now
 from lockd_client.credentials import Credentials
 from lockd_client.elections import VALUE, leader_in
 from lockd_client.endpoints import parse_endpoint
-from lockd_client.holding import checked_progress, taken_at_once
+from lockd_client.holding import Wants, checked_progress, taken_at_once
+from lockd_client.operations import cancel
 from lockd_client.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
 from lockd_client.sessions import OwnSessions
 from lockd_client.settings import Given, checked_timeout, resolve
@@ -325,7 +325,7 @@ class LockdClient(_Administration):
         """Undoes a Lock by its request id, whether it waits, was granted or has not arrived yet. Afterwards it holds
         nothing and never will. Raises RequestTooOld if it was answered long ago.
         """
-        self._transport.ask(calls.cancel(request))
+        self._transport.ask(cancel(request))
 
     def is_locked(self, name: str) -> bool:
         """Whether anybody holds the lock now."""

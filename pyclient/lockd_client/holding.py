@@ -1,18 +1,19 @@
-"""What a lock object does, without saying how calls are made: flows, which yield calls and are sent what they answer.
-Pure but for the clock. Blocking and asyncio objects (locks.py, aio_locks.py) run the same flows.
+"""How locks are asked for and held, without saying how calls are made: flows, which yield calls and are sent what they
+answer. Pure but for the clock. Blocking and asyncio objects (locks.py, aio_locks.py) run the same flows.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from typing import Any
 
-from lockd_client import calls
-from lockd_client.attempts import WITHDRAWN
-from lockd_client.calls import Call, Grant, Wants
+from lockd_client import calls, methods, translate
+from lockd_client.attempts import WITHDRAWN, Repeat
+from lockd_client.calls import Call, Gone, arguments, default_owner
 from lockd_client.calls import Flow as Flow
-from lockd_client.clock import now
+from lockd_client.clock import deadline_of, now
 from lockd_client.engine import Engine
 from lockd_client.errors import (
     CallFailed,
@@ -26,10 +27,147 @@ from lockd_client.errors import (
     UpgradeRefused,
 )
 from lockd_client.leases import Lease
+from lockd_client.proto import lockd_pb2
 from lockd_client.sessions import Driver, SessionHold, Watched, lengthened
-from lockd_client.values import NO_DEADLINE, LockAnswer, Outcome, RequestId, State
+from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, State
 
 TRIES_MAX = 3  # of an acquisition whose time is over and that was lost, or withdrawn, on its way
+FOREVER_MS = -1  # of a wait
+
+_SAFE, _CANCEL = Repeat.SAFE, Gone.CANCEL  # Python 3.11 is slow to find a member in its Enum
+
+
+class Wants:
+    """What a Lock asks for. names: with `shared` each. ttl: seconds; not used where a session carries the hold."""
+
+    def __init__(
+        self,
+        *,
+        names: tuple[tuple[str, bool], ...],
+        ttl: float,
+        owner: str | None = None,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        lock_delay: float = 0.0,
+        reentrant: bool = False,
+    ) -> None:
+        """Raises InvalidArgument."""
+        self.names, self.ttl, self.reentrant = names, ttl, reentrant
+        self._owner, self._metadata = owner, metadata
+        self._same: lockd_pb2.LockRequest | None = None
+        """What all its messages have, unless that is one name."""
+        if type(ttl) is int and 0 <= ttl < 2**32 and owner is None and len(names) == 1 and not (metadata or reentrant):
+            name, shared = names[0]
+            if type(name) is str and name.isascii() and not shared and reason == "" and lock_delay == 0:
+                self._ttl_ms = 1000 * ttl
+                return  # as most are: a message can hold all of it
+        with arguments():
+            self._ttl_ms = translate.milliseconds(ttl)
+            same = self._same = lockd_pb2.LockRequest(
+                ttl_ms=self._ttl_ms,
+                owner=owner or "",
+                reason=reason,
+                reentrant=reentrant,
+                lock_delay_ms=translate.milliseconds(lock_delay, "lock_delay") if lock_delay != 0 else 0,
+            )
+            if len(names) == 1:
+                same.name, shared = names[0]
+                if shared:
+                    same.mode = lockd_pb2.SHARED
+            else:
+                for name, shared in names:
+                    same.wants.add(name=name, mode=translate.mode_message(shared))
+            same.ClearField("ttl_ms")  # it fits; a session's lock goes without it
+        if metadata:
+            self.message()  # whoever makes a lock is told at once what cannot be sent
+
+    def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
+        """Raises InvalidArgument."""
+        message = lockd_pb2.LockRequest()
+        if self._same is None:
+            message.name = self.names[0][0]
+        else:
+            message.CopyFrom(self._same)
+        if self._owner is None:
+            message.owner = default_owner()
+        if self._metadata:
+            with arguments():
+                message.metadata.update(self._metadata)
+        if session_id:
+            message.session_id = session_id
+        else:
+            message.ttl_ms = self._ttl_ms
+        message.agent = agent
+        if wait:
+            message.wait_ms = FOREVER_MS if wait == math.inf else translate.milliseconds(wait, "wait")
+        return message
+
+
+def lock(
+    wants: Wants,
+    *,
+    session_id: int = 0,
+    agent: str = "",
+    wait: float = 0.0,
+    request: RequestId | None = None,
+    timeout: float | None = None,
+    gone: Gone = Gone.DROP,
+) -> Call[LockAnswer]:
+    message = wants.message(session_id=session_id, agent=agent, wait=wait)
+    return Call(
+        method=methods.LOCK,
+        message=message,
+        decode=partial(_lock_answer, bool(message.ttl_ms)),
+        repeat=Repeat.SAFE,
+        identified=True,
+        request=request,
+        wait=wait,
+        timeout=timeout,
+        gone=gone,
+    )
+
+
+def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) -> LockAnswer:
+    """has_lease: whether the hold has one of its own."""
+    remaining, waited = message.lease_remaining_ms / 1000, message.waited_ms / 1000
+    deadline = PASSED
+    if message.acquired:
+        deadline = deadline_of(sent, remaining, waited) if has_lease else NO_DEADLINE
+    return LockAnswer(
+        acquired=message.acquired,
+        outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
+        token=message.token,
+        lease_remaining=remaining,
+        deadline=deadline,
+        holders=translate.holders_of(message.holders, message.clock_ms) if message.holders else (),
+        clock_ms=message.clock_ms,
+        waited=waited,
+        waiters=message.waiters,
+        delayed_until_ms=message.delayed_until_ms,
+        cycle=translate.cycle_of(message.cycle) if message.cycle else (),
+        count=message.count,
+        sent=sent,
+    )
+
+
+@dataclass(slots=True)
+class Grant:
+    """What a lock object needs of a LockAnswer. deadline: as if the hold had a lease of its own."""
+
+    token: int
+    deadline: float
+    sent: float
+
+
+def take(wants: Wants, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
+    """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
+    return Call(methods.LOCK, wants.message(session_id, agent, wait), _grant, _SAFE, True, None, wait, None, _CANCEL)
+
+
+def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
+    if not message.acquired:
+        return _lock_answer(False, message, sent)
+    return Grant(message.token, deadline_of(sent, message.lease_remaining_ms / 1000, message.waited_ms / 1000), sent)
 
 
 def taken_at_once(wants: Wants, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
@@ -37,7 +175,7 @@ def taken_at_once(wants: Wants, agent: str, request: RequestId | None) -> Flow[L
     tries = 1
     while True:
         try:
-            answer: LockAnswer = yield calls.lock(wants, agent=agent, request=request)
+            answer: LockAnswer = yield lock(wants, agent=agent, request=request)
             return answer
         except LockdError as error:
             if error.reason != WITHDRAWN or request is not None or tries == TRIES_MAX:
@@ -127,7 +265,7 @@ class Holding(Watched):
             session_id = 0 if session is None else session.id
             left = math.inf if end == math.inf else max(0.0, end - now())
             try:
-                answer = yield calls.take(self.wants, session_id, agent, left)
+                answer = yield take(self.wants, session_id, agent, left)
             except LockdError as error:
                 if error.reason != WITHDRAWN:
                     raise

@@ -3,14 +3,15 @@
 import math
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from lockd_client.attempts import ATTEMPT_MIN_S, ATTEMPT_S, Doubt, Failure, Repeat
-from lockd_client.calls import Call, Gone, OwnId, write_id
+from lockd_client.calls import Call, Gone, arguments
 from lockd_client.errors import LockdError
-from lockd_client.methods import KEEPING, LOCK
+from lockd_client.methods import CANCEL, KEEPING, LOCK
+from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
 if TYPE_CHECKING:
@@ -25,6 +26,47 @@ CLIENT_BYTES = 16
 RANGES_MAX = 64
 NOT_AFTER_MS = 240_000  # from the last clock_ms seen to the last moment at which a new id is accepted
 GIVE_UP_S = 900.0  # an answer that nobody got for so long is not asked for any more
+
+
+@dataclass(slots=True)
+class OwnId:
+    """A RequestId that this client has made, while no caller sees it. It takes a fifth of the time to make."""
+
+    not_after_ms: int
+    client: bytes
+    sequence: int
+    id: bytes = b""
+
+
+def write_id(
+    message: Any, request: RequestId | OwnId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
+) -> None:
+    """Into the message's empty field `request`. answered_below, answered: only where the request has a client."""
+    wire = message.request
+    wire.not_after_ms = request.not_after_ms
+    if request.id:
+        wire.id = request.id
+    else:
+        wire.client, wire.sequence = request.client, request.sequence
+        if answered_below:
+            wire.answered_below = answered_below
+        for first, last in answered:
+            wire.answered.add(first=first, last=last)
+
+
+def cancel(request: RequestId | OwnId, timeout: float | None = None) -> Call[None]:
+    """The call that undoes the request of this id."""
+    message = lockd_pb2.CancelRequest()
+    with arguments():
+        write_id(message, request)
+    return Call(
+        method=CANCEL,
+        message=message,
+        decode=lambda _answer, _sent: None,
+        repeat=Repeat.SAFE,
+        timeout=timeout,
+        gone=Gone.FINISH,
+    )
 
 
 class Requests:

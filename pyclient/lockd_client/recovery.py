@@ -10,12 +10,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from lockd_client import calls
 from lockd_client.attempts import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
-from lockd_client.calls import Call, OwnId
+from lockd_client.calls import Call
 from lockd_client.errors import ClientClosed, LockdError, RequestTooOld
 from lockd_client.links import Link, Links
-from lockd_client.operations import Answer, Operation, Requests
+from lockd_client.operations import Answer, Operation, OwnId, Requests, cancel
 from lockd_client.renewals import Renewals
 from lockd_client.values import RequestId
 
@@ -181,4 +180,4 @@ class Recovery(ABC):
             if request.client == self._requests.client and not isinstance(cancel.result, ClientClosed):
                 self._requests.answered(request.sequence)
 
-        self.submit(calls.cancel(request, math.inf), done, time).is_background = True
+        self.submit(cancel(request, math.inf), done, time).is_background = True

@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 from urllib.parse import quote
 
 from lockd_client import AsyncLockdClient, LockdClient, calls
-from lockd_client.calls import Flow, Gone, Wants
+from lockd_client.calls import Flow, Gone
 from lockd_client.clock import now
 from lockd_client.errors import (
     ClientClosed,
@@ -36,7 +36,7 @@ from lockd_client.errors import (
     Unavailable,
 )
 from lockd_client.extras import install
-from lockd_client.holding import Holding
+from lockd_client.holding import Holding, Wants
 from lockd_client.interrupts import put_off
 from lockd_client.values import NO_DEADLINE, Holder
 

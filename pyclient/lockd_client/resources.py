@@ -9,8 +9,9 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from lockd_client import calls, registry
-from lockd_client.calls import Gone, Wants
+from lockd_client.calls import Gone
 from lockd_client.errors import InvalidArgument
+from lockd_client.holding import Wants, lock
 from lockd_client.registry import Entry, Kind, Removal
 from lockd_client.values import Holder, LockAnswer, Mode, UnlockAnswer
 
@@ -123,7 +124,7 @@ def locking(
     created = _utc_now()
     names = ((resource_uri, MODES[lock_type] is Mode.SHARED),)
     wants = Wants(names=names, ttl=0, owner=client_name, metadata={CREATED: created.isoformat()})
-    answer: LockAnswer = yield calls.lock(wants, gone=Gone.CANCEL)
+    answer: LockAnswer = yield lock(wants, gone=Gone.CANCEL)
     if not answer.acquired:
         raise LockException(_in_the_way(resource_uri, lock_type, answer))
     try:

@@ -65,8 +65,8 @@ def test_many_locks(tmp_path):
 def test_steps():
     text = printed("steps.py", "--times", "3", "--list")
     table = rows(text)
-    assert {"leader", "follower"} <= table.keys(), text
-    for process in ("asyncio client", "blocking client"):
+    assert "follower" in table, text
+    for process in ("asyncio client", "blocking client", "single node", "leader of three"):
         assert all(int(cell) > 0 for cell in table[process]), text
     assert "AsyncLock.acquire" in text
 

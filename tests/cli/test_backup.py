@@ -8,6 +8,7 @@ import pytest
 
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
+from lockd.persistence.opening import open_store
 from lockd.raft.backup import read
 from tests.cli.command import ROOT, Process, run
 from tests.client.fake_node import FakeNode
@@ -31,7 +32,7 @@ def test_a_directory_is_made_that_a_node_opens(data: Path):
     made = json.loads(said)
     assert made["grace_ms"] == 12 * 3_600_000
     assert made["first_token"] > 10**9
-    store = LevelStore.open(data / "store", node_id=1)
+    store = open_store(data / "store", node_id=1)
     assert len(list(store.scan(b"s/h"))) == made["backup"]["locks"]
     store.close()
     assert [each.name for each in data.iterdir()] == ["store"]
@@ -92,7 +93,7 @@ def test_a_clock_that_lies_behind_the_backup_is_refused(data: Path, monkeypatch:
 def test_callers_tokens_can_be_left_out(data: Path):
     assert read(SAMPLE.read_bytes()).head.tokens == 1
     assert restore(data, "--without-tokens")[0] == 0
-    store = LevelStore.open(data / "store", node_id=1)
+    store = open_store(data / "store", node_id=1)
     assert list(store.scan(b"s/c")) == []
     store.close()
 

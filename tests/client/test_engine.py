@@ -8,9 +8,10 @@ import pytest
 
 from lockd_client import LockdError, OutcomeUnknown, RequestId, Unavailable, calls
 from lockd_client.attempts import ATTEMPT_S, Failure
-from lockd_client.calls import Call, Gone, Wants
+from lockd_client.calls import Call, Gone
 from lockd_client.credentials import Credentials
 from lockd_client.engine import Engine
+from lockd_client.holding import Wants, lock
 from lockd_client.leases import Lease
 from lockd_client.links import PING_S, Ask, Close, HangUp, Link, Open, Replace
 from lockd_client.operations import Answer, Operation
@@ -38,7 +39,7 @@ class Bench:
         return self.engine.submit(call, self.done.append, self.time)
 
     def lock(self, *, wait: float = 0.0, gone: Gone = Gone.CANCEL, request: RequestId | None = None) -> Operation:
-        return self.submit(calls.lock(WANTS, wait=wait, gone=gone, request=request))
+        return self.submit(lock(WANTS, wait=wait, gone=gone, request=request))
 
     @property
     def link(self) -> Link:

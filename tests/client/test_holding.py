@@ -6,11 +6,10 @@ from contextlib import contextmanager
 import pytest
 
 from lockd_client import SessionLost
-from lockd_client.calls import Grant, Wants
 from lockd_client.clock import now
 from lockd_client.credentials import Credentials
 from lockd_client.engine import Engine
-from lockd_client.holding import Holding
+from lockd_client.holding import Grant, Holding, Wants
 from lockd_client.proto import lockd_pb2
 from lockd_client.sessions import SessionHold
 from lockd_client.settings import Settings

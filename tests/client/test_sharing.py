@@ -25,8 +25,8 @@ from lockd_client import (
 from lockd_client.engine import Engine
 from lockd_client.interrupts import put_off
 from lockd_client.links import Link
+from lockd_client.locks import Turns
 from lockd_client.proto import lockd_pb2
-from lockd_client.turns import Turns
 from tests.client.fake_node import Fail, FakeNode
 from tests.eventually import eventually, stretched
 

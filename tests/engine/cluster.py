@@ -16,8 +16,8 @@ from lockd.raft import envelopes
 from lockd.raft.envelopes import Content, Envelope
 from lockd.raft.errors import LinkError, RaftError
 from lockd.raft.journal import Journal, OpenBatch
+from lockd.raft.leading import Judge, allow
 from lockd.raft.ports import LinkEvents
-from lockd.raft.proposals import Judge, allow
 from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
 from tests.simulation.world import Process, World

@@ -2,14 +2,14 @@
 
 import pytest
 
-from lockd.raft import seat
+from lockd.raft import engine
 from tests.engine.rig import HandClock, running
 
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> HandClock:
     hand = HandClock()
-    monkeypatch.setitem(seat._plain, "monotonicTime", hand.monotonic)
+    monkeypatch.setitem(engine._plain, "monotonicTime", hand.monotonic)
     return hand
 
 

@@ -15,7 +15,7 @@ from lockd.machine.apply import apply
 from lockd.machine.outcomes import Granted
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
-from lockd.raft import codec, compaction
+from lockd.raft import codec, journal
 from lockd.raft.engine import REGULAR
 from lockd.raft.envelopes import Content, Envelope, Manifest
 from lockd.raft.errors import JournalCorrupt
@@ -154,7 +154,7 @@ def test_05_a_damaged_snapshot_makes_an_empty_leader_of_the_plain_library(clock:
 
 
 def test_05_a_damaged_state_is_refused_by_ours(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(compaction, "ENTRIES_MAX", 1)
+    monkeypatch.setattr(journal, "ENTRIES_MAX", 1)
     cluster = Cluster(1)
     cluster.do(range(3))
     member = cluster.leader

@@ -12,7 +12,7 @@ from lockd.machine.commands import Mode, Want
 from lockd.machine.outcomes import Granted, Opened, What
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
-from lockd.raft import compaction
+from lockd.raft import journal
 from lockd.raft.history import pruning, reading
 from lockd.raft.history.inheriting import handed_on, inherit
 from lockd.raft.history.keeping import History
@@ -264,7 +264,7 @@ def test_it_is_complete_from_the_last_state_that_came_as_a_whole():
 
 def test_where_another_lockd_was_at_work_meanwhile_it_says_from_when_it_is_complete(monkeypatch: pytest.MonkeyPatch):
     """One that keeps no history leaves its records as they are."""
-    monkeypatch.setattr(compaction, "ENTRIES_MAX", 1)
+    monkeypatch.setattr(journal, "ENTRIES_MAX", 1)
     cluster = Cluster(1)
     locks = Locks(cluster)
     locks.churn("a", 3)

@@ -7,7 +7,7 @@ import pytest
 from lockd.machine.outcomes import Granted
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.guard import Message
-from lockd.raft.pace import TICK_S
+from lockd.raft.replica import TICK_S
 from lockd.raft.snapshot import stored_state
 from tests.engine.cluster import Cluster, Member
 from tests.engine.rig import HandClock, Ours, Plain, acknowledgement

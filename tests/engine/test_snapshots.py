@@ -9,7 +9,7 @@ import pytest
 
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.raft import codec, compaction, envelopes
+from lockd.raft import codec, envelopes, journal
 from lockd.raft import snapshot as snapshot_module
 from lockd.raft.envelopes import Envelope, Manifest
 from lockd.raft.errors import LinkError
@@ -49,7 +49,7 @@ async def offload(work: Callable[[], object]) -> object:
 @pytest.fixture(scope="module")
 def records() -> dict[bytes, bytes]:
     """What a store holds after ten locks."""
-    with patch.object(compaction, "ENTRIES_MAX", 1):
+    with patch.object(journal, "ENTRIES_MAX", 1):
         cluster = Cluster(1)
         cluster.do(range(10))
     return dict(cluster.leader.disk.records)
@@ -201,7 +201,7 @@ def test_a_snapshot_that_was_overtaken_while_it_came_is_not_installed():
     follower = cluster.followers[0]
     before, first = list(follower.replica.state.all_records()), follower.replica.journal.first
     applied = follower.replica.journal.applied
-    follower.replica._fetched = Body(Manifest(applied - 1, 1, 0, b"?"), State(), {})
+    follower.replica.catching_up.fetched = Body(Manifest(applied - 1, 1, 0, b"?"), State(), {})
     cluster.run(0.1)
     assert follower.replica.journal.applied == applied
     assert follower.replica.journal.first == first

@@ -7,8 +7,9 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted, Released
-from lockd.raft import codec, compaction
+from lockd.raft import codec
 from lockd.raft.history.records import HEAD, ROWS
+from lockd.raft.journal import ENTRIES_MAX
 from tests.engine.cluster import Cluster, Member
 
 
@@ -49,20 +50,20 @@ def test_a_lock_that_came_and_went_is_never_written(node: Member):
     for number in range(30):
         take_and_free(cluster, f"passing {number}")
     assert list(written(node, codec.STATE + b"h")) == []
-    cluster.do(range(100, 100 + compaction.ENTRIES_MAX))
+    cluster.do(range(100, 100 + ENTRIES_MAX))
     held = list(written(node, codec.STATE + b"h"))
-    assert len(held) > compaction.ENTRIES_MAX / 2
+    assert len(held) > ENTRIES_MAX / 2
     assert len(held) == len(set(held)) == len([key for key in node.disk.records if key.startswith(codec.STATE + b"h")])
 
 
 def test_it_is_stored_after_so_many_entries_or_changes(node: Member, monkeypatch: pytest.MonkeyPatch):
     journal = node.replica.journal
     behind = []
-    for number in range(2 * compaction.ENTRIES_MAX):
+    for number in range(2 * ENTRIES_MAX):
         node.cluster.do(range(number, number + 1))
         behind.append(journal.applied - journal.stored)
-    assert compaction.ENTRIES_MAX / 2 < max(behind) <= compaction.ENTRIES_MAX + 1
-    monkeypatch.setattr(compaction, "CHANGES_MAX", 5)
+    assert ENTRIES_MAX / 2 < max(behind) <= ENTRIES_MAX + 1
+    monkeypatch.setattr("lockd.raft.journal.CHANGES_MAX", 5)
     for number in range(1000, 1010):
         node.cluster.do(range(number, number + 1))
         assert journal.applied - journal.stored <= 5

@@ -21,8 +21,9 @@ from lockd.clock import SystemClock
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted
 from lockd.persistence.errors import StoreError, StoreInUse
+from lockd.persistence.leveldb import MARK_NAME as MARK
 from lockd.persistence.leveldb import LevelStore, plyvel
-from lockd.persistence.mark import FILE_NAME as MARK
+from lockd.persistence.opening import open_store
 from lockd.persistence.shelf import DirectoryShelf
 from lockd.raft.errors import Fatal
 from lockd.raft.replica import Replica, Settings
@@ -204,7 +205,7 @@ def start_inside(data: Path, worker: ThreadPoolExecutor, *, turn: bool) -> dict[
     turn: it also takes a lock. Raises Refused.
     """
     try:
-        store = LevelStore.open(data / "store", node_id=1)
+        store = open_store(data / "store", node_id=1)
     except StoreInUse:
         raise
     except StoreError as error:
@@ -277,7 +278,7 @@ class Round:
         shutil.copytree(cluster.nodes[1].data, self._pristine)
         self._data = cluster.nodes[1].data
         self._worker = ThreadPoolExecutor(1)
-        store = LevelStore.open(self._pristine / "store", node_id=1)
+        store = open_store(self._pristine / "store", node_id=1)
         self._expected = records(store)
         for _ in range(LAST_WRITES):  # a write-ahead log of its own, whose writes change nothing
             asyncio.run(store.write({PROGRESS: self._expected[PROGRESS]}))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.persistence import leveldb
+from lockd.persistence import leveldb, opening
 from lockd.persistence.leveldb import plyvel
 from lockd_client import LockdClient, LockdError
 from tests.integration.cluster import Cluster, free_port, running
@@ -72,26 +72,26 @@ def test_a_second_daemon_on_one_directory(tmp_path):
 def identity(cluster: Cluster, value: bytes | None = None) -> bytes:
     """The record that says whose store it is; writes value there, and returns what was there before."""
     store = plyvel.DB(str(cluster.nodes[1].data / "store"))
-    before = bytes(store.get(leveldb._IDENTITY))
+    before = bytes(store.get(leveldb.IDENTITY))
     if value is not None:
-        store.put(leveldb._IDENTITY, value)
+        store.put(leveldb.IDENTITY, value)
     store.close()
     return before
 
 
 def test_a_directory_of_a_newer_format(stopped):
-    newer = leveldb._FORMAT_FIELD.pack(leveldb.FORMAT + 1) + b"whatever it has there"
+    newer = opening._FORMAT_FIELD.pack(opening.FORMAT + 1) + b"whatever it has there"
     before = identity(stopped, newer)
     refused = stopped.run_to_its_end(1)
     assert refused.returncode == IO
-    assert f"in format {leveldb.FORMAT + 1}; this lockd reads formats up to {leveldb.FORMAT}" in message(refused)
+    assert f"in format {opening.FORMAT + 1}; this lockd reads formats up to {opening.FORMAT}" in message(refused)
     assert identity(stopped, before) == newer, "it was not touched"
     check_that_it_starts_with_everything(stopped)
 
 
 def test_a_directory_of_another_node(stopped):
-    another = leveldb._IDENTITY_FIELDS.pack(leveldb.FORMAT, 7)
-    before = identity(stopped, leveldb._sealed(leveldb._IDENTITY, another))
+    another = opening._IDENTITY_FIELDS.pack(opening.FORMAT, 7)
+    before = identity(stopped, leveldb._sealed(leveldb.IDENTITY, another))
     refused = stopped.run_to_its_end(1)
     assert refused.returncode == IO
     assert "belongs to node 7; this is node 1. Check --id and --data-dir" in message(refused)

@@ -5,11 +5,11 @@ from collections import Counter
 import pytest
 
 from lockd.machine.apply import apply
-from lockd.machine.bounds import Bounds
 from lockd.machine.commands import Batch, BeginEpoch, Entry
+from lockd.machine.indices import Bounds
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
-from lockd.raft.reign import Reign
+from lockd.raft.leading import Reign
 from tests.machine.driver import Machine, ended, lock
 from tests.machine.schedules import Schedule
 

@@ -7,12 +7,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lockd.machine import commands as c
+from lockd.machine.versions import PACKED
 from lockd.raft import codec
+from lockd.raft.calls import Proposal
 from lockd.raft.errors import CodecError
+from lockd.raft.leading import entry_of
 from tests.machine.test_codec import COMMANDS, commands, damaged, filled, read
 
 SAVED = Path(__file__).with_name("packed.txt")
 """A line for each kind of command: its name, and a command without defaults, packed."""
+
+
+def packed_entry(epoch: int, stamp_ms: int, packed: list[bytes], wall_ms: int) -> bytes:
+    return entry_of([Proposal(encoded=packed)], epoch, stamp_ms, wall_ms, PACKED)[0]
 
 
 @given(commands)
@@ -22,7 +29,7 @@ def test_a_command_comes_back(command):
 
 @given(st.lists(commands, min_size=1, max_size=5))
 def test_an_entry_comes_back_and_says_what_one_of_messages_says(asked):
-    packed = codec.encode_packed(3, 4, [codec.pack(command) for command in asked], 5)
+    packed = packed_entry(3, 4, [codec.pack(command) for command in asked], 5)
     messages = codec.encode_batch(3, 4, [codec.encode_command(command) for command in asked], 5)
     assert codec.decode_entry(packed) == codec.decode_entry(messages)
 
@@ -30,12 +37,12 @@ def test_an_entry_comes_back_and_says_what_one_of_messages_says(asked):
 @given(st.data())
 def test_damage_is_a_value_or_a_codec_error(data):
     packed = codec.pack(data.draw(commands))
-    read(codec.decode_entry, codec.encode_packed(1, 2, [packed, data.draw(damaged(packed))], 3))
+    read(codec.decode_entry, packed_entry(1, 2, [packed, data.draw(damaged(packed))], 3))
 
 
 def test_an_unknown_command_is_a_codec_error():
     with pytest.raises(CodecError, match="Invalid value 255"):
-        codec.decode_entry(codec.encode_packed(1, 2, [b"\x91\xcc\xff"], 3))
+        codec.decode_entry(packed_entry(1, 2, [b"\x91\xcc\xff"], 3))
 
 
 @pytest.mark.parametrize("kind", COMMANDS)

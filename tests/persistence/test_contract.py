@@ -12,8 +12,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from lockd.persistence.errors import StoreClosed
-from lockd.persistence.leveldb import LARGE, LevelStore
+from lockd.persistence.leveldb import LARGE
 from lockd.persistence.memory import MemoryStore
+from lockd.persistence.opening import open_store
 from lockd.persistence.store import Store
 from lockd.raft import ports
 
@@ -22,7 +23,7 @@ MakeStore = Callable[[Path], Store]
 
 
 def level(path: Path) -> Store:
-    return LevelStore.open(path, node_id=1)
+    return open_store(path, node_id=1)
 
 
 def memory(_: Path) -> Store:
@@ -217,7 +218,7 @@ def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
         offloaded.append(blocking)
         return asyncio.get_running_loop().run_in_executor(None, blocking)
 
-    store = LevelStore.open(tmp_path, node_id=1, offload=offload)
+    store = open_store(tmp_path, node_id=1, offload=offload)
     write(store, {b"a": b"1"})
     assert offloaded == []
     write(store, {b"b": b"2"}, inline=False)
@@ -231,7 +232,7 @@ def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
 def test_writes_that_overlap_against_the_rules_leave_no_hole(tmp_path: Path):
     """Their order is open, their numbering is not: the directory opens again."""
     with ThreadPoolExecutor(4) as pool:
-        store = LevelStore.open(
+        store = open_store(
             tmp_path, node_id=1, offload=lambda call: asyncio.get_running_loop().run_in_executor(pool, call)
         )
 

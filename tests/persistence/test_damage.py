@@ -16,10 +16,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lockd.persistence import leveldb
+from lockd.persistence import leveldb, opening
 from lockd.persistence.errors import StoreCorrupt
+from lockd.persistence.leveldb import MARK_NAME as MARK
 from lockd.persistence.leveldb import LevelStore, plyvel
-from lockd.persistence.mark import FILE_NAME as MARK
+from lockd.persistence.opening import open_store
 
 BATCHES = 200
 BLOCK_SIZE = 32 * 1024
@@ -27,7 +28,7 @@ Change = Callable[[bytes], bytes]
 
 
 def fill(path: Path, count: int, *, value_size: int = 600) -> None:
-    store = LevelStore.open(path, node_id=1)
+    store = open_store(path, node_id=1)
 
     async def write() -> None:
         for number in range(count):
@@ -44,7 +45,7 @@ def key(number: int) -> bytes:
 
 def held(path: Path) -> int:
     """How many batches the store opens with; they are the first ones, without a hole."""
-    store = LevelStore.open(path, node_id=1)
+    store = open_store(path, node_id=1)
     entries = [name for name, _ in store.scan(b"e")]
     applied = dict(store.scan(b"applied"))
     store.close()
@@ -97,7 +98,7 @@ def in_tables(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Batches in several table files, the last ones in the log."""
     path = tmp_path_factory.mktemp("tables") / "data"
     for size in (0, 1, 2):  # each open writes the log out to a table
-        store = LevelStore.open(path, node_id=1)
+        store = open_store(path, node_id=1)
         entries = range(size * 40, size * 40 + 40)
 
         async def write(store: LevelStore, entries: range) -> None:
@@ -188,7 +189,7 @@ def test_the_last_batch_damaged_after_a_power_failure_looks_like_a_torn_write(da
 
 
 def fill_one_more(path: Path) -> None:
-    store = LevelStore.open(path, node_id=1)
+    store = open_store(path, node_id=1)
     number = BATCHES - 1
     asyncio.run(store.write({key(number): b"again", b"applied": b"%d" % number}))
     store.close()
@@ -220,7 +221,7 @@ def test_a_flip_anywhere_in_any_file(
 def test_a_write_that_was_cut_off_is_forgotten_and_the_next_ones_are_kept(data: Path):
     change(one(data, "*.log"), lambda d: d + d[:300])
     for count in (BATCHES + 1, BATCHES + 2):
-        store = LevelStore.open(data, node_id=1)
+        store = open_store(data, node_id=1)
         asyncio.run(store.write({key(count - 1): b"", b"applied": b"%d" % (count - 1)}))
         store.close()
         assert held(data) == count
@@ -330,8 +331,8 @@ RECORD_CHANGES: dict[str, Callable[[dict[bytes, bytes]], None]] = {
     "an extended value": lambda db: db.update({key(50): db[key(50)] + b"x"}),
     "the value of another": lambda db: db.update({key(50): db[key(51)]}),
     "another key": lambda db: db.update({b"f000050": db.pop(key(50))}),
-    "an identity that is cut": lambda db: db.update({leveldb._IDENTITY: db[leveldb._IDENTITY][:-1]}),
-    "an identity with another node": lambda db: db.update({leveldb._IDENTITY: flip(9)(db[leveldb._IDENTITY])}),
+    "an identity that is cut": lambda db: db.update({leveldb.IDENTITY: db[leveldb.IDENTITY][:-1]}),
+    "an identity with another node": lambda db: db.update({leveldb.IDENTITY: flip(9)(db[leveldb.IDENTITY])}),
 }
 
 
@@ -354,12 +355,12 @@ def test_a_store_of_format_1_is_read_and_is_of_format_2_from_then_on(data: Path)
     db = plyvel.DB(str(data))
     for name, value in dict(db.iterator(start=b"\x01")).items():
         db.put(name, value[:-4])
-    db.put(leveldb._IDENTITY, leveldb._IDENTITY_FIELDS.pack(1, 1))
+    db.put(leveldb.IDENTITY, opening._IDENTITY_FIELDS.pack(1, 1))
     db.close()
     assert held(data) == BATCHES
     assert held(data) == BATCHES
     db = plyvel.DB(str(data))
-    assert db.get(leveldb._IDENTITY)[:2] == leveldb._FORMAT_FIELD.pack(2)
+    assert db.get(leveldb.IDENTITY)[:2] == opening._FORMAT_FIELD.pack(2)
     db.put(key(50), db.get(key(51)))
     db.close()
     with pytest.raises(StoreCorrupt, match="does not match its checksum"):
@@ -384,14 +385,14 @@ def test_the_numbers_are_kept_for_longer_than_the_logs_can_be(tmp_path: Path):
 WRITING_UNTIL_KILLED = """
 import asyncio, os, sys
 from pathlib import Path
-from lockd.persistence.leveldb import LevelStore
+from lockd.persistence.opening import open_store
 
 async def write(store):
     for number in range(int(sys.argv[2]), 1_000_000):
         await store.write({b"e%06d" % number: os.urandom(9000), b"applied": b"%d" % number})
         print(number, flush=True)
 
-asyncio.run(write(LevelStore.open(Path(sys.argv[1]), node_id=1)))
+asyncio.run(write(open_store(Path(sys.argv[1]), node_id=1)))
 """
 
 

@@ -11,18 +11,18 @@ import pytest
 
 from lockd.persistence import leveldb
 from lockd.persistence.errors import StoreCorrupt, StoreFailed, StoreForeign, StoreInUse, StoreTooNew
-from lockd.persistence.leveldb import LevelStore, plyvel
-from lockd.persistence.mark import Mark
+from lockd.persistence.leveldb import Mark, plyvel
+from lockd.persistence.opening import open_store
 
 
 def make(path: Path, node_id: int = 1) -> None:
-    store = LevelStore.open(path, node_id=node_id)
+    store = open_store(path, node_id=node_id)
     asyncio.run(store.write({b"a": b"1"}))
     store.close()
 
 
 def contents(path: Path) -> dict[bytes, bytes]:
-    store = LevelStore.open(path, node_id=1)
+    store = open_store(path, node_id=1)
     records = dict(store.scan(b""))
     store.close()
     return records
@@ -30,24 +30,24 @@ def contents(path: Path) -> dict[bytes, bytes]:
 
 def put_identity(path: Path, identity: bytes) -> None:
     db = plyvel.DB(str(path))
-    db.put(leveldb._IDENTITY, identity)
+    db.put(leveldb.IDENTITY, identity)
     db.close()
 
 
 def test_a_directory_has_one_store_at_a_time(tmp_path: Path):
-    store = LevelStore.open(tmp_path, node_id=1)
+    store = open_store(tmp_path, node_id=1)
     with pytest.raises(StoreInUse, match=str(tmp_path)):
-        LevelStore.open(tmp_path, node_id=1)
+        open_store(tmp_path, node_id=1)
     asyncio.run(store.write({b"a": b"1"}))
     store.close()
     assert contents(tmp_path) == {b"a": b"1"}
 
 
 def test_a_directory_is_not_shared_between_processes(tmp_path: Path):
-    store = LevelStore.open(tmp_path, node_id=1)
+    store = open_store(tmp_path, node_id=1)
     program = (
-        "import sys; from pathlib import Path; from lockd.persistence.leveldb import LevelStore\n"
-        "LevelStore.open(Path(sys.argv[1]), node_id=1)"
+        "import sys; from pathlib import Path; from lockd.persistence.opening import open_store\n"
+        "open_store(Path(sys.argv[1]), node_id=1)"
     )
     other = subprocess.run([sys.executable, "-c", program, str(tmp_path)], capture_output=True, text=True, check=False)
     store.close()
@@ -96,14 +96,14 @@ def test_a_directory_that_cannot_be_made_is_told_with_the_reason(tmp_path: Path)
     (tmp_path / "file").write_bytes(b"")
     for path in (tmp_path / "file", tmp_path / "file" / "data"):
         with pytest.raises(StoreFailed, match="Not a directory"):
-            LevelStore.open(path, node_id=1)
+            open_store(path, node_id=1)
 
 
 def test_a_refused_directory_is_let_go(tmp_path: Path):
     make(tmp_path, node_id=3)
     with pytest.raises(StoreForeign):
-        LevelStore.open(tmp_path, node_id=1)
-    LevelStore.open(tmp_path, node_id=3).close()
+        open_store(tmp_path, node_id=1)
+    open_store(tmp_path, node_id=3).close()
 
 
 FILLING_THE_DISK = """
@@ -111,6 +111,7 @@ import asyncio, resource, sys
 from pathlib import Path
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
+from lockd.persistence.opening import open_store
 
 async def fill(store):
     for number in range(1000):
@@ -127,7 +128,7 @@ async def retry(store):
     except StoreFailed:
         print("refused", flush=True)
 
-store = LevelStore.open(Path(sys.argv[1]), node_id=1)
+store = open_store(Path(sys.argv[1]), node_id=1)
 resource.setrlimit(resource.RLIMIT_FSIZE, (200_000, resource.RLIM_INFINITY))
 asyncio.run(fill(store))
 resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
@@ -182,7 +183,7 @@ def test_a_mark_that_cannot_be_written_ends_writing(tmp_path: Path, monkeypatch:
     def fail(*_: object) -> int:
         raise OSError(5, "Input/output error")
 
-    store = LevelStore.open(tmp_path, node_id=1)
+    store = open_store(tmp_path, node_id=1)
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", fail)
         with pytest.raises(StoreFailed, match="Input/output error"):

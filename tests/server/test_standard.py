@@ -7,11 +7,10 @@ import grpc
 import pytest
 from grpc_health.v1 import health_pb2 as health
 
+from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
-from lockd.access.room import Room
-from lockd.access.unsent import Unsent
 from lockd.server.callers import Callers
 from lockd.server.rpc import Edge, generic_handler
 from lockd.server.standard import HEALTH, REFLECTION, Health, Reflection

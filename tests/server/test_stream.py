@@ -3,17 +3,16 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
 import grpc
 import pytest
 
+from lockd.access.allowance import STARTS_A_TURN, Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.access.authority import Authority
 from lockd.access.caller import Caller
-from lockd.access.room import STARTS_A_TURN, Room
-from lockd.access.unsent import Unsent
 from lockd.config import Limits
 from lockd.machine.state import State
 from lockd.server import stream as module
@@ -355,7 +354,7 @@ def test_a_message_of_many_operations_leaves_others_their_turns():
     seen: set[int] = set()
 
     class Looking:
-        leader_address = ""
+        addresses = MappingProxyType({1: ""})
 
         def status(self, caller: Caller) -> pb.StatusResponse:
             seen.add(turns)
@@ -364,7 +363,7 @@ def test_a_message_of_many_operations_leaves_others_their_turns():
     class Roomy:
         limits, authority = Limits(), Authority(None, State)
         clock_ms = 0
-        replica = SimpleNamespace(calls=SimpleNamespace(new_call=None))
+        replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), leader=1)
 
         @property
         def allowance(self) -> "Roomy":

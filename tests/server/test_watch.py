@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.room import STARTS_A_TURN
+from lockd.access.allowance import STARTS_A_TURN
 from lockd.server import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import async_eventually
@@ -187,6 +187,7 @@ def test_events_are_shown_to_each_as_they_may_see_them():
     async def scenario(node: Node) -> None:
         wants = [pb.Want(name="a"), pb.Want(name="b")]
         await node.lock(wants=wants)
+        node.replica.news.hand_on()
         (event,) = node.feed._kept
         everything, some = (node.watches._part(event, sees) for sees in (lambda _: True, lambda name: name == "a"))
         again = node.watches._part(event, lambda _: True)

@@ -16,13 +16,15 @@ from lockd.machine import apply as machine
 from lockd.machine.commands import Batch, Entry
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
+from lockd.raft.catching_up import CatchingUp
 from lockd.raft.engine import _SENT, REGULAR, Engine
 from lockd.raft.entering import Entering
 from lockd.raft.envelopes import Content, Manifest, Propose
 from lockd.raft.guard import Ballot, Inbox, Message, Shaped
 from lockd.raft.journal import LOG, Journal
-from lockd.raft.reign import Reign
+from lockd.raft.leading import Leading, Reign
 from lockd.raft.replica import Replica
+from lockd.raft.snapshot import Body
 
 from .disk import CarelessDisk
 from .mutants_of_rules import RULES
@@ -36,6 +38,12 @@ Off = Iterator[None]
 @contextlib.contextmanager
 def _in_any_order() -> Off:
     with patch.object(Inbox, "is_fresh", lambda *_: True):
+        yield
+
+
+@contextlib.contextmanager
+def _counting(counts: Callable[[State, Batch, int], bool]) -> Off:
+    with patch.object(machine, "counts", counts), patch("lockd.raft.replica.counts", counts):
         yield
 
 
@@ -73,17 +81,16 @@ def older_snapshots_are_installed() -> Off:
     """Fault 5: a snapshot is installed whenever it is offered, even if the node has applied more."""
     install = Replica._install
 
-    def whenever(self: Replica, peer: int, term: int, manifest: Manifest) -> None:
-        self.engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
-        if manifest.index and not self.snapshots.is_fetching and self._fetched is None:
-            self._tasks.start(self._keep(self.snapshots.fetch(self._link, peer, manifest)))
+    def whenever(self: CatchingUp, peer: int, term: int, manifest: Manifest) -> None:
+        self._engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
+        if manifest.index and not self._snapshots.is_fetching and self.fetched is None:
+            self._fetch(peer, manifest)
 
-    def anyway(self: Replica) -> None:
-        if self._fetched is not None:
-            self.journal.applied = 0
-        install(self)
+    def anyway(self: Replica, body: Body) -> None:
+        self.journal.applied = 0
+        install(self, body)
 
-    with patch.object(Replica, "_consider", whenever), patch.object(Replica, "_install", anyway):
+    with patch.object(CatchingUp, "_consider", whenever), patch.object(Replica, "_install", anyway):
         yield
 
 
@@ -152,7 +159,7 @@ def votes_are_counted_not_attributed() -> Off:
 @contextlib.contextmanager
 def _queue_let_loose() -> Off:
     """Entries wait in PySyncObj's own queue, and go to whoever leads when PySyncObj looks at it."""
-    send, take, wire = Engine._send, Replica._take, Replica._on_the_wire
+    send, take, wire = Engine._send, Leading.take, Replica._on_the_wire
 
     def queued(self: Engine, data: bytes) -> int:
         self._raft._applyCommand(data, None, 0)
@@ -168,11 +175,11 @@ def _queue_let_loose() -> Off:
     def wrapped(self: Replica, message: Message) -> Content:
         return message["content"] if message["type"] == "forwarded" else wire(self, message)
 
-    def taking(self: Replica, peer: int, commands: Sequence[tuple[bytes, str]]) -> None:
+    def taking(self: Leading, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
         if commands[0][0][:1] == REGULAR:  # an entry; a proposed command begins otherwise
-            self.engine._raft._applyCommand(commands[0][0], None)
+            self._engine._raft._applyCommand(commands[0][0], None)
         else:
-            take(self, peer, commands)
+            take(self, peer, commands, state)
 
     def waiting(**conf: Any) -> SyncObjConf:  # for a leader, as is PySyncObj's default
         return SyncObjConf(**{**conf, "commandsWaitLeader": True})
@@ -182,7 +189,7 @@ def _queue_let_loose() -> Off:
         patch.object(Engine, "append", queued),
         patch.object(Engine, "_send", forwarding),
         patch.object(Replica, "_on_the_wire", wrapped),
-        patch.object(Replica, "_take", taking),
+        patch.object(Leading, "take", taking),
         patch("lockd.raft.engine._SENT", _SENT | {"apply_command"}),
     ):
         yield
@@ -191,7 +198,7 @@ def _queue_let_loose() -> Off:
 @contextlib.contextmanager
 def what_was_queued_goes_to_the_next_leader() -> Off:
     """Fault 12: what a deposed leader queued goes to the next leader, and counts in that leader's term."""
-    with _queue_let_loose(), patch.object(machine, "counts", lambda *_: True):
+    with _queue_let_loose(), _counting(lambda *_: True):
         yield
 
 
@@ -218,31 +225,25 @@ def _a_beginning_waits_to_be_appended() -> Off:
 
     These entries count until the next epoch begins, in whatever term they are appended. That does no harm by itself.
     """
-    lead, tick = Replica._lead, Replica._send_calls
+    follow = Leading.follow
     held: dict[int, tuple[int, float, bytes]] = {}
 
     def by_epoch(state: State, entry: Batch, _term: int) -> bool:
         return entry.epoch == state.scalars.epoch
 
-    def holding(self: Replica) -> None:
-        with patch.object(Engine, "append", lambda engine, data: held.update({self.me: (engine.term, 0.0, data)})):
-            lead(self)
-        if self.me in held and held[self.me][1] == 0.0:
-            term, _, data = held[self.me]
-            held[self.me] = term, self._clock.monotonic() + 0.8, data
-
-    def releasing(self: Replica, now: float) -> None:
-        term, due, data = held.get(self.me, (0, 0.0, b""))
-        if term == self.engine.term and self.engine.is_leader and now >= due:
-            del held[self.me]
-            self.engine.append(data)
-        tick(self, now)
+    def holding(self: Leading, state: State) -> None:
+        me, engine, now = self._members.me, self._engine, self._clock.monotonic()
+        with patch.object(Engine, "append", lambda _, data: held.update({me: (engine.term, now + 0.8, data)})):
+            follow(self, state)
+        term, due, data = held.get(me, (0, 0.0, b""))
+        if term == engine.term and engine.is_leader and now >= due:
+            del held[me]
+            engine.append(data)
 
     with (
         _queue_let_loose(),
-        patch.object(machine, "counts", by_epoch),
-        patch.object(Replica, "_lead", holding),
-        patch.object(Replica, "_send_calls", releasing),
+        _counting(by_epoch),
+        patch.object(Leading, "follow", holding),
     ):
         yield
 
@@ -262,14 +263,14 @@ def the_base_is_taken_at_propose() -> Off:
         self.cap_s = float("inf")
 
     with _a_beginning_waits_to_be_appended():
-        lead = Replica._lead
+        follow = Leading.follow
 
-        def noting(self: Replica) -> None:
-            lead(self)
+        def noting(self: Leading, state: State) -> None:
+            follow(self, state)
             if self.reign:
                 proposed.setdefault(self.reign.term, self._clock.monotonic())
 
-        with patch.object(Replica, "_lead", noting), patch.object(Reign, "begin", earlier):
+        with patch.object(Leading, "follow", noting), patch.object(Reign, "begin", earlier):
             yield
 
 

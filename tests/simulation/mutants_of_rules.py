@@ -15,7 +15,7 @@ from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
 from lockd.machine.state import State
 from lockd.machine.tables import Record, Waiter
 from lockd.machine.turn import Turn
-from lockd.raft.reign import Reign
+from lockd.raft.leading import Reign
 from lockd.raft.replica import Replica
 
 from .client import SimClient
@@ -64,12 +64,13 @@ def a_reign_keeps_its_first_base() -> Off:
     note = Replica._note_applied
 
     def noting(self: Replica, index: int, term: int, entry: c.Entry, applied: Applied) -> None:
-        before = self.reign.begun if self.reign else True
+        reign = self.leading.reign
+        before = reign.begun if reign else True
         note(self, index, term, entry, applied)
-        if self.reign and self.reign.begun and not before:
+        if reign and reign.begun and not before:
             clock_ms, now = bases.setdefault(self.calls.life, (self.state.scalars.clock_ms, self._clock.monotonic()))
-            begin(self.reign, clock_ms, now)
-            self.reign.cap_s = float("inf")
+            begin(reign, clock_ms, now)
+            reign.cap_s = float("inf")
 
     with patch.object(Replica, "_note_applied", noting):
         yield

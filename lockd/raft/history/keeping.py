@@ -8,10 +8,9 @@ node that lacks older rows asks its peers (inheriting.py). pruning.py says what 
 import asyncio
 import struct
 
-from lockd.machine import commands as c
-from lockd.machine.apply import counts
 from lockd.machine.outcomes import GRANTED, Applied
 from lockd.machine.state import State
+from lockd.machine.tables import Scalars
 from lockd.raft.errors import JournalCorrupt
 from lockd.raft.ports import Offload, Store
 
@@ -27,14 +26,18 @@ class History:
     def __init__(self, store: Store, state: State, offload: Offload) -> None:
         """Raises JournalCorrupt."""
         self.store, self.offload = store, offload
+        self.noted: list[tuple[Applied, Scalars, int]] = []
+        """What entries did that counted, each with the scalars after it and its leader's wall clock. Their rows are
+        made at the node's next tick, or when somebody asks.
+        """
         self._fresh: dict[bytes, bytes | None] = {}
         self._on_its_way: dict[bytes, bytes | None] = {}
         stored = dict(store.scan(HEAD)).get(HEAD)
         try:
-            self.head = Head.decoded(stored) if stored else Head(0, 1, 0)
+            self._head = Head.decoded(stored) if stored else Head(0, 1, 0)
         except struct.error as error:
             raise JournalCorrupt(f"the history's head is damaged: {error}") from error
-        self._taken = self.head
+        self._taken = self._head
         """The last one that was to be written."""
         self.gaps = 0
         """How often the state has come as a whole."""
@@ -49,13 +52,20 @@ class History:
     # -- records
 
     @property
+    def head(self) -> Head:
+        self.work_in()
+        return self._head
+
+    @property
     def unwritten(self) -> dict[bytes, bytes | None]:
         """What the store has not got yet."""
+        self.work_in()
         return {**self._on_its_way, **self._fresh}
 
     def put(self, records: dict[bytes, bytes | None], head: Head) -> None:
+        self.work_in()
         self._fresh.update(records)
-        self.head = head
+        self._head = head
         self.is_pressing = True
 
     def take(self) -> dict[bytes, bytes | None]:
@@ -74,12 +84,14 @@ class History:
 
     # -- what happens
 
-    def note(self, entry: c.Entry, term: int, applied: Applied, state: State) -> None:
-        """What an entry did, right after it did it."""
-        if isinstance(entry, c.BeginEpoch) or not counts(state, entry, term):
-            return
-        scalars, before, fresh = state.scalars, self.head, self._fresh
-        clock_ms, wall_ms = scalars.clock_ms, entry.wall_ms
+    def work_in(self) -> None:
+        """Makes the rows of what was noted."""
+        for applied, scalars, wall_ms in self.noted:
+            self._add(applied, scalars, wall_ms)
+        self.noted.clear()
+
+    def _add(self, applied: Applied, scalars: Scalars, wall_ms: int) -> None:
+        before, fresh, clock_ms = self._head, self._fresh, scalars.clock_ms
         apart_ms = (wall_ms - before.wall_ms) - (clock_ms - before.clock_ms)
         is_hour = clock_ms // WALL_EVERY_MS != before.clock_ms // WALL_EVERY_MS
         if is_hour or abs(apart_ms) > WALL_APART_MS or scalars.epoch != before.epoch:
@@ -90,7 +102,7 @@ class History:
         if applied.ended:
             keys = put_rows(applied.ended, fresh)
             fresh[number_key(TIMES, scalars.revision)] = encode_time(clock_ms, keys)
-        self.head = Head(
+        self._head = Head(
             scalars.revision,
             before.begin,
             before.begin_ms,

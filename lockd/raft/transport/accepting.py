@@ -2,7 +2,8 @@
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
+from functools import partial
 from typing import cast
 
 from google.protobuf.message import Message
@@ -10,31 +11,27 @@ from google.protobuf.message import Message
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
 
-from .frames import Splitter, framed, parse
+from .frames import Framed, framed, parse
 from .handshake import RAFT_NEXT, SNAPSHOT, Accepting, Claim, RefusedError
 from .node import Node, describe, report_failure, tune
 from .secured import Secured, certified, trust
 from .tls import NO_TLS
 
 
-class Accepted(asyncio.Protocol):
+class Accepted(Framed):
     """A connection that somebody dialled."""
-
-    _transport: asyncio.Transport
 
     def __init__(self, door: "Door") -> None:
         node = door.node
+        super().__init__(node.limits, self._greeted)
         self._door = door
         self._node = node
         self._handshake = Accepting(me=node.me, members=frozenset(node.addresses), secret=node.secret)
-        self._splitter = Splitter(node.limits.handshake_bytes_max)
         self._loop = asyncio.get_running_loop()
-        self._next: Callable[[bytes], None] = self._greeted
         self._deadline: asyncio.TimerHandle | None = None
         self._writable = asyncio.Event()
         self._writable.set()
         self._serving: asyncio.Task[None] | None = None
-        self._over = False
         self._host = "?"
         self.claim: Claim | None = None
         """Who it is, once that is proven."""
@@ -54,17 +51,6 @@ class Accepted(asyncio.Protocol):
         self._tune(self._node.limits.silence_s)
         self._deadline = self._loop.call_later(self._node.limits.handshake_s / 2, self._half_time)
         self._transport.write(framed(self._handshake.challenge()))
-
-    def data_received(self, data: bytes) -> None:
-        try:
-            for frame in self._splitter.frames(data):
-                if self._over:
-                    return
-                self._next(frame)
-        except RefusedError as refusal:
-            self._refuse(refusal)
-        except LinkError as error:
-            self.fail(str(error))
 
     def eof_received(self) -> None:
         self.end()
@@ -107,7 +93,8 @@ class Accepted(asyncio.Protocol):
         """Its frames are delivered from here on."""
         self.previous = None
         self._stop_deadline()
-        self._next = self._delivered
+        assert self.claim is not None
+        self._next = partial(self._node.events.frame, self.claim.from_node, self.number)
         self._splitter.bytes_max = self._node.limits.frame_bytes_max
         self._transport.resume_reading()
 
@@ -134,10 +121,13 @@ class Accepted(asyncio.Protocol):
         peer = self.claim.from_node if self.claim else None
         self._node.complaints.say("connection closed", peer=peer, host=self._host, reason=why)
 
-    def _refuse(self, refusal: RefusedError) -> None:
-        self._node.complaints.say("peer refused", peer=refusal.node, host=self._host, reason=str(refusal))
+    def _refuse(self, error: LinkError) -> None:
+        if not isinstance(error, RefusedError):
+            self.fail(str(error))
+            return
+        self._node.complaints.say("peer refused", peer=error.node, host=self._host, reason=str(error))
         self._over = True
-        self._write(peers_pb2.Welcome(refused=str(refusal)))
+        self._write(peers_pb2.Welcome(refused=str(error)))
         self._transport.close()  # the handshake's deadline ends one who does not read it
 
     def _write(self, message: Message) -> None:
@@ -162,10 +152,6 @@ class Accepted(asyncio.Protocol):
     def _stop_deadline(self) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
-
-    def _delivered(self, frame: bytes) -> None:
-        assert self.claim is not None
-        self._node.events.frame(self.claim.from_node, self.number, frame)
 
     def _too_early(self, frame: bytes) -> None:
         raise LinkError("a frame from before the Welcome")

@@ -6,13 +6,12 @@ import errno
 import ipaddress
 import random
 import socket
-from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
 from lockd.raft.errors import LinkError
 
-from .frames import Splitter, framed
+from .frames import Framed, Outlets, framed
 from .handshake import RAFT, RAFT_NEXT, Dialling
 from .node import Limits, Node, describe, report_failure, tune
 from .secured import Secured, demand_certified, trust
@@ -67,21 +66,16 @@ async def connect(node: Node, peer: int, protocol: asyncio.Protocol, security: S
     return below if isinstance(below, Secured) else transport
 
 
-class Dialled(asyncio.Protocol):
+class Dialled(Framed):
     """A raft connection that this node dialled: frames leave on it, and after the Welcome none may come back."""
 
-    _transport: asyncio.Transport
-
     def __init__(self, node: Node, peer: int, purpose: str = RAFT) -> None:
-        self._limits = node.limits
+        super().__init__(node.limits, self._challenged)
         self._peer = peer
         self._handshake = Dialling(me=node.me, peer=peer, secret=node.secret, purpose=purpose)
-        self._splitter = Splitter(node.limits.handshake_bytes_max)
         self._loop = asyncio.get_running_loop()
-        self._next: Callable[[bytes], None] = self._challenged
         self._why = ""
         self._deadline: asyncio.TimerHandle | None = None
-        self.open = False
         self.opened: asyncio.Future[None] = self._loop.create_future()
         """Done at the Welcome, or at the end if there was none: ask `open` which it is."""
         self.closed: asyncio.Future[str] = self._loop.create_future()
@@ -93,14 +87,6 @@ class Dialled(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-
-    def data_received(self, data: bytes) -> None:
-        try:
-            for frame in self._splitter.frames(data):
-                self._next(frame)
-        except LinkError as error:
-            self.distrusts = isinstance(error, DistrustError)
-            self.fail(str(error))
 
     def eof_received(self) -> None:
         self.fail("closed by peer")
@@ -136,18 +122,9 @@ class Dialled(asyncio.Protocol):
             self._transport.write_eof()
             self._deadline = self._loop.call_later(2 * self._limits.handshake_s, self._transport.abort)
 
-    def send(self, data: bytes) -> None:
-        """Leaves at once: whoever sends may write to its disk next, and hold up the loop. Raises ValueError for a frame
-        that no peer would accept.
-        """
-        if len(data) > self._limits.frame_bytes_max:
-            raise ValueError(f"frame of {len(data)} bytes, at most {self._limits.frame_bytes_max} may be sent")
-        if not self.open:
-            return
-        if len(data) + self._transport.get_write_buffer_size() > self._limits.queue_bytes_max:
-            self.fail(f"more than {self._limits.queue_bytes_max} bytes wait to be sent")
-            return
-        self._transport.write(framed(data))
+    def _refuse(self, error: LinkError) -> None:
+        self.distrusts = isinstance(error, DistrustError)
+        self.fail(str(error))
 
     def _challenged(self, frame: bytes) -> None:
         demand_certified(self._transport, self._peer)
@@ -201,23 +178,20 @@ class Pause:
 class Dialler:
     """Keeps a raft connection to one peer."""
 
-    def __init__(self, node: Node, peer: int) -> None:
+    def __init__(self, node: Node, peer: int, outlets: Outlets[Dialled]) -> None:
+        """outlets: where it keeps that connection."""
+        self._outlets = outlets
         self._node = node
         self._peer = peer
         self._pause = Pause(node.limits, node.random)
-        self._connection: Dialled | None = None
         self._retired: set[Dialled] = set()
         self._told_down = False
         self._task = asyncio.create_task(self._run(), name=f"dial peer {peer}")
         self._task.add_done_callback(report_failure)
 
     @property
-    def connected(self) -> bool:
-        return self._connection is not None and self._connection.open
-
-    def send(self, data: bytes) -> None:
-        if self._connection is not None:
-            self._connection.send(data)
+    def _connection(self) -> Dialled | None:
+        return self._outlets.get(self._peer)
 
     def renew(self) -> None:
         """The node has other certificates."""
@@ -230,12 +204,13 @@ class Dialler:
         for connection in [*self._retired, *filter(None, [self._connection])]:
             connection.fail("stopping")
             await connection.closed
+        self._outlets.pop(self._peer, None)
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                self._connection = await self._connect()
+                connection = self._outlets[self._peer] = await self._connect()
             except ConnectionRefusedError:
                 pause_s = self._failed("nothing listens there")
                 self._node.events.link_refused(self._peer)
@@ -245,7 +220,7 @@ class Dialler:
                 pause_s = self._failed(str(error))
             else:
                 began = loop.time()
-                await self._hold(self._connection)
+                await self._hold(connection)
                 pause_s = self._pause.after_loss(loop.time() - began)
             await asyncio.sleep(pause_s)
 
@@ -276,8 +251,8 @@ class Dialler:
             connection.retire()
             self._retired.add(connection)
             connection.closed.add_done_callback(partial(self._forget, connection))
-            self._connection = connection = successor
-        self._connection = None
+            connection = self._outlets[self._peer] = successor
+        del self._outlets[self._peer]
         self._lost(connection)
 
     async def _successor(self, connection: Dialled) -> Dialled | None:

@@ -9,8 +9,9 @@ from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
 
 from .accepting import Door
-from .dialling import Dialler
+from .dialling import Dialled, Dialler
 from .fetching import Fetch
+from .frames import Outlets
 from .node import Address, Limits, Node, describe, log
 from .tls import Security
 
@@ -54,6 +55,8 @@ class TcpLink:
         self._server: asyncio.Server | None = None
         self._door: Door | None = None
         self._diallers: dict[int, Dialler] = {}
+        self._outlets: Outlets[Dialled] = Outlets()
+        self.send = self._outlets.send
         self._fetches: set[Fetch] = set()
 
     async def start(self, events: LinkEvents) -> None:
@@ -70,7 +73,7 @@ class TcpLink:
         )
         self._door = Door(node)
         self._server = await self._listen(self._door)
-        self._diallers = {peer: Dialler(node, peer) for peer in self._addresses if peer != self._me}
+        self._diallers = {peer: Dialler(node, peer, self._outlets) for peer in self._addresses if peer != self._me}
 
     async def stop(self) -> None:
         if self._server is None or self._door is None:
@@ -116,20 +119,11 @@ class TcpLink:
         self._addresses.update(addresses)
         if self._node is not None:
             for peer in addresses.keys() - self._diallers.keys() - {self._me}:
-                self._diallers[peer] = Dialler(self._node, peer)
+                self._diallers[peer] = Dialler(self._node, peer, self._outlets)
 
     def connected(self, peer: int) -> bool:
         """Whether frames to peer can leave now."""
-        dialler = self._diallers.get(peer)
-        return dialler is not None and dialler.connected
-
-    def send(self, peer: int, data: bytes) -> None:
-        """Drops the frame silently where there is no connection.
-
-        Raises ValueError for a frame above Limits.frame_bytes_max: no retry would bring it over.
-        """
-        if (dialler := self._diallers.get(peer)) is not None:
-            dialler.send(data)
+        return peer in self._outlets and self._outlets[peer].open
 
     async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncGenerator[bytes, None]:
         """The body of peer's snapshot from offset, in chunks, under flow control.

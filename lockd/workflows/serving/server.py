@@ -11,9 +11,8 @@ from google.protobuf.descriptor import ServiceDescriptor
 from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
-from lockd.access.room import Room
-from lockd.access.unsent import Unsent
 from lockd.config.values import address
 from lockd.gateway import console, description, monitoring
 from lockd.gateway.calls import Edge as HttpEdge

@@ -13,7 +13,7 @@ from lockd_client.distributed_lock.servers import Hold
 from lockd_client.distributed_lock.waiting import seconds_to_wait
 from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwned
 from lockd_client.interrupts import put_off
-from lockd_client.turns import Turns
+from lockd_client.locks import Turns
 from lockd_client.values import CycleLink
 
 _held: set[Hold] = set()  # a lock whose object is forgotten stays held as long as the process lives

@@ -1,0 +1,158 @@
+"""Opens a store of leveldb.py: all that is checked before a node believes what its data directory holds."""
+
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+from lockd.persistence import leveldb, wal
+from lockd.persistence.errors import StoreCorrupt, StoreFailed, StoreForeign, StoreTooNew
+from lockd.persistence.leveldb import (
+    IDENTITY,
+    MARK_NAME,
+    NUMBERED,
+    LevelStore,
+    Mark,
+    Offload,
+    Source,
+    everything,
+    is_whole_summary,
+    open_database,
+    translated,
+    unsealed,
+)
+from lockd.persistence.shelf import sync_directory
+from lockd.persistence.store import RESERVED
+
+FORMAT = 2
+
+_FORMAT_FIELD = struct.Struct(">H")
+_IDENTITY_FIELDS = struct.Struct(">HQ")
+
+_REMEDY_FOR_CUT = (
+    "Nothing was repaired and nothing is served from it. A member of a cluster: move the directory away and start "
+    "this node again, it fetches everything from the others. A single node: restore a backup (lockd restore), or, "
+    f"to go on without what is gone, delete the file {MARK_NAME} in it."
+)
+
+
+def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> LevelStore:
+    """The store in the directory, which is made (mode 0700) if it is missing. Reads every record once. Blocks.
+
+    offload is what large writes go through, and those with `inline=False`.
+
+    Raises StoreInUse, StoreCorrupt, StoreTooNew, StoreForeign and StoreFailed; in none of these cases is a record
+    changed that could still be read.
+    """
+    _make_directory(path)
+    with ExitStack() as undo:
+        mark = Mark.hold(path)
+        undo.callback(mark.release)
+        torn = wal.examine_directory(path)
+        acknowledged = mark.read()
+        _refuse_without_head(path, acknowledged)
+        db = open_database(path, torn=torn)
+        undo.callback(db.close)
+        with translated(path):
+            found_format, newest = _examine(path, db, node_id)
+        _refuse_if_cut(path, newest, acknowledged)
+        store = LevelStore(path, db, mark, newest, offload)
+        if found_format < FORMAT:
+            with translated(path):
+                before = {key: value for key, value in everything(db) if not key.startswith(RESERVED)}
+            store.begin_format(_IDENTITY_FIELDS.pack(FORMAT, node_id), before)
+        undo.pop_all()
+    return store
+
+
+def _make_directory(path: Path) -> None:
+    try:
+        if not path.exists():
+            path.mkdir(mode=0o700, parents=True)
+            sync_directory(path.parent)
+    except OSError as error:
+        raise StoreFailed(path, error.strerror or str(error)) from error
+
+
+def _refuse_without_head(path: Path, acknowledged: int) -> None:
+    """LevelDB makes a new database where CURRENT is missing, and deletes the old one's files."""
+    if (path / "CURRENT").exists():
+        return
+    orphans = sorted(file.name for pattern in ("*.log", "*.ldb", "*.sst") for file in path.glob(pattern))
+    if orphans:
+        raise StoreCorrupt(path, f"CURRENT is missing, but there is {orphans[0]}")
+    if acknowledged:
+        raise StoreCorrupt(path, f"LevelDB's files are missing, but {acknowledged} batches were acknowledged")
+
+
+def _examine(path: Path, db: Source, node_id: int) -> tuple[int, int]:
+    """Reads everything once; the format, and the newest batch's number, both 0 for a new database."""
+    records = _ascending(path, everything(db))
+    first = next(records, None)
+    if first is None:
+        return 0, 0
+    found_format = _check_identity(path, first, node_id)
+    oldest = newest = 0
+    for key, value in records:
+        if key.startswith(NUMBERED):
+            number = _check_number(path, key, value)
+            if newest and number != newest + 1:
+                raise _hole(path, newest + 1, number - 1)
+            oldest, newest = oldest or number, number
+        elif found_format > 1:
+            unsealed(path, key, value)
+    _check_oldest(path, oldest, newest)
+    return found_format, newest
+
+
+def _check_identity(path: Path, record: tuple[bytes, bytes], node_id: int) -> int:
+    """The format."""
+    key, value = record
+    if key != IDENTITY or len(value) < _FORMAT_FIELD.size:
+        raise StoreCorrupt(path, "there are records, but not the one that says which node wrote them")
+    (found_format,) = _FORMAT_FIELD.unpack_from(value)
+    if found_format > FORMAT:
+        raise StoreTooNew(path, found=found_format, known=FORMAT)
+    fields = value if found_format == 1 else unsealed(path, key, value)
+    if found_format < 1 or len(fields) != _IDENTITY_FIELDS.size:
+        raise StoreCorrupt(path, f"the identity record reads {value.hex()}")
+    _, found_id = _IDENTITY_FIELDS.unpack(fields)
+    if found_id != node_id:
+        raise StoreForeign(path, found=found_id, wanted=node_id)
+    return int(found_format)
+
+
+def _check_number(path: Path, key: bytes, value: bytes) -> int:
+    number = int.from_bytes(key[len(NUMBERED) :], "big")
+    if not is_whole_summary(key, value):
+        raise StoreCorrupt(path, f"the record of batch {number} does not match its checksum")
+    return number
+
+
+def _check_oldest(path: Path, oldest: int, newest: int) -> None:
+    expected = max(1, newest - leveldb.WINDOW + 1)
+    if not newest or oldest > expected:
+        raise _hole(path, expected, max(oldest - 1, 1))
+    if oldest < expected:
+        raise StoreCorrupt(path, f"batch {oldest} is still on record although the newest is {newest}")
+
+
+def _hole(path: Path, first: int, last: int) -> StoreCorrupt:
+    which = f"batch {first} is missing" if first == last else f"batches {first} to {last} are missing"
+    return StoreCorrupt(path, which)
+
+
+def _refuse_if_cut(path: Path, newest: int, acknowledged: int) -> None:
+    if newest < acknowledged:
+        hole = _hole(path, newest + 1, acknowledged)
+        raise StoreCorrupt(path, f"{hole.damage} at the end, after they were acknowledged", _REMEDY_FOR_CUT)
+
+
+def _ascending(path: Path, records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    """LevelDB does not notice that two of its table files changed places; their order does."""
+    previous = b""
+    for record in records:
+        if record[0] <= previous:
+            raise StoreCorrupt(path, f"key {record[0]!r} comes after {previous!r}")
+        previous = record[0]
+        yield record

@@ -1,0 +1,71 @@
+"""How a node gets what it lacks of the log, and tells others what it has: questions, reports and snapshots."""
+
+from collections.abc import Coroutine
+
+from .background import Tasks
+from .compaction import Compaction
+from .entering import Entering
+from .envelopes import Ask, Content, Manifest, Report
+from .founding import Founding, Say
+from .members import Members
+from .ports import Link
+from .snapshot import Body
+
+
+class CatchingUp:
+    def __init__(
+        self,
+        members: Members,
+        entering: Entering,
+        compaction: Compaction,
+        link: Link,
+        say: Say,
+        tasks: Tasks,
+        now: float,
+    ) -> None:
+        """say and tasks: the replica's."""
+        self._members, self._engine, self._journal = members, members.engine, members.journal
+        self._entering, self._snapshots = entering, compaction.snapshots
+        self._link, self._say, self._tasks = link, say, tasks
+        self.founding = Founding(members, entering.reports, compaction, now)
+        self.fetched: Body | None = None
+        """A snapshot that waits for the replica to install it."""
+
+    def step(self, now: float, connected: set[int]) -> None:
+        """Of a node that does not vote yet, once a tick."""
+        if not self._journal.joined and not self.founding.decides(now, self._say, self._fetch):
+            self._entering.step(now, connected)
+
+    def hear(self, peer: int, term: int, content: Content | None, now: float) -> None:
+        """term: the peer's."""
+        match content:
+            case Report() if self._journal.joined:
+                self._engine.hear_of(term)
+            case Ask(committed=committed, committed_term=its_term):
+                self._engine.hear_committed(committed, its_term)
+                self.founding.answer(peer, self._members.report(), now, self._say)
+            case Report():
+                if self._entering.heeds(peer, content):
+                    self.founding.note(peer, term, content)
+            case Manifest():
+                self._consider(peer, term, content)
+
+    def _consider(self, peer: int, term: int, manifest: Manifest) -> None:
+        """A leader whose log begins after our end: it counts as a heartbeat, and may offer a snapshot.
+
+        The answer is our commit index: whatever is committed here, every leader holds.
+        """
+        self._engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
+        if term < self._journal.term or not self._engine.hears_leaders:
+            return
+        commit = self._journal.commit
+        self._engine.acknowledge(peer, commit + 1, success=True)
+        if manifest.index > commit and not self._snapshots.is_fetching and self.fetched is None:
+            self._fetch(peer, manifest)
+
+    def _fetch(self, peer: int, manifest: Manifest) -> None:
+        self._tasks.start(self._keep(self._snapshots.fetch(self._link, peer, manifest)))
+
+    async def _keep(self, fetching: Coroutine[None, None, Body | None]) -> None:
+        self.fetched = await fetching
+        self._tasks.wake()
