@@ -78,7 +78,7 @@ class Weather:
 TROUBLES = (
     "crash", "crash_leader", "crash_all", "restart", "pause", "pause_leader", "cut", "cut_off_leader", "cut_off",
     "heal", "slow_disk", "lose_disk",
-    "lose_only_witness", "stall", "depose_leader", "client_dies", "client_sleeps",
+    "lose_only_witness", "stall", "depose_leader", "overtake_leader", "client_dies", "client_sleeps",
 )  # fmt: skip
 
 
@@ -346,6 +346,30 @@ class Simulation:
             if self.rng.random() < 0.7:
                 asleep_in = back_in * self.rng.uniform(0.3, 1.0)
                 self.world.later(asleep_in, client.process.pause, self.rng.uniform(1.0, 6.0))
+
+    def _overtake_leader(self) -> None:
+        """Cuts the leader off until a moment after another one is elected. Clients sleep, so that their leases end."""
+        leader = self._leader()
+        if leader is None:
+            return
+        self._heal()
+        self.quiet_until = self.world.now + 4.0
+        others = [node.name for node in self.nodes if node is not leader]
+        self.network.cut |= set(permutations([leader.name, *others], 2)) - set(permutations(others, 2))
+        self._await_rival(leader.replica.engine.term, self.world.now + 2.0)
+        for client in self.clients:
+            if self.rng.random() < 0.7:
+                client.process.pause(self.rng.uniform(1.0, 6.0))
+
+    def _await_rival(self, term: int, until: float) -> None:
+        leader = self._leader()
+        if leader and leader.replica.engine.term > term:
+            self.referee.counts["overtaken"] += 1
+            self.world.later(self.rng.uniform(0.0, 0.4), self._heal)
+        elif self.world.now < until:
+            self.world.later(0.005, self._await_rival, term, until)
+        else:
+            self._heal()
 
     def _slow_disk(self) -> None:
         self.rng.choice(self.nodes).disk.slowness = self.rng.choice((1.0, 1.0, 10.0, 60.0))
