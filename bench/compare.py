@@ -6,8 +6,9 @@ two, so that other load on the machine affects all alike: the ratios can be comp
 Stops what it started.
 
 The parts: own (locks that nobody else wants), tls (the same with TLS), one (a lock that all want), kills (of the
-leader), leader (where its processor time goes), held (100,000 locks in 10,000 sessions), million (1,000,000 locks).
-Each has its place in the page. Without --part it is all but the last one, in under eight minutes.
+leader), leader (where its processor time goes), held (100,000 locks in 10,000 sessions), million (1,000,000 locks),
+hollow (nodes that keep no locks). Each has its place in the page. Without --part it is all but the last two, in under
+eight minutes.
 """
 
 import argparse
@@ -37,7 +38,7 @@ from bench.shares import leaders_shares  # noqa: E402
 from tests.integration.cluster import Cluster, running  # noqa: E402
 
 PAGE = ROOT / "docs" / "performance.md"
-PARTS = ("own", "tls", "one", "kills", "leader", "held", "million")
+PARTS = ("own", "tls", "one", "kills", "leader", "held", "million", "hollow")
 TASKS = (1, 16, 64, 256)
 CONTENDERS = (2, 4, 16, 64)
 NEEDED = ("etcd", "redis-server")
@@ -112,7 +113,7 @@ all tasks. Other load on the machine changes these figures least:
 {processors(rows, services, tasks)}"""
 
 
-async def tls(services: Sequence[Service], plan: Plan) -> str:
+async def only_rates(services: Sequence[Service], plan: Plan) -> str:
     rows, tasks = await plan.rows(services, TASKS, own_names)
     return rates(rows, services, tasks)
 
@@ -158,7 +159,16 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[s
                 yield "kills", uvloop.run(longest_gaps(cluster, etcd, plan.kills))
     if "tls" in parts:
         with running(folder / "lockd-tls", tls="none") as cluster, Etcd(folder / "etcd-tls", is_secured=True) as etcd:
-            yield "tls", uvloop.run(tls([*lockds(cluster), EtcdService(etcd)], plan))
+            yield "tls", uvloop.run(only_rates([*lockds(cluster), EtcdService(etcd)], plan))
+    if "hollow" in parts:
+        with (
+            running(folder / "whole") as cluster,
+            running(folder / "hollow", under=lambda _: [sys.executable, str(ROOT / "bench" / "hollow.py")]) as hollow,
+            Etcd(folder / "etcd-hollow") as etcd,
+        ):
+            services = [Lockd(cluster, is_shared=True), Lockd(hollow, is_shared=True), EtcdService(etcd)]
+            services[1].title = "the same, and the nodes keep no locks"
+            yield "hollow", uvloop.run(only_rates(services, plan))
     if "leader" in parts:
         yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
     for part, locks, ttl_s in (("held", 100_000, 60), ("million", 1_000_000, 120)):
@@ -198,7 +208,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder, busy = Path(scratch), load()
         print(machine(folder), flush=True)
-        parts = arguments.part or PARTS[:-1]
+        parts = arguments.part or PARTS[:-2]
         for part, text in measured(folder, parts, plan):
             busy, before = load(), busy
             text += f"\n\n{time.strftime('%Y-%m-%d')}, {machine(folder)}. Before: {before}. After: {busy}."

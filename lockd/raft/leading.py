@@ -97,14 +97,12 @@ class Leading:
         heirs = self.hands_over_to or (now < members.hands_over_until and members.others)
         if heirs and self._engine.transfer(heirs):
             return
-        change = None
-        if self.looks_around:
-            self.looks_around = False
-            if (agreed := self._gate.agreed(members.followers)) > version:
-                log.info("a newer machine version takes effect", version=agreed)
-                reign.in_flight = self._engine.append(codec.encode_begin(reign.term, agreed))
-                return
-            change = members.next_change()
+        looks, self.looks_around = self.looks_around, False
+        if looks and (agreed := self._gate.agreed(members.followers)) > version:
+            log.info("a newer machine version takes effect", version=agreed)
+            reign.in_flight = self._engine.append(codec.encode_begin(reign.term, agreed))
+            return
+        change = members.next_change() if looks or members.roster.learners else None  # a learner may keep up seldom
         if not (self.open.lanes or change or members.is_due or is_due(state, stamp_ms)):
             return
         taken = self._decided(change, self.open.take(BATCH_BYTES, BATCH_WEIGHT))

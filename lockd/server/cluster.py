@@ -101,6 +101,7 @@ class ClusterService:
 
     def _of_disk(self) -> dict[str, Any]:
         room = self._disk.room() if self._disk else Room()
+        self._replica.news.hand_on()
         median_s, longest_s = self._writes.latest if self._writes else (0.0, 0.0)
         return {
             "disk_free_bytes": room.free,

@@ -118,7 +118,7 @@ def test_handovers():
 def test_compare(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
-    parts = ("own", "one", "kills", "tls", "leader")
+    parts = ("own", "one", "kills", "tls", "leader", "hollow")
     page.write_text("\n".join(f"<!-- bench/compare.py --part {part} -->\nold\n<!-- end -->" for part in parts))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
     chosen = [word for part in parts for word in ("--part", part)]
@@ -126,4 +126,5 @@ def test_compare(tmp_path):
     text = page.read_text()
     assert "old" not in text
     assert text.count("lockd, one client for all tasks") >= 3, text
+    assert "the nodes keep no locks" in text
     assert list(state.iterdir()) == []

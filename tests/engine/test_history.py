@@ -112,6 +112,15 @@ def test_each_hold_has_a_row_that_says_why_it_ended(locks):
     assert 2_000 <= rows[1].ended_ms - rows[1].began_ms < 3_000
 
 
+def test_a_row_can_be_read_before_the_next_tick(locks, monkeypatch):
+    locks.churn("a", 1)
+    leader = locks.cluster.leader
+    monkeypatch.setattr(leader.replica, "_look_around", lambda _now: None)
+    tokens = locks.churn("b", 2)
+    assert leader.replica.history.noted
+    assert [row.token for row in history(leader, "b")] == tokens[::-1]
+
+
 def test_it_says_how_long_a_hold_had_to_wait_also_while_it_lasts(locks):
     first = locks.take("a")
     request = locks.request()

@@ -114,6 +114,16 @@ def test_an_even_number_is_passed_and_not_kept():
     cluster.until(lambda: voters(cluster) == [1, 3, 4])
 
 
+def test_who_has_learned_votes_from_any_entry_on(monkeypatch: pytest.MonkeyPatch):
+    """Beside a busy leader a learner has all that is applied only at some entries, which need not follow a tick."""
+    cluster = grown()
+    standing_by(cluster)
+    leader = cluster.leader
+    monkeypatch.setattr(leader.replica, "_look_around", lambda _now: None)
+    assert ask(cluster, GONE, next(node for node in (1, 2, 3) if node != leader.id)) == ""
+    cluster.until(lambda: 4 in leader.replica.members.roster.voters, within=2.0)
+
+
 def test_only_who_waits_is_let_in():
     cluster = grown()
     assert "does not wait" in ask(cluster, LEARNS, 9)

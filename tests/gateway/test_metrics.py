@@ -80,6 +80,24 @@ def test_calls_count_once_whichever_way_they_come():
     asyncio.run(go())
 
 
+def test_a_call_shows_as_soon_as_it_is_answered(monkeypatch: pytest.MonkeyPatch):
+    """Without the tick at which a node counts of its own accord."""
+
+    async def go() -> None:
+        async with whole() as (node, http), connected(node) as channel:
+            monkeypatch.setattr(node.replica, "_look_around", lambda _now: None)
+            writes = (await metrics(http)).value("lockd_store_write_duration_seconds_count")
+            async with Talk(lockd_pb2_grpc.LockServiceStub(channel).Stream()) as talk:
+                await talk.send(pb.Operation(id=1, lock=pb.LockRequest(name="a")))
+                await talk.results(1)
+                found = await metrics(http)
+            assert found.value("lockd_call_duration_seconds_count", method="Lock") == 1
+            assert found.value("lockd_lock_events_total", event="granted") == 1
+            assert found.value("lockd_store_write_duration_seconds_count") > writes
+
+    asyncio.run(go())
+
+
 def test_a_call_whose_caller_goes_counts_as_left():
     async def go() -> None:
         async with whole() as (node, http), connected(node) as channel:

@@ -44,6 +44,21 @@ def test_the_first_message_comes_at_once_and_from_then_on_nothing_is_missed():
     on_a_node(scenario)
 
 
+def test_no_watcher_waits_for_a_tick_and_the_past_is_kept_without_one(monkeypatch: pytest.MonkeyPatch):
+    async def scenario(node: Node) -> None:
+        await node.lock("a")
+        await async_eventually(lambda: node.feed.revision == 1, WITHIN_S)
+        monkeypatch.setattr(node.replica, "_look_around", lambda _now: None)
+        await node.lock("b")
+        async with node.watch(from_revision=1) as watch:
+            first = await watch.read()
+            assert ([event.token for event in first.events], first.revision) == ([1, 2], 2)
+            await node.lock("c")
+            assert [event.token for event in await events(watch, 1)] == [3]
+
+    on_a_node(scenario)
+
+
 def test_the_life_of_a_lock():
     async def scenario(node: Node) -> None:
         async with node.watch("a") as watch:

@@ -1,12 +1,15 @@
 """Does a little of what `make simulate` and `make mutants` do at length."""
 
 from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import Executor, ProcessPoolExecutor
+from multiprocessing import get_context
 
 import pytest
 
-from . import members
+from . import members, mutants_of_members
 from .mutants import MUTANTS
-from .run import many
+from .run import Simulate, many, silence, simulate
 
 SEEDS = range(1, 16)
 SEEDS_OF_FIVE_NODES = range(1, 3)
@@ -32,6 +35,21 @@ QUICK = {
 changes it may be a later one. `make mutants` tries the other faults.
 """
 
+QUICK_OF_MEMBERS = {"reign": 2, "ahead": 24, "votes": 10}
+"""The same. `--hunt` tries the other rules."""
+
+
+@pytest.fixture(scope="module")
+def aside() -> Iterator[Executor]:
+    """One other process: a simulation silences the log of its own."""
+    with ProcessPoolExecutor(1, get_context("spawn"), silence) as pool:
+        yield pool
+
+
+def is_noticed(aside: Executor, kind: Simulate, mutant: str, nodes: int, first: int) -> bool:
+    seeds = range(first, first + SEEDS_TO_MISS_IT)
+    return any(aside.submit(kind, seed, nodes, mutant).result().failure for seed in seeds)
+
 
 def test_no_seed_breaks_a_promise() -> None:
     totals: Counter[str] = Counter()
@@ -49,17 +67,13 @@ def test_nor_with_five_nodes() -> None:
 
 
 @pytest.mark.parametrize(("number", "first"), QUICK.items())
-def test_a_defence_that_is_switched_off_is_missed(number: str, first: int) -> None:
-    _, nodes = MUTANTS[number]
-    seeds = range(first, first + SEEDS_TO_MISS_IT)
-    assert any(result.failure for result in many(seeds, nodes=nodes, jobs=2, mutant=number))
+def test_a_defence_that_is_switched_off_is_missed(aside: Executor, number: str, first: int) -> None:
+    assert is_noticed(aside, simulate, number, MUTANTS[number][1], first)
 
 
-def test_a_removed_leader_that_leads_on_is_noticed() -> None:
-    """One of the rules of membership; `--hunt` tries the others."""
-    first = 2  # as in QUICK
-    results = many(range(first, first + SEEDS_TO_MISS_IT), nodes=3, jobs=2, mutant="reign", simulate=members.simulate)
-    assert any(result.failure for result in results)
+@pytest.mark.parametrize(("rule", "first"), QUICK_OF_MEMBERS.items())
+def test_a_rule_of_membership_that_is_switched_off_is_missed(aside: Executor, rule: str, first: int) -> None:
+    assert is_noticed(aside, members.simulate, rule, mutants_of_members.MUTANTS[rule][1], first)
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
