@@ -17,25 +17,27 @@ SEEDS_TO_MISS_IT = 100
 """Looked at until one of them notices that a defence is off."""
 
 QUICK = {
-    "3": 2,
-    "5": 2,
-    "8": 1,
+    "3": 3,
+    "5": 4,
+    "8": 4,
     "9": 1,
-    "lost": 9,
-    "remaining": 7,
-    "triple": 7,
-    "base": 16,
-    "head": 2,
+    "lost": 5,
+    "remaining": 1,
+    "triple": 3,
+    "base": 15,
+    "head": 3,
+    "propose": 13,
+    "unseen": 10,
     "set": 7,
-    "record": 7,
-    "quota": 10,
-    "sent": 9,
+    "record": 11,
+    "quota": 5,
+    "sent": 6,
 }
 """Faults that few seeds are enough to notice (docs/simulation.md marks them), and the first seed that does. When lockd
 changes it may be a later one. `make mutants` tries the other faults.
 """
 
-QUICK_OF_MEMBERS = {"reign": 2, "ahead": 24, "votes": 10}
+QUICK_OF_MEMBERS = {"reign": 4, "ahead": 24, "votes": 13}
 """The same. `--hunt` tries the other rules."""
 
 
