@@ -8,6 +8,7 @@ from itertools import count
 from typing import TypeVarTuple, Unpack
 
 from lockd.raft.calls import Calls
+from lockd.raft.withdrawals import Withdrawals
 
 from .hand import Hand
 
@@ -15,8 +16,9 @@ _Args = TypeVarTuple("_Args")
 
 
 class HandLoop(asyncio.SelectorEventLoop):
-    """The timers of Calls decide what becomes of a call or a wait: they are due when the hand has been moved so far.
-    All others are pauses, which pace a node's work and end nothing. They pass in real time, or work would stop with it.
+    """The timers of Calls and Withdrawals decide what becomes of a call or a wait: they are due when the hand has been
+    moved so far. All others are pauses, which pace a node's work and end nothing. They pass in real time, or work would
+    stop with it.
     """
 
     def __init__(self, hand: Hand) -> None:
@@ -32,7 +34,7 @@ class HandLoop(asyncio.SelectorEventLoop):
         *args: *_Args,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        if isinstance(getattr(callback, "__self__", None), Calls):
+        if isinstance(getattr(callback, "__self__", None), Calls | Withdrawals):
             return self.by_hand(delay, callback, *args)
         return super().call_later(delay, callback, *args, context=context)
 

@@ -26,7 +26,7 @@ class _End(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-        self._flow()
+        asyncio.get_running_loop().call_soon(self._flow)  # Python 3.11.2 would begin to read after a pause made here
 
     def hold(self, is_held: bool) -> None:
         self.is_held = is_held

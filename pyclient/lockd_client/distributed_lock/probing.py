@@ -13,7 +13,7 @@ def speaks_tls(host: str, port: int) -> bool:
     try:
         with socket.create_connection((host, port), timeout=PROBE_S) as connection, context.wrap_socket(connection):
             return True
-    except ssl.SSLEOFError:  # it closes this one, too
+    except (ssl.SSLEOFError, ssl.SSLZeroReturnError):  # it closes this one, too; Python 3.11.2 raises the second
         return False
     except ssl.SSLError as error:
         return error.reason != "WRONG_VERSION_NUMBER"
