@@ -73,6 +73,7 @@ def test_what_closes_each_connection_at_once_does_not_answer() -> None:
     """As what passes connections on to a server that is not there."""
     with lossy_way(free_port()) as way:
         at = {"host": HOST, "port": way.port}
-        update_config([{"type": "lockd", "config": at}, {"type": "redis", "config": at}])
+        servers = [("lockd", at), ("redis", at), ("redis", {**at, "ssl": True})]
+        update_config([{"type": kind, "config": config} for kind, config in servers])
         with pytest.raises(NoLockingServer):
             get_lock("/x")

@@ -16,7 +16,7 @@ from redis.exceptions import AuthenticationError, LockError, LockNotOwnedError, 
 from redis.lock import Lock
 from redis.retry import Retry
 
-from lockd_client.distributed_lock.probing import speaks_tls
+from lockd_client.distributed_lock.probing import CLOSED_IN_TLS, speaks_tls
 from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
 
@@ -141,7 +141,7 @@ def _probe(arguments: Mapping[str, Any]) -> None:
         except (AuthenticationError, ResponseError) as error:
             raise Refused(str(error)) from error
         except RedisError as error:
-            is_tls = isinstance(error.__context__, ssl.SSLError) and not isinstance(error.__context__, ssl.SSLEOFError)
+            is_tls = isinstance(error.__context__, ssl.SSLError) and not isinstance(error.__context__, CLOSED_IN_TLS)
             if is_tls or "max number of clients" in str(error):
                 raise Refused(str(error)) from error
             if not arguments.get("ssl") and "closed" in str(error).lower() and _speaks_tls(client):

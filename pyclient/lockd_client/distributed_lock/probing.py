@@ -5,6 +5,9 @@ import ssl
 
 from lockd_client.distributed_lock.servers import PROBE_S
 
+CLOSED_IN_TLS = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
+"""For a connection that ends before the handshake does. Python 3.11.2 raises the second."""
+
 
 def speaks_tls(host: str, port: int) -> bool:
     """It is not asked for more than its first words: what it proves itself with does not count here."""
@@ -13,7 +16,7 @@ def speaks_tls(host: str, port: int) -> bool:
     try:
         with socket.create_connection((host, port), timeout=PROBE_S) as connection, context.wrap_socket(connection):
             return True
-    except (ssl.SSLEOFError, ssl.SSLZeroReturnError):  # it closes this one, too; Python 3.11.2 raises the second
+    except CLOSED_IN_TLS:  # it closes this one, too
         return False
     except ssl.SSLError as error:
         return error.reason != "WRONG_VERSION_NUMBER"
