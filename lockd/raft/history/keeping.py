@@ -70,10 +70,11 @@ class History:
 
     def take(self) -> dict[bytes, bytes | None]:
         """For the write that begins now, which has the state too: a restart applies the entries after it again."""
+        self.work_in()
         self.is_pressing = False
-        if self.head is not self._taken:
-            self._taken = self.head
-            self._fresh[HEAD] = self.head.encoded()
+        if self._head is not self._taken:
+            self._taken = self._head
+            self._fresh[HEAD] = self._head.encoded()
         self._on_its_way, self._fresh = self._fresh, {}
         self.at_rest.clear()
         return self._on_its_way
