@@ -12,7 +12,7 @@ from lockd.machine import commands as c
 from lockd.machine.outcomes import Outcome
 from lockd_client.proto import lockd_pb2 as pb
 
-from . import lists, translate
+from . import tokens_and_registry, translate
 from .translate import Asker, Fields
 
 
@@ -128,22 +128,22 @@ ACCESS_METHODS = {
         field="",
         response=pb.CreateTokenResponse,
         asks=c.CreateCredential,
-        command=lists.create_token,
-        encode=lists.create_token_response,
+        command=tokens_and_registry.create_token,
+        encode=tokens_and_registry.create_token_response,
     ),
     "ListTokens": Method(
         field="",
         response=pb.ListTokensResponse,
         asks=c.ListCredentials,
-        command=lists.list_tokens,
-        encode=lists.list_tokens_response,
+        command=tokens_and_registry.list_tokens,
+        encode=tokens_and_registry.list_tokens_response,
     ),
     "RevokeToken": Method(
         field="",
         response=pb.RevokeTokenResponse,
         asks=c.RevokeCredential,
-        command=lists.revoke_token,
-        encode=lists.revoke_token_response,
+        command=tokens_and_registry.revoke_token,
+        encode=tokens_and_registry.revoke_token_response,
     ),
 }
 """Of AccessService. No stream carries them."""
@@ -153,22 +153,22 @@ REGISTRY_METHODS = {
         field="",
         response=pb.RegisterResponse,
         asks=c.Register,
-        command=lists.register,
-        encode=lists.register_response,
+        command=tokens_and_registry.register,
+        encode=tokens_and_registry.register_response,
     ),
     "Unregister": Method(
         field="",
         response=pb.UnregisterResponse,
         asks=c.Unregister,
-        command=lists.unregister,
-        encode=lists.unregister_response,
+        command=tokens_and_registry.unregister,
+        encode=tokens_and_registry.unregister_response,
     ),
     "ListRegistered": Method(
         field="",
         response=pb.ListRegisteredResponse,
         asks=c.ListRegistered,
-        command=lists.list_registered,
-        encode=lists.list_registered_response,
+        command=tokens_and_registry.list_registered,
+        encode=tokens_and_registry.list_registered_response,
     ),
 }
 """Of RegistryService. No stream carries them."""

@@ -1,4 +1,4 @@
-"""The calls that keep the cluster's lists, of tokens and of what is registered: messages <-> machine values. Pure."""
+"""The messages of AccessService and RegistryService <-> machine values. Pure."""
 
 from lockd.access.refusal import Reason, Refused
 from lockd.machine import commands as c
