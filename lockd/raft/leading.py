@@ -65,7 +65,7 @@ class Leading:
         """The entry that was closed here last, so that it need not be decoded."""
         self.hands_over_to = frozenset[int]()
         self.looks_around = False
-        """Before the next entry, whether a newer version may take effect, or a member is to change. Once a tick."""
+        """Set at each tick: before the next entry it is asked whether a newer version, or a lost disk, is due."""
         self.answered: set[int] = set()
         """Other nodes whose callers were answered by entries since tell_commit()."""
 
@@ -102,7 +102,8 @@ class Leading:
             log.info("a newer machine version takes effect", version=agreed)
             reign.in_flight = self._engine.append(codec.encode_begin(reign.term, agreed))
             return
-        change = members.next_change() if looks or members.roster.learners else None  # a learner may keep up seldom
+        # A learner of a busy leader has caught up only at some entries, so each entry asks.
+        change = members.next_change() if looks or members.roster.learners else None
         if not (self.open.lanes or change or members.is_due or is_due(state, stamp_ms)):
             return
         taken = self._decided(change, self.open.take(BATCH_BYTES, BATCH_WEIGHT))
