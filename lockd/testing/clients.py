@@ -102,9 +102,13 @@ class Clients:
             return True
 
     def calls(self, driver: Transport) -> int:
-        """That were made and have no answer yet; what it does of itself is not among them."""
+        """That were made and have no answer yet; what it does of itself is not among them. Nor is one that gRPC's
+        thread is about to write: if time went on before that, it would count as never sent.
+        """
         with driver.inside() as engine:
-            return sum(not (each.is_background or each.call.method in KEEPING) for each in engine.unfinished)
+            unwritten = {each for link in engine.links.all for each in link.outbox}
+            made = [each for each in engine.unfinished if not (each.is_background or each.call.method in KEEPING)]
+            return sum(each not in unwritten for each in made)
 
     def do(self, driver: Driver, work: Callable[[Engine], None]) -> None:
         """With its engine, where that may be used. Raises RuntimeError where its loop does not run."""
