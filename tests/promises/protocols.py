@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 FILES = {
+    "event.proto": ("FILE", "programs that speak gRPC"),
+    "handover.proto": ("FILE", "programs that speak gRPC"),
     "lockapi.proto": ("FILE", "programs that speak gRPC"),
     "lockd.proto": ("FILE", "programs that speak gRPC"),
     "log.proto": ("WIRE", "nodes that read what was stored"),

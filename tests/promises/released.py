@@ -12,6 +12,13 @@ RELEASES = Path(__file__).with_name("releases")
 
 CODE = ("lockd", "pyclient", "pyproject.toml")
 
+SUPERSEDED = {"c82624f": "ba8620c"}
+"""Maps a release to a later one with the same store format, machine version and protocols.
+
+Running the code of both would test the same thing twice. The stored data and the interfaces of a superseded release
+are still tested.
+"""
+
 
 class NoHistory(Exception):
     """This checkout does not have the commit."""
@@ -20,6 +27,11 @@ class NoHistory(Exception):
 def releases() -> list[str]:
     """Their commits, in the order of their names."""
     return sorted(folder.name for folder in RELEASES.iterdir() if folder.is_dir())
+
+
+def distinct_releases() -> list[str]:
+    """Return the releases whose code the slow tests run: all but the superseded ones."""
+    return [commit for commit in releases() if commit not in SUPERSEDED]
 
 
 def unpack_code(commit: str, folder: Path) -> Path:

@@ -24,12 +24,14 @@ MODULES = (
     "lockd_client",
     "lockd_client.distributed_lock",
     "lockd_client.ensembl",
+    "lockd_client.event",
     "lockd_client.fence",
     "lockd_client.fence.asgi",
     "lockd_client.fence.file",
     "lockd_client.fence.sql",
     "lockd_client.fence.web",
     "lockd_client.fence.wsgi",
+    "lockd_client.handover",
     "lockd_client.redis_lock",
     "lockd_client.tooz_driver",
     "lockd",
@@ -37,6 +39,9 @@ MODULES = (
     "lockd.testing.plugin",
 )
 """Those that the docs name."""
+
+SHARED = ("lockd_client.services",)
+"""Internal modules whose classes are described in every public module that exports them."""
 
 MARK = "# module "
 """Begins the line before a module's text."""
@@ -75,9 +80,16 @@ def _is_of(module: ModuleType, value: object) -> bool:
     return isinstance(value, str)
 
 
+def _is_described_elsewhere(module: ModuleType, value: type) -> bool:
+    """Return whether the module only re-exports a class that is part of another module's description."""
+    if value.__module__ in SHARED:
+        return False
+    return not f"{value.__module__}.".startswith(f"{module.__name__}.")
+
+
 def _named(module: ModuleType, name: str) -> Iterator[str]:
     value: Any = getattr(module, name)
-    if inspect.isclass(value) and not f"{value.__module__}.".startswith(f"{module.__name__}."):
+    if inspect.isclass(value) and _is_described_elsewhere(module, value):
         yield f"{name}: type[{name}]"  # it is described where it is at home
     elif inspect.isclass(value):
         yield from _class(name, value)

@@ -1,6 +1,7 @@
 """What programs, scripts and files could use in a release is there today, and means the same."""
 
 import copy
+import gzip
 import json
 import shutil
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 from lockd.cli import main
 from tests.promises import command_line, distributions, protocols, python_api, settings
 from tests.promises.interfaces import INTERFACES, compare
-from tests.promises.released import RELEASES, ROOT, releases
+from tests.promises.released import RELEASES, ROOT, SUPERSEDED, releases
 
 
 @pytest.mark.parametrize("interface", INTERFACES)
@@ -24,6 +25,13 @@ def test_nothing_of_a_release_is_broken(commit: str, interface: str):
         "Keep the old way beside the new one. docs/compatibility.md says what to do where the release was wrong."
     )
     assert not idle, f"corrections.txt has lines that nothing needs: {idle}"
+
+
+@pytest.mark.parametrize(("commit", "successor"), SUPERSEDED.items())
+def test_a_superseded_release_has_the_protocols_of_its_successor(commit: str, successor: str):
+    """These protocols include the log's and the peers', so the slow tests lose nothing by leaving the release out."""
+    old, new = (gzip.decompress((RELEASES / each / "protocols.binpb.gz").read_bytes()) for each in (commit, successor))
+    assert old == new
 
 
 # ---- each comparison sees a break when there is one

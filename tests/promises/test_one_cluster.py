@@ -11,7 +11,7 @@ from tests.eventually import eventually
 from tests.integration.cluster import Cluster
 from tests.promises import rich
 from tests.promises.data import cluster_for, wire_to
-from tests.promises.released import as_released, releases
+from tests.promises.released import as_released, distinct_releases
 from tests.promises.wire import everything
 
 TTL_S = 20.0
@@ -53,7 +53,7 @@ class Fleet:
                 assert everything(wire, ()) | {"delays": {}} == self.state, f"node {id} tells something else"
 
 
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", distinct_releases())
 def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
     code = code_of(commit)
     released = {1, 2, 3}

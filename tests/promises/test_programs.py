@@ -8,18 +8,18 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cluster import running
-from tests.promises.released import as_released, releases
+from tests.promises.released import as_released, distinct_releases
 from tests.promises.running import KINDS, PROGRAMS, WITHIN_S, environment, node, run
 
 
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", distinct_releases())
 def test_programs_of_a_release_run_with_todays_lockd(commit: str, tmp_path: Path):
     with node(tmp_path, []) as cluster:
         for kind in KINDS:
             run(commit, kind, cluster, [])
 
 
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", distinct_releases())
 def test_the_released_clients_work_with_todays_node(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
     """And the program uses all that they offer."""
     code = code_of(commit)
@@ -28,7 +28,7 @@ def test_the_released_clients_work_with_todays_node(commit: str, tmp_path: Path,
         assert run(commit, "commands", cluster, as_released(code)).startswith(str(code))
 
 
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", distinct_releases())
 def test_todays_clients_work_with_a_released_node(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
     with node(tmp_path, as_released(code_of(commit))) as cluster:
         for kind in KINDS:
@@ -36,7 +36,7 @@ def test_todays_clients_work_with_a_released_node(commit: str, tmp_path: Path, c
 
 
 @pytest.mark.parametrize("released_holds", [True, False])
-@pytest.mark.parametrize("commit", releases())
+@pytest.mark.parametrize("commit", distinct_releases())
 def test_those_who_changed_over_from_other_libraries_meet(
     commit: str, released_holds: bool, tmp_path: Path, code_of: Callable[[str], Path]
 ):
