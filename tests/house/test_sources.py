@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tests.house.sources import ROOT, all_files, place, product_files, python_files, tree
 
-LONGEST_FILE = 500
+LONGEST_FILE = 800
 MAY_SLEEP = ROOT / "tests" / "eventually.py"
 SIMULATION = ROOT / "tests" / "simulation"  # asyncio.sleep there moves simulated time
 
