@@ -20,7 +20,10 @@ class TryAgain(Exception):
 
 
 class Stopped(Exception):
-    """This worker may not go on with the job: it stops, the job was deleted, or a lock was lost. Steps let it pass."""
+    """This worker may not go on with the job: it stops, a lock was lost, or the job was cancelled or deleted.
+
+    Steps must not catch this exception.
+    """
 
 
 class Run(Protocol):
@@ -88,8 +91,8 @@ class Workflow:
     kind: str
     steps: tuple[Step, ...]
     failed: Callable[[Run, str], None] | None = None
-    """Undoes what a job has begun that cannot succeed, or was deleted; the text says why. Its locks are still held. It
-    is begun again as a step is: after a crash, and after trouble that passes.
+    """Undoes what a job has begun that cannot succeed, or was cancelled or deleted; the text says why. Its locks are
+    still held. It is begun again as a step is: after a crash, and after trouble that passes.
     """
     at_once: int = 4
 

@@ -5,10 +5,11 @@ A service makes a Database, Jobs over it, reports.Reports, and Workers, which do
 
 from lockd.workflows.jobs.database import Database, DatabaseDown, WrongDatabase
 from lockd.workflows.jobs.service import Workers
-from lockd.workflows.jobs.store import Jobs, OtherJob, Seen, UnknownJob
+from lockd.workflows.jobs.store import RETRIES, Jobs, OtherJob, Seen, UnknownJob, WrongState
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
 
 __all__ = [
+    "RETRIES",
     "Database",
     "DatabaseDown",
     "Job",
@@ -23,4 +24,5 @@ __all__ = [
     "UnknownJob",
     "Workers",
     "WrongDatabase",
+    "WrongState",
 ]

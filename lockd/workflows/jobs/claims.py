@@ -12,7 +12,8 @@ from sqlalchemy import Connection, insert, select, update
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
-from lockd.workflows.jobs.store import BEGUN, MAIL, SHOWN, add_report, changed, job_of, milliseconds, remove
+from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
+from lockd.workflows.jobs.store import BEGUN, MAIL, add_report, changed, milliseconds, remove
 from lockd.workflows.jobs.values import Job, Level, State
 
 _jobs = tables.jobs
@@ -31,7 +32,7 @@ class Taken(Exception):
 
 
 class Cancelled(Exception):
-    """The job was deleted meanwhile."""
+    """The job has been cancelled or deleted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +67,7 @@ def _refs(
     database: Database, kind: str, states: Collection[State], without: Collection[int], limit: int | None = None
 ) -> list[Ref]:
     query = select(_jobs.c.number, _jobs.c.kind, _jobs.c.id).where(_jobs.c.kind == kind, _jobs.c.state.in_(states))
+    query = query.where(~HAS_ENDED)
     if without:
         query = query.where(_jobs.c.number.not_in(without))
     with database.reading() as connection:
@@ -73,10 +75,10 @@ def _refs(
 
 
 def lost_to(database: Database, tokens: Mapping[int, int]) -> dict[int, bool]:
-    """Which of these jobs their workers may not go on with: True where the job was deleted, False where it is gone or
-    another's. tokens: by the jobs' numbers.
+    """Which of these jobs their workers may not go on with: True where the job was cancelled or deleted, False where
+    it is gone or another's. tokens: by the jobs' numbers.
     """
-    query = select(_jobs.c.number, _jobs.c.fence, _jobs.c.state).where(_jobs.c.number.in_(tokens))
+    query = select(_jobs.c.number, _jobs.c.fence, _jobs.c.state, _jobs.c.failure).where(_jobs.c.number.in_(tokens))
     with database.reading() as connection:
         rows = {row.number: row for row in connection.execute(query)}
     found: dict[int, bool] = {}
@@ -84,9 +86,13 @@ def lost_to(database: Database, tokens: Mapping[int, int]) -> dict[int, bool]:
         row = rows.get(number)
         if row is None or row.fence != token:
             found[number] = False
-        elif row.state == State.CANCELLED:
+        elif _must_stop(row):
             found[number] = True
     return found
+
+
+def _must_stop(row: Any) -> bool:
+    return bool(row.state == State.CANCELLED or row.failure == CANCEL_REQUESTED)
 
 
 class Claim:
@@ -105,18 +111,17 @@ class Claim:
         """
         mine = (_jobs.c.number == self.number) & (_jobs.c.fence == highest)
         with self._database.writing() as connection:
-            is_open = _jobs.c.state.not_in((State.SUCCEEDED, State.FAILED))
-            if not connection.execute(update(_jobs).where(mine, is_open).values(fence=self.token)).rowcount:
+            if not connection.execute(update(_jobs).where(mine, ~HAS_ENDED).values(fence=self.token)).rowcount:
                 raise Taken
-            row = connection.execute(select(*SHOWN, _jobs.c.failure).where(_jobs.c.number == self.number)).one()
+            row = connection.execute(select(*COLUMNS, _jobs.c.failure).where(_jobs.c.number == self.number)).one()
         self._revision = row.revision
         return job_of(row), row.failure
 
     def write(self, values: Mapping[str, Any], said: Sequence[Said] = (), *, also_cancelled: bool = False) -> bool:
         """Changes the job, and keeps the reports, in one transaction. May be called again after DatabaseDown.
 
-        also_cancelled: the job may have been deleted. Then its state stays CANCELLED, nobody gets mail, and the answer
-        is True.
+        With `also_cancelled`, the write also applies to a job that has been cancelled or deleted. A deleted job stays
+        CANCELLED without an end time, sends no mail, and makes this method return True.
 
         Raises Taken, Cancelled, DatabaseDown.
         """
@@ -126,11 +131,14 @@ class Claim:
             values = {**values, "message": said[-1].message}
         with self._database.writing() as connection:
             row = self._own(connection)
-            is_done = in_doubt == wanted and row.revision == self._revision + 1 and row.state != State.CANCELLED
-            if row.state == State.CANCELLED:
-                if not also_cancelled:
-                    raise Cancelled
-                values = {name: value for name, value in values.items() if name != "state"}
+            is_deleted = row.state == State.CANCELLED and not row.has_ended
+            is_done = in_doubt == wanted and row.revision == self._revision + 1 and not is_deleted
+            if row.has_ended and not is_done:
+                raise Taken
+            if _must_stop(row) and not also_cancelled:
+                raise Cancelled
+            if is_deleted:
+                values = {name: value for name, value in values.items() if name not in ("state", "ended_ms")}
                 said = [each.without_mail() for each in said]
             if not is_done:
                 connection.execute(update(_jobs).where(_jobs.c.number == self.number).values(**values, **changed()))
@@ -139,7 +147,7 @@ class Claim:
                     deliver(connection, each.deliveries, self.number)
             revision = row.revision if is_done else row.revision + 1
         self._revision, self._in_doubt = revision, None
-        return bool(row.state == State.CANCELLED)
+        return is_deleted
 
     def remove(self) -> None:
         """Forgets a job that was deleted. Raises Taken, DatabaseDown."""
@@ -149,8 +157,8 @@ class Claim:
 
     def _own(self, connection: Connection) -> Any:
         """The row, locked until the transaction ends. Raises Taken."""
-        query = select(_jobs.c.fence, _jobs.c.revision, _jobs.c.state).where(_jobs.c.number == self.number)
-        row = connection.execute(query.with_for_update()).one_or_none()
+        query = select(_jobs.c.fence, _jobs.c.revision, _jobs.c.state, _jobs.c.failure, HAS_ENDED.label("has_ended"))
+        row = connection.execute(query.where(_jobs.c.number == self.number).with_for_update()).one_or_none()
         if row is None or row.fence != self.token:
             raise Taken
         return row

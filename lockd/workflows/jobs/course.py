@@ -5,9 +5,11 @@ from collections.abc import Callable
 
 import structlog
 
-from lockd.workflows.jobs.run import JobRun
+from lockd.workflows.jobs.claims import Said
+from lockd.workflows.jobs.rows import CANCEL_REQUESTED
+from lockd.workflows.jobs.run import JobRun, storable
 from lockd.workflows.jobs.store import milliseconds
-from lockd.workflows.jobs.trouble import delay, may_pass, place, told
+from lockd.workflows.jobs.trouble import delay, is_permanent, may_pass, place, told
 from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.steps import Failed, Run, Stopped, Workflow
 
@@ -15,28 +17,64 @@ log = structlog.get_logger("lockd.workflows")
 
 
 def finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outage_max: float) -> bool:
-    """Does what is left of a job; True: it was deleted, and its row is to be removed.
+    """Runs the remaining steps of a job, or rolls it back. Returns True if it was deleted and its row can be removed.
 
-    failure: why it cannot succeed, where that is known. outage_max: seconds for which trouble is waited out. Raises
-    Stopped.
+    `failure` is the stored reason why the job cannot succeed, if any. Transient errors are retried for `outage_max`
+    seconds. A job that cannot be read or recorded is marked FAILED, so that no worker picks it up again.
+
+    Raises Stopped.
     """
+    if job.damage:
+        return _set_aside(run, job, job.damage)
+    try:
+        return _finish(run, job, failure, workflow, outage_max)
+    except Stopped:
+        raise
+    except Exception as error:  # noqa: BLE001 - not from a step, but from recording its outcome
+        return _set_aside(run, job, f"its progress could not be recorded: {place(error)}")
+
+
+def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outage_max: float) -> bool:
     if failure is None and job.state is not State.CANCELLED:
         try:
-            _do_steps(run, job, workflow, outage_max)
-        except Failed as error:
-            failure = str(error) or "no reason was given"
-            run.write({"failure": failure, "state": State.RUNNING, "waits_for": []})
+            failure = _attempt(run, job, workflow, outage_max)
         except Stopped:
-            if not run.was_deleted:
+            if not run.was_cancelled:
                 raise
-        else:
+            failure = CANCEL_REQUESTED
+        if failure is None:
             return False
     run.undoes()
-    failure = failure or "it was deleted"
+    failure = failure or CANCEL_REQUESTED
     left = _undo(run, workflow, failure, outage_max)
     run.free_all()
-    said = run.said(f"{workflow.kind.capitalize()} failed: {failure}{left}", Level.ERROR)
-    return run.write({"state": State.FAILED, "ended_ms": milliseconds()}, [said])
+    kind = workflow.kind.capitalize()
+    if failure == CANCEL_REQUESTED:
+        state, said = State.CANCELLED, run.said(f"{kind} cancelled.{left}", Level.ERROR if left else Level.WARN)
+    else:
+        state, said = State.FAILED, run.said(f"{kind} failed: {failure}{left}", Level.ERROR)
+    return run.write({"state": state, "waits_for": [], "ended_ms": milliseconds()}, [said])
+
+
+def _attempt(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> str | None:
+    """Runs the steps. Returns None if the job succeeded, or else the reason, which it has stored. Raises Stopped."""
+    try:
+        _do_steps(run, job, workflow, outage_max)
+    except Failed as error:
+        failure = storable(str(error)) or "no reason was given"
+        run.write({"failure": failure, "state": State.RUNNING, "waits_for": []})
+        return failure
+    return None
+
+
+def _set_aside(run: JobRun, job: Job, reason: str) -> bool:
+    """Marks a job FAILED without calling its workflow or building deliveries, since both need a readable job."""
+    message = f"{job.kind.capitalize()} failed: {reason}. It was set aside, and nothing was rolled back"
+    log.error(message, kind=job.kind, job=job.id)
+    run.undoes()
+    run.free_all()
+    values = {"state": State.FAILED, "failure": reason, "waits_for": [], "ended_ms": milliseconds()}
+    return run.write(values, [Said(Level.ERROR, message)])
 
 
 def _do_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> None:
@@ -75,6 +113,8 @@ def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: floa
             raise
         except Exception as error:  # each ends the job with a reason, or is waited out
             run.check()  # an error that comes from a lost lock, or from the stop, is none of the step
+            if is_permanent(error):
+                raise Failed(told(error)) from error
             if not may_pass(error):
                 log.error("a step has a fault", step=name, job=run.job_id, error=place(error))
                 raise Failed(f"lockd has a fault in the step {name}: {place(error)}") from error
@@ -87,5 +127,5 @@ def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: floa
         said = [run.said(f"{name} is tried again: {reason}", Level.WARN)] if reason != last else []
         last = reason
         run.write({"state": State.RETRYING, "waits_for": []}, said)
-        run.wait(min(delay(tries), max(0.0, since + outage_max - now)))
+        run.back_off(min(delay(tries), max(0.0, since + outage_max - now)))
         run.write({"state": State.RUNNING})

@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from enum import Enum
+from enum import Enum, auto
 from typing import Any
 
 from lockd.workflows.jobs.claims import Cancelled, Claim, Said, Taken
@@ -19,21 +19,40 @@ from lockd_client.errors import LockdError
 
 MESSAGE_MAX = 4000  # characters
 DATABASE_REST_MAX_S = 10.0  # between two tries to write
+SLOT_POLL_S = 0.2  # how often a job that is due for another attempt asks for a free slot
 
 
 class Halt(Enum):
     """Why a worker may not go on. The value is what Stopped says."""
 
     STOPS = "this worker stops"
-    DELETED = "the job was deleted"
+    DELETED = "the job was cancelled or deleted"
     LOST = "the job is another worker's, or a lock was lost"
+
+
+class Phase(Enum):
+    """Where a job is in its cycle of attempts. Only ACTIVE jobs count towards the `at_once` limit."""
+
+    ACTIVE = auto()
+    BACKING_OFF = auto()
+    DUE = auto()  # the delay is over, and the job waits for a free slot
+
+
+def storable(message: str) -> str:
+    """Returns a message without passwords, of limited length, and with only characters that every database stores."""
+    text = str(hidden(message)).encode(errors="backslashreplace").decode().replace("\0", "\\x00")
+    return text if len(text) <= MESSAGE_MAX else f"{text[: MESSAGE_MAX - 2]} …"
 
 
 class JobRun:
     """See steps.Run. halt(), show_waits() and is_waiting are for other threads, all else for the one that runs it."""
 
-    def __init__(self, job: Job, claim: Claim, hand: Hand, tell: Callable[[Job, Said], Said]) -> None:
-        """tell: what else hears of a report; it answers the report with what is to be delivered."""
+    def __init__(
+        self, job: Job, claim: Claim, hand: Hand, tell: Callable[[Job, Said], Said], resume: Callable[["JobRun"], bool]
+    ) -> None:
+        """`tell` logs a report and returns it with its deliveries. `resume` makes the run ACTIVE if a slot is free."""
+        self._resume = resume
+        self.phase = Phase.ACTIVE
         self._job, self._claim, self._hand, self._tell = job, claim, hand, tell
         self._memory = dict(job.memory)
         self._halts: set[Halt] = set()
@@ -115,6 +134,17 @@ class JobRun:
             self._halted.wait_for(lambda: self._halts - self._ignores, seconds)
         self.check()
 
+    def back_off(self, seconds: float) -> None:
+        """Gives the job's slot to another job for this long, then waits for a free slot. Raises Stopped."""
+        self.phase = Phase.BACKING_OFF
+        try:
+            self.wait(seconds)
+            self.phase = Phase.DUE
+            while not self._resume(self):
+                self.wait(SLOT_POLL_S)
+        finally:
+            self.phase = Phase.ACTIVE
+
     def write(self, values: Mapping[str, Any], said: Sequence[Said] = ()) -> bool:
         """Changes the job, and answers whether it was deleted meanwhile, once that does not matter any more (undoes).
         Waits for as long as its database does not answer. Raises Stopped.
@@ -136,18 +166,15 @@ class JobRun:
 
     def said(self, message: str, level: Level) -> Said:
         """A report, without passwords."""
-        text = hidden(message)
-        if len(text) > MESSAGE_MAX:
-            text = f"{text[: MESSAGE_MAX - 2]} …"
-        return self._tell(self._job, Said(level, text))
+        return self._tell(self._job, Said(level, storable(message)))
 
     def undoes(self) -> None:
-        """From now on it does not matter that the job was deleted."""
+        """From now on it does not matter that the job was cancelled or deleted."""
         self._ignores.add(Halt.DELETED)
 
     @property
-    def was_deleted(self) -> bool:
-        """And nothing else keeps this worker from going on with what is left to do."""
+    def was_cancelled(self) -> bool:
+        """True if the job was cancelled or deleted, and nothing else keeps this worker from rolling it back."""
         return self._halts == {Halt.DELETED}
 
     def free_all(self) -> None:
@@ -159,7 +186,8 @@ class JobRun:
 
     @property
     def is_waiting(self) -> bool:
-        return bool(self._wants)
+        """True while the job needs no slot: it waits for locks, or for its next attempt."""
+        return bool(self._wants) or self.phase is Phase.BACKING_OFF
 
     def halt(self, why: Halt) -> None:
         """The job's thread stops at its next check()."""
@@ -170,7 +198,7 @@ class JobRun:
     def interrupt(self) -> None:
         """Ends a wait for locks, after halt(). All that is held is freed."""
         with self._halted:
-            is_in_vain = self.is_waiting and bool(self._halts - self._ignores)
+            is_in_vain = bool(self._wants) and bool(self._halts - self._ignores)
         if is_in_vain:
             self._hand.close()
 

@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 import structlog
 
@@ -10,7 +11,7 @@ from lockd.workflows.jobs import claims
 from lockd.workflows.jobs.claims import Ref, Said
 from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.store import Jobs
-from lockd.workflows.jobs.trouble import delay, told
+from lockd.workflows.jobs.trouble import delay, place, told
 from lockd.workflows.jobs.values import Job
 from lockd.workflows.jobs.worker import Worker, job_locks
 from lockd.workflows.settings import Common
@@ -21,8 +22,9 @@ LOOK_S = 1.0  # between two looks at the database; a job that is submitted here 
 LEFT_S = 3.0  # between two looks for jobs whose worker was killed
 SHOW_WAITS_S = 5.0
 PASSED_S = 3.0  # for which a job is left alone that another worker has
+SKIP_S = 60.0  # how long a job is skipped after an unexpected error outside its steps
 REST_MAX_S = 5.0  # after trouble, before jobs are begun again
-WAITING_MAX = 200  # jobs of a kind that wait for locks, besides those that run
+WAITING_MAX = 200  # jobs of a kind that wait for locks or for their next attempt, besides those that run
 STOP_S = 30.0
 
 log = structlog.get_logger("lockd.workflows")
@@ -45,7 +47,8 @@ class Workers:
         Raises lockd_client.errors.InvalidArgument where common.lockd cannot be.
         """
         self._finds_every = finds_every
-        self._jobs, self._workflows, self._common = jobs, workflows, common
+        workflows = [replace(workflow, at_once=common.at_once or workflow.at_once) for workflow in workflows]
+        self._jobs, self._workflows = jobs, workflows
         self._client = common.lockd.client()
         self._worker = Worker(jobs.database, self._client, workflows, outage_max=common.outage_max, tell=tell)
         self._changed = threading.Condition()
@@ -111,7 +114,7 @@ class Workers:
                     if now >= next_show:
                         next_show = now + SHOW_WAITS_S
                         self._worker.show_waits()
-            except (DatabaseDown, LockdError) as error:
+            except Exception as error:  # noqa: BLE001 - no job would ever start again if this thread ended
                 self._meets(error)
             with self._changed:
                 self._changed.wait_for(lambda: self._stops or self._has_news, LOOK_S)
@@ -123,7 +126,7 @@ class Workers:
             self._passed = {number: until for number, until in self._passed.items() if until > now}
             mine = [number for number, (kind, _) in self._threads.items() if kind == workflow.kind]
             busy = {*mine, *self._passed}
-        at_once = self._common.at_once or workflow.at_once
+        at_once = workflow.at_once
         room = min(at_once - len(mine) + self._worker.waiting(), at_once + WAITING_MAX - len(mine))
         if room > 0:
             for ref in find(workflow.kind, room, busy):
@@ -147,20 +150,31 @@ class Workers:
             if self._stops:
                 return
             self._threads[ref.number] = ref.kind, thread
-        thread.start()
+        try:
+            thread.start()
+        except RuntimeError:  # the system has no thread left
+            with self._changed:
+                del self._threads[ref.number]
+            raise
 
     # ---- the threads of jobs
 
     def _work(self, ref: Ref) -> None:
         try:
             if not self._worker.work_on(ref):
-                with self._changed:
-                    self._passed[ref.number] = time.monotonic() + PASSED_S
+                self._skip(ref, PASSED_S)
             self._tries, self._trouble = 0, ""
         except (DatabaseDown, LockdError) as error:
             self._meets(error, ref)
+        except Exception as error:  # noqa: BLE001 - the job could not even be marked FAILED; let the others run
+            log.error("a job cannot be processed and is skipped for now", job=ref.id, error=place(error))
+            self._skip(ref, SKIP_S)
         finally:
             self._forget(ref)
+
+    def _skip(self, ref: Ref, seconds: float) -> None:
+        with self._changed:
+            self._passed[ref.number] = time.monotonic() + seconds
 
     def _forget(self, ref: Ref) -> None:
         with self._changed:
@@ -168,7 +182,7 @@ class Workers:
             self._has_news = True
             self._changed.notify_all()
 
-    def _meets(self, error: DatabaseDown | LockdError, ref: Ref | None = None) -> None:
+    def _meets(self, error: Exception, ref: Ref | None = None) -> None:
         """Nothing is begun for a while, and people are told why."""
         if time.monotonic() < self._rests_until:
             return
@@ -185,7 +199,9 @@ class Workers:
                 return
 
 
-def _explained(error: DatabaseDown | LockdError) -> str:
+def _explained(error: Exception) -> str:
+    if not isinstance(error, DatabaseDown | LockdError):
+        return f"unexpected error while looking for jobs: {place(error)}"
     if isinstance(error, Unavailable) and error.reason != "NO_LEADER":
         return f"lockd does not answer at {', '.join(error.endpoints)}; `lockd serve` starts one"
     return told(error)

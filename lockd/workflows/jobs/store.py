@@ -13,17 +13,18 @@ from sqlalchemy.exc import IntegrityError
 
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
+from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.tables import ID_MAX, LABEL_MAX
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
 
 PAGE_MAX = 1000
 REPORTS_MAX = 1000
 TRIES_MAX = 10
+RETRIES = "retries"  # the key in a job's memory that counts calls of Jobs.retry()
 MAIL = "mail"  # the way of deliveries that nobody gets once their job was deleted
 
 _ID = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _jobs, _labels, _reports, _deliveries = tables.jobs, tables.labels, tables.reports, tables.deliveries
-SHOWN = [column for column in _jobs.c if column.name not in ("failure", "fence")]
 
 
 class UnknownJob(LookupError):
@@ -32,6 +33,10 @@ class UnknownJob(LookupError):
 
 class OtherJob(ValueError):
     """There is a job with this id, and it is another."""
+
+
+class WrongState(Exception):
+    """The job cannot be retried or cancelled in its current state. The message says why."""
 
 
 class Seen(NamedTuple):
@@ -49,7 +54,7 @@ class Jobs:
         self._hears: tuple[Callable[[Job], object], ...] = ()
 
     def on_submit(self, callback: Callable[[Job], object]) -> None:
-        """Calls back with each new job of this process. It must not take long."""
+        """Registers a callback for each job that this process submits or retries. It must return quickly."""
         self._hears = (*self._hears, callback)
 
     def submit(self, kind: str, submission: Submission) -> Job:
@@ -111,7 +116,7 @@ class Jobs:
         """How many jobs of a kind there are in each state."""
         query = select(_jobs.c.state, func.count()).where(_jobs.c.kind == kind).group_by(_jobs.c.state)
         with self.database.reading() as connection:
-            found = {State(state): number for state, number in connection.execute(query)}
+            found = {row[0]: row[1] for row in connection.execute(query)}
         return {state: found.get(state, 0) for state in State}
 
     def reports(self, kind: str, id: str, *, after: int = 0) -> tuple[Report, ...]:
@@ -137,7 +142,7 @@ class Jobs:
                     return
                 time.sleep(every)
                 with self.database.reading() as connection:
-                    row = connection.execute(select(*SHOWN).where(_jobs.c.number == job.number)).one_or_none()
+                    row = connection.execute(select(*COLUMNS).where(_jobs.c.number == job.number)).one_or_none()
                     job = job_of(row) if row else replace(job, state=State.CANCELLED, revision=revision + 1)
                     news = _reports_of(connection, job.number, last) if job.revision != revision else ()
 
@@ -145,20 +150,89 @@ class Jobs:
         """Forgets a job. One that was begun is CANCELLED first, and is gone once a worker has undone what is half done.
         A worker that has it stops before its next act that cannot be undone. Raises UnknownJob.
         """
-        query = select(_jobs.c.number, _jobs.c.state, _jobs.c.fence).where(_jobs.c.kind == kind, _jobs.c.id == id)
         with self.database.writing() as connection:
-            row = connection.execute(query.with_for_update()).one_or_none()
-            if row is None:
-                raise UnknownJob(f"there is no job {id}")
-            if row.fence == 0 or row.state in (State.SUCCEEDED, State.FAILED):
+            row = _locked(connection, kind, id)
+            if row.fence == 0 or row.has_ended or row.state not in State.__members__:
                 remove(connection, row.number)
             elif row.state != State.CANCELLED:
-                cancel = update(_jobs).where(_jobs.c.number == row.number)
-                connection.execute(cancel.values(state=State.CANCELLED, waits_for=[], **changed()))
+                _update(connection, row.number, state=State.CANCELLED, waits_for=[], ended_ms=None)
+
+    def cancel(self, kind: str, id: str, *, by: str = "") -> Job:
+        """Stops a job and keeps its record and reports. `by` names the caller in the report.
+
+        A job that no worker has started is CANCELLED at once. Any other job keeps its state until a worker has rolled
+        back its unfinished work. Cancelling a job that is already cancelled, or about to fail, changes nothing.
+
+        Raises UnknownJob, or WrongState if the job has succeeded or failed.
+        """
+        who = f" by {by}" if by else ""
+        with self.database.writing() as connection:
+            row = _locked(connection, kind, id)
+            if row.state in (State.SUCCEEDED, State.FAILED):
+                raise WrongState(f"{kind} {id} has already {row.state.lower()}, so it cannot be cancelled")
+            if row.state != State.CANCELLED and row.failure is None:
+                message, ended = f"Cancellation requested{who}", {}
+                if row.fence == 0:
+                    message = f"{kind.capitalize()} cancelled{who} before it started"
+                    ended = {"state": State.CANCELLED, "ended_ms": milliseconds()}
+                _update(connection, row.number, failure=CANCEL_REQUESTED, message=message, **ended)
+                add_report(connection, row.number, Level.WARN, message)
+            return _get(connection, kind, id)
+
+    def retry(self, kind: str, id: str, *, by: str = "", rewind: Callable[[Job], Job] = lambda job: job) -> Job:
+        """Queues a failed or cancelled job again. It resumes at its first unfinished step and keeps its reports.
+
+        `by` names the caller in the report. `rewind` receives the job and returns it with the `done`, `memory` and
+        `progress_complete` to resume from, for example without the id of a remote job that failed. It runs inside the
+        transaction, so it must not block, and it may raise WrongState. Steps find the number of retries in
+        `run.recall(RETRIES, 0)`.
+
+        Raises UnknownJob, or WrongState if the job has not failed or been cancelled, or cannot be read.
+        """
+        with self.database.writing() as connection:
+            row = _locked(connection, kind, id)
+            job = _get(connection, kind, id)
+            if job.damage:
+                raise WrongState(f"{kind} {id} cannot be retried: {job.damage}. Delete it and submit it again")
+            if not row.has_ended or job.state is State.SUCCEEDED:
+                state = "being deleted" if job.state is State.CANCELLED else job.state.lower()
+                raise WrongState(f"{kind} {id} is {state}; only a failed or cancelled {kind} can be retried")
+            resumed = rewind(job)
+            message = f"Retry requested by {by}" if by else "Retry requested"
+            _update(
+                connection,
+                job.number,
+                state=State.QUEUED,
+                failure=None,
+                ended_ms=None,
+                waits_for=[],
+                message=message,
+                done=[*resumed.done],
+                memory={**resumed.memory, RETRIES: job.memory.get(RETRIES, 0) + 1},
+                progress_complete=resumed.progress_complete,
+            )
+            add_report(connection, job.number, Level.INFO, message)
+            job = _get(connection, kind, id)
+        for hear in self._hears:
+            hear(job)
+        return job
 
 
 BEGUN = (State.RUNNING, State.WAITING, State.RETRYING, State.CANCELLED)
 """The states of jobs that a worker has, or had when it was killed."""
+
+
+def _locked(connection: Connection, kind: str, id: str) -> Any:
+    """Returns a job's control columns and locks its row until the transaction ends. Raises UnknownJob."""
+    query = select(_jobs.c.number, _jobs.c.state, _jobs.c.fence, _jobs.c.failure, HAS_ENDED.label("has_ended"))
+    row = connection.execute(query.where(_jobs.c.kind == kind, _jobs.c.id == id).with_for_update()).one_or_none()
+    if row is None:
+        raise UnknownJob(f"there is no job {id}")
+    return row
+
+
+def _update(connection: Connection, number: int, **values: Any) -> None:
+    connection.execute(update(_jobs).where(_jobs.c.number == number).values(**values, **changed()))
 
 
 def _checked(submission: Submission) -> Submission:
@@ -176,10 +250,10 @@ def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]
     """Answers the ids of those that were not there. Raises OtherJob, IntegrityError."""
     new: set[str] = set()
     for each in submissions:
-        query = select(_jobs.c.spec).where(_jobs.c.kind == kind, _jobs.c.id == each.id)
+        query = select(*COLUMNS).where(_jobs.c.kind == kind, _jobs.c.id == each.id)
         present = connection.execute(query).one_or_none()
         if present is not None:
-            if present.spec != each.spec:
+            if job_of(present).spec != each.spec:
                 raise OtherJob(f"there is another job {each.id}")
             continue
         now = milliseconds()
@@ -230,7 +304,7 @@ def add_report(connection: Connection, number: int, level: Level, message: str) 
 
 
 def _query(kind: str | None, state: State | None, labels: Mapping[str, str], before: int) -> Select[Any]:
-    query = select(*SHOWN)
+    query = select(*COLUMNS)
     number = _jobs.c.number
     for name, value in labels.items():
         table = _labels.alias()
@@ -246,7 +320,7 @@ def _query(kind: str | None, state: State | None, labels: Mapping[str, str], bef
 
 
 def _get(connection: Connection, kind: str, id: str) -> Job:
-    row = connection.execute(select(*SHOWN).where(_jobs.c.kind == kind, _jobs.c.id == id)).one_or_none()
+    row = connection.execute(select(*COLUMNS).where(_jobs.c.kind == kind, _jobs.c.id == id)).one_or_none()
     if row is None:
         raise UnknownJob(f"there is no job {id}")
     return job_of(row)
@@ -257,26 +331,4 @@ def _reports_of(connection: Connection, number: int, after: int) -> tuple[Report
     return tuple(
         Report(id=row.id, level=Level(row.level), message=row.message, time=row.time_ms / 1000)
         for row in connection.execute(query.limit(REPORTS_MAX))
-    )
-
-
-def job_of(row: Any) -> Job:
-    return Job(
-        number=row.number,
-        kind=row.kind,
-        id=row.id,
-        spec=row.spec,
-        labels=row.labels,
-        state=State(row.state),
-        step=row.step,
-        done=tuple(row.done),
-        message=row.message,
-        waits_for=tuple(row.waits_for),
-        progress_complete=row.progress_complete,
-        progress_total=row.progress_total,
-        memory=row.memory,
-        created=row.created_ms / 1000,
-        changed=row.changed_ms / 1000,
-        ended=None if row.ended_ms is None else row.ended_ms / 1000,
-        revision=row.revision,
     )

@@ -1,7 +1,9 @@
 """Which errors may pass by themselves, how they are told, and how long to wait before the next try."""
 
+import errno
 import http.client
 import random
+import ssl
 import traceback
 
 from sqlalchemy.exc import DBAPIError, InterfaceError, OperationalError
@@ -9,7 +11,7 @@ from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import TryAgain
-from lockd_client.errors import ClientClosed, InvalidArgument, LockdError
+from lockd_client.errors import ClientClosed, InvalidArgument, LockdError, PermissionDenied
 
 DELAY_MIN_S = 1.0
 DELAY_MAX_S = 60.0
@@ -18,6 +20,17 @@ TEXT_MAX = 1000
 
 _PASSES = (TryAgain, OSError, http.client.HTTPException, OperationalError, InterfaceError, PoolTimeout, LockdError)
 _NEVER_PASSES = (InvalidArgument, ClientClosed)
+_PERMANENT_ERRNOS = frozenset(
+    {errno.E2BIG, errno.EACCES, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.ENOEXEC, errno.ENOTDIR}
+)
+
+
+def is_permanent(error: Exception) -> bool:
+    """Returns True for a refusal by lockd or the operating system that another attempt would meet again."""
+    if isinstance(error, PermissionDenied | InvalidArgument):
+        return True
+    # An SSLError keeps OpenSSL's own codes in errno.
+    return isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.errno in _PERMANENT_ERRNOS
 
 
 def may_pass(error: Exception) -> bool:

@@ -13,7 +13,7 @@ class State(StrEnum):
     RETRYING = "RETRYING"  # a step met trouble that may pass
     SUCCEEDED = "SUCCEEDED"
     FAILED = "FAILED"  # Job.message says why
-    CANCELLED = "CANCELLED"  # it was deleted, and goes as soon as its worker has let go of it
+    CANCELLED = "CANCELLED"  # cancelled and kept, or deleted and about to be removed (then Job.ended is None)
 
     @property
     def is_final(self) -> bool:
@@ -65,6 +65,8 @@ class Job:
     changed: float
     ended: float | None
     revision: int
+    damage: str = ""
+    """Why the stored record cannot be read, if it cannot. The unreadable fields are then empty, `spec` included."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

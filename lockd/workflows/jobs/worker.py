@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Callable, Iterable
+from functools import partial
 
 import structlog
 
@@ -10,7 +11,7 @@ from lockd.workflows.jobs.claims import Cancelled, Claim, Ref, Said, Taken, seen
 from lockd.workflows.jobs.course import finish
 from lockd.workflows.jobs.database import Database, DatabaseDown
 from lockd.workflows.jobs.hand import Hand, Lost
-from lockd.workflows.jobs.run import Halt, JobRun
+from lockd.workflows.jobs.run import Halt, JobRun, Phase
 from lockd.workflows.jobs.values import Job, State
 from lockd.workflows.steps import Stopped, Workflow
 from lockd_client import LockdClient
@@ -65,7 +66,7 @@ class Worker:
                 return False
             claim = Claim(self._database, ref.number, token)
             job, failure = claim.take(highest)
-            run = JobRun(job, claim, hand, self._tell)
+            run = JobRun(job, claim, hand, self._tell, partial(self._resume, workflow.at_once))
             with self._changing:
                 self._runs[ref.number] = run, token
                 if self._stops:
@@ -80,7 +81,7 @@ class Worker:
         return True
 
     def waiting(self) -> int:
-        """How many of its jobs wait for locks."""
+        """Returns the number of its jobs that wait for locks or for their next attempt."""
         with self._changing:
             return sum(run.is_waiting for run, _ in self._runs.values())
 
@@ -106,6 +107,14 @@ class Worker:
         for interrupts in (False, True):  # to interrupt one takes a while where lockd does not answer
             for number in numbers:
                 self._halt(number, Halt.STOPS, interrupts=interrupts)
+
+    def _resume(self, limit: int, run: JobRun) -> bool:
+        """Gives a run its slot back after a backoff, unless `limit` jobs are active."""
+        with self._changing:
+            if sum(each.phase is Phase.ACTIVE and not each.is_waiting for each, _ in self._runs.values()) >= limit:
+                return False
+            run.phase = Phase.ACTIVE
+            return True
 
     def _halt(self, number: int, why: Halt, *, interrupts: bool = False) -> None:
         """interrupts: not where lockd's client calls, which may not be called from there."""

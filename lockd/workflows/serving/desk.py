@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
 from lockd.access.shares import Places
-from lockd.workflows.jobs import DatabaseDown, Job, Jobs, OtherJob, Report, Seen, State, UnknownJob
+from lockd.workflows.jobs import DatabaseDown, Job, Jobs, OtherJob, Report, Seen, State, UnknownJob, WrongState
 from lockd.workflows.steps import Failed, TryAgain
 
 T = TypeVar("T")
@@ -105,6 +105,8 @@ async def _answered(threads: ThreadPoolExecutor, work: Callable[[], T]) -> T:
         raise Refused(Reason.NOT_FOUND, str(error)) from None
     except OtherJob as error:
         raise Refused(Reason.ID_REUSED, str(error)) from None
+    except WrongState as error:
+        raise Refused(Reason.BUSY, str(error)) from None
     except (DatabaseDown, TryAgain, Failed) as error:
         raise Refused(Reason.OUTAGE, str(error)) from None
     except ValueError as error:

@@ -180,7 +180,7 @@ def test_a_job_that_is_deleted_under_way_is_undone_and_gone(
     local_jobs.delete("handover", "a")
     assert local_jobs.get("handover", "a").state is State.CANCELLED
     eventually(lambda: not local_jobs.list().jobs, SOON_S)
-    assert undone == [("it was deleted", True)] * 2
+    assert undone == [("it was cancelled", True)] * 2
     eventually(lambda: not list(client.list()), SOON_S)
 
 
