@@ -1,9 +1,7 @@
 """Raft connections from this node to its peers."""
 
 import asyncio
-import contextlib
 import errno
-import ipaddress
 import random
 import socket
 from functools import partial
@@ -13,31 +11,33 @@ from lockd.raft.errors import LinkError
 
 from .frames import Framed, Outlets, framed
 from .handshake import RAFT, RAFT_NEXT, Dialling
-from .node import Limits, Node, describe, report_failure, tune
+from .node import Address, Limits, Node, describe, report_failure, tune
 from .secured import Secured, demand_certified, trust
 from .tls import DistrustError, Security
 
 
-async def dial(node: Node, peer: int) -> socket.socket:
-    """A connected socket. Raises ConnectionRefusedError only if each of peer's addresses refused, else OSError."""
+async def locate(node: Node, peer: int) -> list[Address]:
+    """Return the peer's IP addresses, each with its port. Raises OSError.
+
+    Call this before the handshake timeout starts: a lookup takes 5 s whenever the first name server is down.
+    """
     host, port = node.addresses[peer]
-    hosts = await _resolve(host, port)
+    return [(numeric, port) for numeric in await node.resolver.resolve(host)]
+
+
+async def dial(node: Node, addresses: list[Address]) -> socket.socket:
+    """Return a socket that is connected to the first address that accepts.
+
+    Raises ConnectionRefusedError only if every address refused the connection, and another OSError otherwise.
+    """
     failed: list[OSError] = []
-    for numeric in hosts:
+    for numeric, port in addresses:
         try:
-            async with asyncio.timeout(node.limits.handshake_s / len(hosts)):
+            async with asyncio.timeout(node.limits.handshake_s / len(addresses)):
                 return await _dial_numeric(numeric, port, node.limits.silence_s)
         except OSError as error:
             failed.append(error)
     raise next((error for error in failed if not isinstance(error, ConnectionRefusedError)), failed[0])
-
-
-async def _resolve(host: str, port: int) -> list[str]:
-    """Numeric addresses, at least one. Raises OSError."""
-    with contextlib.suppress(ValueError):
-        return [str(ipaddress.ip_address(host))]
-    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(str(address[0]) for *_, address in found))
 
 
 async def _dial_numeric(host: str, port: int, silence_s: float) -> socket.socket:
@@ -55,9 +55,14 @@ async def _dial_numeric(host: str, port: int, silence_s: float) -> socket.socket
     return sock
 
 
-async def connect(node: Node, peer: int, protocol: asyncio.Protocol, security: Security | None) -> asyncio.Transport:
-    """What protocol was connected to, in TLS if there is security; TLS may still be shaking hands. Raises OSError."""
-    sock = await dial(node, peer)
+async def connect(
+    node: Node, peer: int, addresses: list[Address], protocol: asyncio.Protocol, security: Security | None
+) -> asyncio.Transport:
+    """Connect the protocol to the peer at the addresses from locate(), and return its transport. Raises OSError.
+
+    With security the connection uses TLS, whose handshake may still be in progress when this returns.
+    """
+    sock = await dial(node, addresses)
     below = protocol
     if security is not None:
         host = node.addresses[peer][0]
@@ -226,10 +231,11 @@ class Dialler:
 
     async def _connect(self, purpose: str = RAFT) -> Dialled:
         """Raises OSError, LinkError."""
+        addresses = await locate(self._node, self._peer)
         node, peer, security = self._node, self._peer, self._node.security
         connection = Dialled(node, peer, purpose)
         async with asyncio.timeout(node.limits.handshake_s):
-            transport = await connect(node, peer, connection, security)
+            transport = await connect(node, peer, addresses, connection, security)
             try:
                 await asyncio.shield(connection.opened)  # cancelling us must not cancel it
             except asyncio.CancelledError:

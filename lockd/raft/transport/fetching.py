@@ -7,7 +7,7 @@ from typing import Final
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
 
-from .dialling import connect
+from .dialling import connect, locate
 from .frames import Splitter, framed, parse
 from .handshake import SNAPSHOT, Dialling
 from .node import Node
@@ -31,12 +31,13 @@ class Fetch:
     async def open(self, sha256: bytes, offset: int) -> None:
         """Raises OSError, LinkError."""
         node, peer = self._node, self._peer
+        addresses = await locate(node, peer)
         handshake = Dialling(me=node.me, peer=peer, secret=node.secret, purpose=SNAPSHOT)
         async with asyncio.timeout(node.limits.handshake_s):
             loop = asyncio.get_running_loop()
             self._reader = asyncio.StreamReader(limit=READ_BYTES, loop=loop)
             protocol = asyncio.StreamReaderProtocol(self._reader, loop=loop)
-            transport = await connect(node, peer, protocol, node.security)
+            transport = await connect(node, peer, addresses, protocol, node.security)
             self._writer = asyncio.StreamWriter(transport, protocol, self._reader, loop)
             challenge = await self._frame()
             demand_certified(transport, peer)

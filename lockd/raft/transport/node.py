@@ -5,13 +5,14 @@ import contextlib
 import random
 import socket
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import structlog
 
 from lockd.complaints import Complaints
 from lockd.raft.ports import LinkEvents
 
+from .resolver import Resolver
 from .tls import Security
 
 log = structlog.get_logger(__name__)
@@ -62,6 +63,7 @@ class Node:
     security: Security | None
     events: LinkEvents
     complaints: Complaints
+    resolver: Resolver = field(default_factory=Resolver)
 
 
 def tune(sock: socket.socket, silence_s: float) -> None:
