@@ -88,7 +88,7 @@ def document(api: Api) -> Part:
             "description": api.introduction,
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
-        "servers": [{"url": "/"}],
+        "servers": [{"url": "."}],  # relative to this document, which a proxy may serve under a path prefix
         "security": [{}, {"token": []}],
         "tags": [*tags, *api.older.tags],
         "paths": {**paths, **api.older.paths},

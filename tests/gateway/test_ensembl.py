@@ -175,6 +175,6 @@ def test_the_service_says_what_it_is() -> None:
             assert await said(http, "GET", "/ping") == (200, {"status": "ok"})
             assert await said(http, "GET", "/") == (200, {"title": "Production resource lock REST endpoints"})
             browser = await http.get("/", headers={"accept": "text/html,application/xhtml+xml,*/*;q=0.8"})
-            assert (browser.status_code, browser.headers["location"]) == (307, "/ui/")
+            assert (browser.status_code, browser.headers["location"]) == (307, "ui/")
 
     asyncio.run(go())

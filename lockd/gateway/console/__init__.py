@@ -2,6 +2,9 @@
 
 The server makes each page without anybody's data, and so without a token. The page's module (files/) then asks the
 API for what it shows, as any other caller of HTTP does.
+
+Every URL in the pages, scripts and redirects is relative, so that the console works under a proxy's path prefix. All
+pages lie directly in /ui/: a link is `cluster` or `files/look.css`, and the API is at `../v1/`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -84,8 +87,8 @@ def routes(console: Console) -> list[BaseRoute]:
 
 
 async def landing(_request: Request) -> Response:
-    """Where a browser that asks for the node itself is sent."""
-    return RedirectResponse(HOME)
+    """Redirect a browser from `/` or `/ui` to the console's first page."""
+    return RedirectResponse(HOME.removeprefix("/"))
 
 
 def _made(console: Console, folders: Sequence[Path]) -> Mapping[str, str]:

@@ -145,7 +145,7 @@ def test_the_root_says_what_this_is(tmp_path: Path) -> None:
             assert "title" in (await service.http.get("/")).json()
             assert (await service.http.get("/ping")).json() == {"status": "ok"}
             page = await service.http.get("/", headers={"accept": "text/html"})
-            assert (page.status_code, page.headers["location"]) == (307, "/ui/")
+            assert (page.status_code, page.headers["location"]) == (307, "ui/")
             assert (await service.http.get("/apidocs")).status_code == 200
 
     run(go())

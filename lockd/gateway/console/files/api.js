@@ -3,7 +3,8 @@
 import { SILENT } from "./home.js";
 import { heard } from "./times.js";
 
-const TOKEN = "lockd.token";
+// A proxy may serve several consoles from one origin, each under its own prefix. They must not share a token.
+const TOKEN = `lockd.token ${new URL("..", location.href).pathname}`;
 
 export const token = () => sessionStorage.getItem(TOKEN) ?? "";
 
@@ -30,7 +31,7 @@ export async function ask(verb, path, { query = {}, body, silenceMs = SILENCE_MS
   const fields = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== undefined));
   const headers = bearer();
   if (body) headers["Content-Type"] = "application/json";
-  const url = `/v1/${path}${fields.size ? `?${fields}` : ""}`;
+  const url = `../v1/${path}${fields.size ? `?${fields}` : ""}`;
   let answer, found;
   try {
     const signal = AbortSignal.any([AbortSignal.timeout(silenceMs), ...(given ? [given] : [])]);
@@ -61,7 +62,7 @@ async function read(path, query) {
 /** What the node counts, in Prometheus' text. Empty where it does not say. */
 export async function metrics() {
   try {
-    const answer = await fetch("/metrics", { headers: bearer(), signal: AbortSignal.timeout(SILENCE_MS) });
+    const answer = await fetch("../metrics", { headers: bearer(), signal: AbortSignal.timeout(SILENCE_MS) });
     return answer.ok ? await answer.text() : "";
   } catch {
     return "";
@@ -88,4 +89,4 @@ export async function get(name, limit = 100) {
   };
 }
 
-export const lockPage = (name) => `/ui/lock?${new URLSearchParams({ name })}`;
+export const lockPage = (name) => `lock?${new URLSearchParams({ name })}`;

@@ -11,7 +11,7 @@ export const SILENT = "This node does not answer";
 export const status = () => ask("GET", "status");
 
 /** A link to where one is. */
-export const whose = (node) => h("a", { href: "/ui/cluster" }, `Node ${node.nodeId}`);
+export const whose = (node) => h("a", { href: "cluster" }, `Node ${node.nodeId}`);
 
 /** What is wrong though the node answers; null: nothing. */
 export function uneasy(node) {
@@ -19,15 +19,16 @@ export function uneasy(node) {
   return [
     h("strong", { role: "alert" }, "The cluster has no leader now."),
     " Locks stay held, but none can be taken or released until a majority of the nodes runs. ",
-    h("a", { href: "/ui/cluster" }, "Look at the nodes"),
+    h("a", { href: "cluster" }, "Look at the nodes"),
   ];
 }
 
 /** Links to the same page on other nodes, where they are known. node: null where none has answered yet. */
 export function elsewhere(node) {
   const places = (node?.peers ?? []).filter((peer) => peer.httpAddress);
+  const page = location.pathname.split("/").pop(); // The links go to the nodes directly, without a proxy's prefix.
   const links = places.map((peer) => {
-    const href = `${location.protocol}//${peer.httpAddress}${location.pathname}${location.search}`;
+    const href = `${location.protocol}//${peer.httpAddress}/ui/${page}${location.search}`;
     return [" ", h("a", { href }, `Node ${peer.nodeId}`)];
   });
   return ["Meanwhile, the other nodes may serve the same pages. ", h("span", {}, links)];

@@ -7,7 +7,7 @@ import { ago, badge, counts, paged, waitsFor } from "./work.js";
 
 const ROWS = 50;
 
-const page = ({ process, id }) => `/ui/job?${new URLSearchParams({ process, id })}`;
+const page = ({ process, id }) => `job?${new URLSearchParams({ process, id })}`;
 
 async function load({ process, genome, state }, after) {
   const query = { process, genome, states: state, pageSize: ROWS, pageToken: after };

@@ -8,7 +8,7 @@ import { ago, badge, counts, paged, waitsFor } from "./work.js";
 const ROWS = 50;
 const MAIL = "lockd.mail";
 
-const page = (token) => `/ui/handover?${new URLSearchParams({ token })}`;
+const page = (token) => `handover?${new URLSearchParams({ token })}`;
 
 async function load({ contact, release, state }, after) {
   const query = { contact, release, states: state, pageSize: ROWS, pageToken: after };

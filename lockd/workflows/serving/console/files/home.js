@@ -11,7 +11,7 @@ export const SILENT = "This service does not answer";
 export const status = () => ask("GET", "status");
 
 /** What programs can ask here. */
-export const whose = () => h("a", { href: "/apidocs" }, "API");
+export const whose = () => h("a", { href: "../apidocs" }, "API");
 
 /** What is wrong though the service answers; null: nothing. */
 export function uneasy({ trouble }) {

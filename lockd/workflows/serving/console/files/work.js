@@ -36,7 +36,7 @@ export const waitsFor = (owners) =>
   owners.map((owner, index) => {
     const [kind, token] = [owner.slice(0, 9), owner.slice(9)];
     const link = kind === "handover:" && byId("handover-page");
-    const who = link ? h("a", { href: `/ui/handover?${new URLSearchParams({ token })}` }, said(owner)) : said(owner);
+    const who = link ? h("a", { href: `handover?${new URLSearchParams({ token })}` }, said(owner)) : said(owner);
     return [index ? ", " : "", who];
   });
 
