@@ -4,6 +4,8 @@
 """
 
 import json
+import subprocess
+import sys
 import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +17,8 @@ from tests.integration.cluster import Cluster
 from tests.promises.released import RELEASES, as_released, extract
 from tests.promises.rich import DELAYED, FREE, fill
 from tests.promises.wire import Wire, deadlines, everything
+
+BACKUPS = Path(__file__).with_name("backups")
 
 KINDS = {"one-node": 1, "three-nodes": 3}
 """How many nodes each has. Three nodes have TLS, and callers with tokens."""
@@ -80,8 +84,22 @@ def make(commit: str, kind: str, code: Path, folder: Path) -> None:
         kept.archive.parent.mkdir(parents=True, exist_ok=True)
         with tarfile.open(kept.archive, "w:xz", preset=9) as tar:
             for node in cluster.nodes.values():
-                tar.add(node.data, node.data.name, filter=_anonymous)
+                tar.add(node.data, node.data.name, filter=anonymous)
     kept.list.write_text(json.dumps(found, indent=1, ensure_ascii=False, sort_keys=True) + "\n")
+
+
+def make_backup(commit: str, code: Path, folder: Path) -> None:
+    """Have a release's nodes and its `lockd backup` write a backup, and record what must be found in it."""
+    under = as_released(code)
+    with cluster_for("three-nodes", folder, under=lambda _: under) as cluster:
+        cluster.start()
+        with wire_to(cluster, cluster.wait_until_whole()) as wire:
+            found = fill(wire)
+            found["highest_token"] = wire.ask("Lock", name="locked last").token
+            found |= {"state": everything(wire, (DELAYED, FREE)), "deadlines": deadlines(wire)}
+        backup = ["backup", str(BACKUPS / f"{commit}.backup"), "--cluster", str(cluster.file)]
+        subprocess.run([*under, sys.executable, "-m", "lockd", *backup], env=cluster.environment(), check=True)
+    (BACKUPS / f"{commit}.json").write_text(json.dumps(found, indent=1, ensure_ascii=False, sort_keys=True) + "\n")
 
 
 def _compact(cluster: Cluster, wire: Wire, *, behind: int) -> None:
@@ -95,7 +113,7 @@ def _compact(cluster: Cluster, wire: Wire, *, behind: int) -> None:
     eventually(lambda: all(status.first_log_index > 1 for status in cluster.statuses().values()), WITHIN_S)
 
 
-def _anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+def anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     entry.uid = entry.gid = 0
     entry.uname = entry.gname = ""
     return entry

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.promises import data, interfaces, rules
+from tests.promises import data, interfaces, rules, workflows
 from tests.promises.released import RELEASES, ROOT, as_released, releases, unpack, unpack_code
 from tests.promises.running import KINDS, PROGRAMS, node, run
 
@@ -46,6 +46,8 @@ def record(commit: str) -> None:
         subprocess.run([*as_released(unpack(commit, code, "tests")), *log], check=True)
         for kind in data.KINDS:
             data.make(commit, kind, code, folder / kind)
+        data.make_backup(commit, code, folder / "backup")
+        workflows.make(commit, code, folder / "workflows")
 
 
 if __name__ == "__main__":

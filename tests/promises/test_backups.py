@@ -1,22 +1,16 @@
-"""A backup that an earlier lockd made opens whole in today's.
-
-`python -m tests.promises.test_backups NAME` adds one, of today's code.
-"""
+"""A backup that an earlier lockd made opens whole in today's."""
 
 import json
-import sys
-import tempfile
 from pathlib import Path
 
 import pytest
 
 from tests.cli.command import run
 from tests.promises import rich
-from tests.promises.data import cluster_for, wire_to
+from tests.promises.data import BACKUPS, cluster_for, wire_to
 from tests.promises.test_data import leases_go_on, queues_move_on, requests_still_act_once, tokens_rise
-from tests.promises.wire import deadlines, everything
+from tests.promises.wire import everything
 
-BACKUPS = Path(__file__).with_name("backups")
 KIND = "three-nodes"
 
 
@@ -39,22 +33,3 @@ def test_todays_cluster_begins_with_all_of_a_backup(name: str, tmp_path: Path):
             queues_move_on(wire)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
-
-
-def make(name: str) -> None:
-    with tempfile.TemporaryDirectory() as folder, cluster_for(KIND, Path(folder)) as cluster:
-        cluster.start()
-        leader = cluster.wait_until_whole()
-        with wire_to(cluster, leader) as wire:
-            found = rich.fill(wire)
-            found["highest_token"] = wire.ask("Lock", name="locked last").token
-            found |= {"state": everything(wire, (rich.DELAYED, rich.FREE)), "deadlines": deadlines(wire)}
-            BACKUPS.mkdir(exist_ok=True)
-            made = run(None, "backup", str(BACKUPS / f"{name}.backup"), "--cluster", str(cluster.file))
-            assert made.exit_code == 0, made.stderr
-            cluster.kill(*cluster.nodes)
-    (BACKUPS / f"{name}.json").write_text(json.dumps(found, indent=1, ensure_ascii=False, sort_keys=True) + "\n")
-
-
-if __name__ == "__main__":
-    make(sys.argv[1])
