@@ -25,6 +25,10 @@ NAMES: Final[Mapping[str, str]] = {
     "report_exchange": "exchange for the reports there",
     "smtp_server": "mail server that tells the contact of a failure, HOST:PORT",
     "mail_from": "sender of these mails",
+    "smtp_security": "starttls, tls or none (default: STARTTLS if offered; required with smtp_user or smtp_cacert)",
+    "smtp_cacert": "CA certificate file (PEM) for verifying the mail server (default: the system's)",
+    "smtp_user": "user name for logging in to the mail server",
+    "smtp_password_file": "file with that user's password",
     "lockd_endpoints": "nodes of lockd, separated by commas",
     "lockd_cacert": "certificates that lockd's nodes are checked by",
     "lockd_cert": "certificate that this service shows to lockd",
@@ -131,6 +135,36 @@ class Lockd:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Smtp:
+    """How the connection to the mail server is secured and authenticated.
+
+    An empty `security` means opportunistic STARTTLS (RFC 7435): encrypt if the server offers it, and verify nothing.
+    """
+
+    security: str = ""
+    cacert: str = ""
+    user: str = ""
+    password_file: str = ""
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> "Smtp":
+        """Reads and validates the smtp_* settings. Raises BadSetting."""
+        security = text(values, "smtp_security").lower()
+        cacert, user, password_file = (text(values, f"smtp_{name}") for name in ("cacert", "user", "password_file"))
+        if security not in ("", "starttls", "tls", "none"):
+            raise BadSetting(f"smtp_security is {security!r}; it must be starttls, tls or none")
+        if bool(user) != bool(password_file):
+            raise BadSetting("smtp_user and smtp_password_file must be set together")
+        if user and security == "none":
+            raise BadSetting("smtp_security is none, so the password would be sent in clear text; use starttls or tls")
+        for name, path in (("smtp_cacert", cacert), ("smtp_password_file", password_file)):
+            if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
+                raise BadSetting(f"{name} does not name a readable file")
+        security = security or ("starttls" if user or cacert else "")
+        return cls(security=security, cacert=cacert, user=user, password_file=password_file)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Common:
     """What both services are told. jobs_uri and broker_uri may hold passwords. at_once: 0 leaves it to the workflow."""
 
@@ -142,6 +176,7 @@ class Common:
     report_exchange: str = "report_exchange"
     smtp_server: str = ""
     mail_from: str = ""
+    smtp: Smtp = Smtp()
     lockd: Lockd = Lockd()
 
     @classmethod
@@ -156,6 +191,7 @@ class Common:
             report_exchange=text(values, "report_exchange", "report_exchange"),
             smtp_server=text(values, "smtp_server"),
             mail_from=text(values, "mail_from"),
+            smtp=Smtp.of(values),
             lockd=Lockd.of(values),
         )
 
