@@ -288,9 +288,15 @@ def changed() -> dict[str, Any]:
     return {"changed_ms": milliseconds(), "revision": _jobs.c.revision + 1}
 
 
+def set_aside_way(way: str) -> str:
+    """Returns the `way` under which undeliverable reports of a delivery channel are kept."""
+    return f"{way}:failed"
+
+
 def remove(connection: Connection, number: int) -> None:
-    """With all that is known of the job, and its mail that was not sent yet."""
-    mails = connection.execute(select(_deliveries.c.id, _deliveries.c.content).where(_deliveries.c.way == MAIL))
+    """Deletes a job with its labels, its reports, and its mail that is still queued or was set aside."""
+    is_mail = _deliveries.c.way.in_((MAIL, set_aside_way(MAIL)))
+    mails = connection.execute(select(_deliveries.c.id, _deliveries.c.content).where(is_mail))
     if unsent := [id for id, content in mails if content.get("job") == number]:
         connection.execute(delete(_deliveries).where(_deliveries.c.id.in_(unsent)))
     connection.execute(delete(_labels).where(_labels.c.job == number))
