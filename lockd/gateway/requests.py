@@ -1,6 +1,7 @@
 """What a request brings: its body within its bounds, the rest of its path, and whether its caller is still there."""
 
 import asyncio
+import codecs
 from collections.abc import Awaitable
 from typing import TypeVar
 from urllib.parse import unquote_to_bytes
@@ -10,6 +11,7 @@ from starlette.datastructures import Headers
 from starlette.types import Receive, Scope
 
 from lockd.access.refusal import Reason, Refused
+from lockd_client import saved
 
 from .problems import Problem
 
@@ -59,12 +61,21 @@ async def body(receive: Receive, bytes_max: int) -> bytes:
 
 
 async def json_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
-    """As body. A web page of another site can send no such content type without asking first."""
+    """Returns the body of a request whose content type is JSON, without a byte-order mark.
+
+    A web page of another site cannot send this content type without a CORS preflight. Windows tools save JSON with a
+    byte-order mark, often as UTF-16; such a body is converted to UTF-8.
+    """
     found = await body(receive, bytes_max)
     kind = Headers(scope=scope).get("content-type", "").partition(";")[0].strip().lower()
     if found and not (kind == "application/json" or kind.endswith("+json")):
         said = f"this one says {kind!r}" if kind else "this one says none"
         raise Problem(415, "the body is no JSON", f"It needs the header Content-Type: application/json; {said}.")
+    if found.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        try:
+            return saved.text(found).encode()
+        except saved.BadFile as error:
+            raise Refused(Reason.INVALID_ARGUMENT, f"the body {error}") from None
     return found
 
 
