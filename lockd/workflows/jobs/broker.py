@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from types import FrameType
 
 import structlog
+from amqp.exceptions import AMQPError, MessageNacked
 from celery import Celery
 from celery.signals import setup_logging, worker_shutting_down
 from kombu.entity import Exchange, Queue
@@ -48,6 +49,7 @@ def application(broker_uri: str, kinds: Sequence[str]) -> Celery:
         task_ignore_result=True,
         worker_prefetch_multiplier=1,
         worker_hijack_root_logger=False,
+        worker_enable_remote_control=False,  # lockd does not use it, and it would obey any client of the broker
         broker_connection_retry_on_startup=True,
         broker_connection_max_retries=None,
         broker_connection_timeout=5,
@@ -137,9 +139,9 @@ class Announcer:
                 kind = next(iter(+self._new))
             try:
                 self._app.send_task(TASK, queue=kind, expires=EXPIRES_S, retry=False)
-            except (BrokerDown, KombuError, OSError) as error:
+            except (BrokerDown, KombuError, AMQPError, MessageNacked, OSError) as error:
                 tries += 1
-                trouble = f"RabbitMQ does not answer, so that workers hear late of new jobs: {told(error)}"
+                trouble = f"RabbitMQ does not accept messages, so workers find new jobs late: {told(error)}"
                 if not self._trouble:
                     log.warning(trouble)
                 self._trouble = trouble
