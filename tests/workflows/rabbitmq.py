@@ -22,11 +22,14 @@ def is_installed() -> bool:
 
 
 class RabbitMQ:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, settings: str = "") -> None:
+        """`settings` is the content of rabbitmq.conf."""
         assert is_installed(), MISSING
         self.folder = folder
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "plugins").write_text("[].")
+        if settings:
+            (folder / "rabbitmq.conf").write_text(f"{settings}\n")
         self.port = free_port()
         self.url = f"amqp://guest:guest@127.0.0.1:{self.port}//"
         self._epmd_port = free_port()
@@ -45,7 +48,7 @@ class RabbitMQ:
             "RABBITMQ_LOG_BASE": f"{folder}/log",
             "RABBITMQ_PID_FILE": f"{folder}/pid",
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{folder}/plugins",
-            "RABBITMQ_CONFIG_FILE": f"{folder}/none",
+            "RABBITMQ_CONFIG_FILE": f"{folder}/rabbitmq.conf",
             "RABBITMQ_ADVANCED_CONFIG_FILE": f"{folder}/none",
             "RABBITMQ_CONF_ENV_FILE": f"{folder}/none",
         }

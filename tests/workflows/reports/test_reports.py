@@ -1,43 +1,41 @@
 """Reports reach RabbitMQ in the form that is read there, and the contact by mail, also after an outage."""
 
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 import pytest
+from amqp.exceptions import MessageNacked
+from celery import Celery
 from kombu.connection import Connection
 from kombu.entity import Exchange, Queue
-from sqlalchemy import func, select
 
-from lockd.workflows.jobs import Database, Jobs, Level, Submission, tables
+from lockd.workflows.jobs import Database, Jobs, Level, Submission
+from lockd.workflows.jobs.broker import Announcer
 from lockd.workflows.jobs.claims import Claim, Said
 from lockd.workflows.reports import Reports
 from lockd.workflows.reports.content import for_amqp, for_mail
 from lockd.workflows.settings import Common
+from lockd.workflows.steps import Workflow
 from tests.eventually import eventually
 from tests.integration.cluster import free_port
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
 from tests.workflows.reports.mailbox import Mailbox
+from tests.workflows.reports.queues import sending, set_aside, waiting
 
 SPEC = {"src_uri": "mysql://ada:s3cret@db/homo_sapiens_core_100_38", "comment": "ä", "contact": "ada@example.org"}
 SOON_S = 30.0
+MESSAGE_MAX = 100_000
 
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQ]:
     if not is_installed():
         pytest.skip(MISSING)
-    with RabbitMQ(tmp_path_factory.mktemp("rabbitmq")) as broker:
+    with RabbitMQ(tmp_path_factory.mktemp("rabbitmq"), f"max_message_size = {MESSAGE_MAX}") as broker:
         yield broker
-
-
-@pytest.fixture
-def database(tmp_path: Path) -> Iterator[Database]:
-    database = Database(f"sqlite:///{tmp_path}/jobs.db")
-    yield database
-    database.close()
 
 
 def say(database: Database, reports: Reports, *messages: str, level: Level = Level.INFO) -> None:
@@ -47,11 +45,6 @@ def say(database: Database, reports: Reports, *messages: str, level: Level = Lev
     claim.take(0)
     for message in messages:
         claim.write({}, [reports.tell(job, Said(level, message))])
-
-
-def waiting(database: Database) -> int:
-    with database.reading() as connection:
-        return connection.scalar(select(func.count()).select_from(tables.deliveries)) or 0
 
 
 @contextmanager
@@ -104,6 +97,57 @@ def test_what_was_reported_without_a_broker_arrives_later_and_in_order(database:
         assert [get()[1]["message"] for _ in range(3)] == ["one", "two", "three"]
         eventually(lambda: not waiting(database), SOON_S)
     back.stop()
+
+
+def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Database, broker: RabbitMQ) -> None:
+    exchange = Exchange("limited", type="topic")
+    one_message = {"x-max-length": 1, "x-overflow": "reject-publish"}
+    with (
+        Connection(broker.url) as connection,
+        connection.SimpleQueue(Queue("infos", exchange, "report.info", queue_arguments=one_message)) as infos,
+        connection.SimpleQueue(Queue("errors", exchange, "report.error")) as errors,
+        sending(database, report_server=broker.url, report_exchange="limited") as reports,
+    ):
+        say(database, reports, "one", "two")
+        reports.reject("handover", SPEC, "three")
+        assert errors.get(timeout=SOON_S).payload["message"] == "three"
+        assert [infos.get(timeout=SOON_S).payload["message"] for _ in range(2)] == ["one", "two"]
+
+
+def test_a_report_that_is_too_large_for_the_broker_is_set_aside(database: Database, broker: RabbitMQ) -> None:
+    with listening(broker.url) as get, sending(database, report_server=broker.url) as reports:
+        say(database, reports, "x" * MESSAGE_MAX, "small")
+        assert get()[1]["message"] == "small"
+    (report,) = set_aside(database, "amqp")
+    assert "PRECONDITION_FAILED" in report["error"]
+
+
+def test_an_existing_exchange_with_other_properties_is_used(database: Database, broker: RabbitMQ) -> None:
+    with (
+        Connection(broker.url) as connection,
+        connection.SimpleQueue(Queue("everything", Exchange("broadcast", type="fanout"))) as queue,
+        sending(database, report_server=broker.url, report_exchange="broadcast") as reports,
+    ):
+        say(database, reports, "one")
+        assert queue.get(timeout=SOON_S).payload["message"] == "one"
+
+
+def test_the_announcer_survives_a_nack(database: Database, broker: RabbitMQ, monkeypatch: pytest.MonkeyPatch) -> None:
+    accepts = threading.Event()
+
+    def send_task(*_arguments: Any, **_options: Any) -> None:
+        if not accepts.is_set():
+            raise MessageNacked
+
+    monkeypatch.setattr(Celery, "send_task", send_task)
+    jobs = Jobs(database)
+    announcer = Announcer(jobs, [Workflow("handover", ())], Common(jobs_uri="", broker_uri=broker.url))
+    announcer.start()
+    jobs.submit("handover", Submission(SPEC))
+    eventually(lambda: "MessageNacked" in announcer.trouble, SOON_S)
+    accepts.set()
+    eventually(lambda: not announcer.trouble, SOON_S)
+    assert announcer.stop()
 
 
 def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Database) -> None:

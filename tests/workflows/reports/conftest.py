@@ -1,0 +1,23 @@
+"""A job database, and report senders that poll and retry quickly."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from lockd.workflows.jobs import Database
+from lockd.workflows.reports import courier, outbox
+
+
+@pytest.fixture
+def database(tmp_path: Path) -> Iterator[Database]:
+    database = Database(f"sqlite:///{tmp_path}/jobs.db")
+    yield database
+    database.close()
+
+
+@pytest.fixture(autouse=True)
+def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(courier, "POLL_S", 0.02)
+    monkeypatch.setattr(courier, "delay", lambda _failures: 0.02)
+    monkeypatch.setattr(outbox, "RETRY_MAX_MS", 50)
