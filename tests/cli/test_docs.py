@@ -9,7 +9,7 @@ import lockd_client
 from lockd.cli import exits, main
 from lockd.cli.describe import info_json
 from lockd_client.proto import event_pb2, handover_pb2
-from tests.cli.reference import DOCS, MARK, WIDTH, by_hand, help_texts, reference
+from tests.cli.reference import DOCS, MARK, SHARED, WIDTH, by_hand, help_texts, reference
 
 TEXT = DOCS.read_text()
 
@@ -31,6 +31,15 @@ def names(kind: type) -> set[str]:
 
 def test_the_reference_is_that_of_the_commands() -> None:
     assert f"{by_hand(TEXT)}{MARK}\n{reference()}" == TEXT, "run: python -m tests.cli.reference"
+
+
+def test_every_option_is_listed_with_its_command_or_with_the_connection_options() -> None:
+    sections = dict(re.findall(r"^### (.+?)\n\n```\n(.*?)^```$", reference(), re.DOTALL | re.MULTILINE))
+    option = re.compile(r"^  (?:-\w, )?(--[\w-]+)", re.MULTILINE)
+    for title, text in help_texts():
+        listed = sections[title].replace(SHARED, sections["Connection options"])
+        assert set(option.findall(listed)) == set(option.findall(text)), title
+    assert "--cacert" not in sections["lockd lock"]
 
 
 def test_the_table_of_exit_codes_is_whole() -> None:
