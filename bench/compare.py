@@ -1,4 +1,4 @@
-"""Compares lockd with etcd and Redis, and writes the tables into docs/performance.md.
+"""Compares lockd with etcd and Redis, and writes the tables into docs/performance.md and bench/README.md.
 
 Starts three nodes of lockd, three of etcd and one Redis on free ports of loopback. All of them write to the disk before
 they answer. Tasks of this process take and release locks as fast as they can. The services take turns of a second or
@@ -7,7 +7,7 @@ Stops what it started.
 
 The parts: own (locks that nobody else wants), tls (the same with TLS), one (a lock that all want), kills (of the
 leader), leader (where its processor time goes), held (100,000 locks in 10,000 sessions), million (1,000,000 locks),
-hollow (nodes that keep no locks). Each has its place in the page. Without --part it is all but the last two, in under
+hollow (nodes that keep no locks). Each has its place in one page. Without --part it is all but the last two, in under
 eight minutes.
 """
 
@@ -37,7 +37,9 @@ from bench.services import EtcdService, Lockd, Redis, Service  # noqa: E402
 from bench.shares import leaders_shares  # noqa: E402
 from tests.integration.cluster import Cluster, running  # noqa: E402
 
-PAGE = ROOT / "docs" / "performance.md"
+MANUAL = ROOT / "docs" / "performance.md"
+DETAILS = ROOT / "bench" / "README.md"
+IN_THE_MANUAL = ("own", "kills", "held")
 PARTS = ("own", "tls", "one", "kills", "leader", "held", "million", "hollow")
 TASKS = (1, 16, 64, 256)
 CONTENDERS = (2, 4, 16, 64)
@@ -195,7 +197,7 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=3, help="of each leader; default: 3")
     parser.add_argument("--tasks-max", type=int, default=max(TASKS), help="leave out rows with more; default: 256")
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once")
-    parser.add_argument("--page", type=Path, default=PAGE, help="where the tables go; default: docs/performance.md")
+    parser.add_argument("--page", type=Path, help="write all tables here; default: the page that has each part")
     parser.add_argument("--folder", type=Path, help="where the state lies; default: a temporary folder's place")
     arguments = parser.parse_args()
     plan = Plan(arguments.rounds, arguments.seconds, arguments.kills, arguments.tasks_max)
@@ -213,7 +215,7 @@ def main() -> int:
             busy, before = load(), busy
             text += f"\n\n{time.strftime('%Y-%m-%d')}, {machine(folder)}. Before: {before}. After: {busy}."
             print(f"\n{part}, {time.monotonic() - began:.0f} s after the beginning:\n\n{text}", flush=True)
-            write(arguments.page, part, text)
+            write(arguments.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, text)
     return 0
 
 

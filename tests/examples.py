@@ -6,6 +6,16 @@ from pathlib import Path
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 
 
-def examples(page: str) -> list[str]:
-    """Its pieces of Python."""
-    return re.findall(r"^```python\n(.*?)^```$", (DOCS / page).read_text(), re.DOTALL | re.MULTILINE)
+def section(page: str, heading: str = "") -> str:
+    """Returns the text under a second-level heading of a page, or the whole page if no heading is given."""
+    text = (DOCS / page).read_text()
+    if not heading:
+        return text
+    _, found, rest = text.partition(f"\n## {heading}\n")
+    assert found, f"{page} has no section {heading!r}"
+    return rest.partition("\n## ")[0]
+
+
+def examples(page: str, heading: str = "") -> list[str]:
+    """Returns the Python examples of a page, or of one of its sections."""
+    return re.findall(r"^```python\n(.*?)^```$", section(page, heading), re.DOTALL | re.MULTILINE)

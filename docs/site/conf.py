@@ -27,6 +27,7 @@ include_patterns = [
     "README.md",
     "CONTRIBUTING.md",
     "CHANGELOG.md",
+    "bench/README.md",
     "docs/**.md",
     "pyclient/README.md",
     "packaging/**.md",

@@ -8,7 +8,7 @@ the Redis client.
         lock.extend(60)
 
 Where an application calls `redis.lock(...)` in many places, one line moves them all: `redis.lock = partial(Lock,
-LockdClient())`. AsyncLock is redis.asyncio.lock.Lock over an AsyncLockdClient. docs/redis-lock.md says what differs.
+LockdClient())`. AsyncLock is redis.asyncio.lock.Lock over an AsyncLockdClient. docs/adapters.md says what differs.
 """
 
 import logging

@@ -5,7 +5,7 @@
     with coordinator.get_lock(b"nightly-report"):
         ...
 
-docs/tooz.md says what its options are and where it differs from other drivers. Groups are not implemented: an election
+docs/adapters.md lists its options and how it differs from other drivers. Groups are not implemented: an election
 needs none, since leading a group is holding a lock.
 """
 

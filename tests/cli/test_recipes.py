@@ -176,7 +176,7 @@ def test_a_celery_task_is_repeated_while_another_has_the_lock(
             names["import_prices"](Task(), "acme")
         names["import_prices"](Task(), "other")
     names["import_prices"](Task(), "acme")
-    names["lockd"].close()
+    names["client"].close()
     assert [supplier for supplier, _ in written] == ["other", "acme"]
 
 

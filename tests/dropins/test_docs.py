@@ -20,16 +20,16 @@ def _here(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCKD_ENDPOINTS", cluster.nodes[1].endpoint)
 
 
-@pytest.mark.parametrize("page", ["resource-locker.md", "tooz.md"])
-def test_a_url_leads_to_the_cluster(cluster: Cluster, client: LockdClient, page: str) -> None:
-    (example,) = examples(page)
+@pytest.mark.parametrize(("page", "heading"), [("resource-locker.md", ""), ("adapters.md", "tooz")])
+def test_a_url_leads_to_the_cluster(cluster: Cluster, client: LockdClient, page: str, heading: str) -> None:
+    (example,) = examples(page, heading)
     assert THREE in example
     exec(example.replace(THREE, cluster.nodes[1].endpoint), {})
     assert not list(client.list())
 
 
 def test_calls_of_redis_py_get_locks_of_lockd(client: LockdClient, one_redis: Peer) -> None:
-    (example,) = examples("redis-lock.md")
+    (example,) = examples("adapters.md", "redis-py")
     example = example.replace("redis.Redis()", f"redis.Redis(port={one_redis.port})")
     seen: list[bool] = []
     given: dict[str, Any] = {"look": lambda: seen.append(client.is_locked("nightly-report"))}

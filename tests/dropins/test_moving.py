@@ -1,4 +1,4 @@
-"""The pages for users of kazoo, python-etcd3 and Consul: what they show of lockd is run, and kazoo's part too."""
+"""Runs the lockd examples in docs/migrating.md, and the kazoo example too."""
 
 import json
 import re
@@ -14,9 +14,10 @@ import pytest
 from lockd.config.cluster_file import parse
 from lockd_client import LockdClient
 from tests.dropins.peers import zookeeper_server
-from tests.examples import DOCS, examples
+from tests.examples import examples, section
 from tests.integration.cluster import Cluster, free_port, running
 
+PAGE = "migrating.md"
 NODES = '"db1:2080", "db2:2080", "db3:2080"'
 
 
@@ -26,9 +27,9 @@ def run(example: str, write_report: Callable[[], object]) -> dict[str, Any]:
     return given
 
 
-@pytest.mark.parametrize("page", ["kazoo.md", "etcd3.md"])
-def test_the_lock_is_held_while_the_work_runs(cluster: Cluster, client: LockdClient, page: str) -> None:
-    _, after = examples(page)
+@pytest.mark.parametrize("heading", ["kazoo and ZooKeeper", "python-etcd3"])
+def test_the_lock_is_held_while_the_work_runs(cluster: Cluster, client: LockdClient, heading: str) -> None:
+    _, after = examples(PAGE, heading)
     assert NODES in after
     held: list[bool] = []
     used = run(
@@ -39,24 +40,34 @@ def test_the_lock_is_held_while_the_work_runs(cluster: Cluster, client: LockdCli
     assert not client.is_locked("nightly-report")
 
 
+def test_the_etcd3_example_names_the_holder_after_a_timeout(
+    cluster: Cluster, client: LockdClient, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _, after = examples(PAGE, "python-etcd3")
+    impatient = after.replace(NODES, f'"{cluster.nodes[1].endpoint}"').replace("wait=60", "wait=0")
+    with client.lock("nightly-report", owner="ada@host1"):
+        run(impatient, lambda: pytest.fail("the report ran without the lock"))["client"].close()
+    assert capsys.readouterr().out == "still held by ['ada@host1']\n"
+
+
 def test_the_old_calls_and_the_new_lock(cluster: Cluster, client: LockdClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The page for users of the Go lockd."""
+    """The section for users of the Go lockd."""
     monkeypatch.setenv("LOCKD_ENDPOINTS", cluster.nodes[1].endpoint)
-    (both,) = examples("go-lockd.md")
+    (both,) = examples(PAGE, "The Go lockd")
     held: list[bool] = []
-    run(both, lambda: held.append(client.is_locked("nightly-report")))["lockd_client"].close()
+    run(both, lambda: held.append(client.is_locked("nightly-report")))["client"].close()
     assert held == [True, True]
 
 
 def test_the_cluster_file_for_users_of_the_go_lockd() -> None:
-    (text,) = re.findall(r"```yaml\n(.*?)```", (DOCS / "go-lockd.md").read_text(), re.DOTALL)
+    (text,) = re.findall(r"```yaml\n(.*?)```", section(PAGE, "The Go lockd"), re.DOTALL)
     cluster = parse(dedent(text), "cluster.yml")
     assert cluster.insecure
     assert [node.endpoint for node in cluster.nodes] == ["db1:2080", "db2:2080", "db3:2080"]
 
 
 def test_what_the_page_shows_of_kazoo() -> None:
-    before, _ = examples("kazoo.md")
+    before, _ = examples(PAGE, "kazoo and ZooKeeper")
     written: list[str] = []
     with zookeeper_server() as peer:
         used = run(
@@ -67,7 +78,7 @@ def test_what_the_page_shows_of_kazoo() -> None:
 
 
 def test_the_requests_that_take_the_place_of_consuls(tmp_path: Path) -> None:
-    lines = re.findall(r"^curl .*:2081.*$", (DOCS / "consul.md").read_text(), re.MULTILINE)
+    lines = re.findall(r"^curl .*:2081.*$", section(PAGE, "Consul"), re.MULTILINE)
     http = f"127.0.0.1:{free_port()}"
     answers: list[Any] = []
     with running(tmp_path, 1, options=["--http", http]):

@@ -9,7 +9,9 @@ import pytest
 
 from tests.house.sources import ROOT
 
-PAGES = sorted([*ROOT.glob("*.md"), ROOT / "pyclient" / "README.md", *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted(
+    [*ROOT.glob("*.md"), ROOT / "pyclient" / "README.md", ROOT / "bench" / "README.md", *(ROOT / "docs").rglob("*.md")]
+)
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\]\(([^()\s]+)\)")
 SOURCE = re.compile(r"`((?:lockd|pyclient|tests|bench|scripts)/[\w/]+\.py)\b")

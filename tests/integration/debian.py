@@ -91,7 +91,7 @@ def look_at_the_service(host: Host) -> None:
 
 
 def join(hosts: list[Host], folder: Path) -> None:
-    """As docs/packages.md has it: node 1 goes on with its locks, and lets the others in."""
+    """As docs/install.md has it: node 1 goes on with its locks, and lets the others in."""
     (folder / "cluster.yml").write_text(CLUSTER)
     lockd("certs", "init", folder=folder)
     for host in hosts:

@@ -40,5 +40,5 @@ def test_the_sample_session_runs_as_it_stands(tmp_path, size):
             assert run.stdout.count("Expecting:\n    True\nok") == 3
 
 
-def test_the_readme_shows_it():
-    assert SAMPLE in (ROOT / "README.md").read_text()
+def test_the_migration_guide_shows_it():
+    assert SAMPLE in (ROOT / "docs" / "migrating.md").read_text()

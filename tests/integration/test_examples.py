@@ -1,4 +1,4 @@
-"""The examples of README.md and pyclient/README.md, as a reader would type them, against a real node."""
+"""The examples of README.md, pyclient/README.md and docs/migrating.md, run against a real node."""
 
 import doctest
 import re
@@ -13,7 +13,8 @@ from tests.integration.cluster import ROOT, Cluster, running
 
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-SHOWN = {README: (1, 1), CLIENTS: (1, 3)}
+MIGRATING = ROOT / "docs" / "migrating.md"
+SHOWN = {README: (0, 1), CLIENTS: (0, 3), MIGRATING: (1, 5)}
 """Of each file how many sessions of an interpreter, and how many pieces of code."""
 
 
@@ -42,27 +43,26 @@ def test_the_examples_are_found(file: Path) -> None:
     assert (len(sessions(file)), len(code(file))) == SHOWN[file]
 
 
-@pytest.mark.parametrize("file", SHOWN, ids=lambda file: str(file.relative_to(ROOT)))
-def test_sessions_say_what_they_show(here: None, file: Path) -> None:
-    for text in sessions(file):
-        test = doctest.DocTestParser().get_doctest(text, {}, file.name, str(file), 0)
+def test_sessions_say_what_they_show(here: None) -> None:
+    for text in sessions(MIGRATING):
+        test = doctest.DocTestParser().get_doctest(text, {}, MIGRATING.name, str(MIGRATING), 0)
         assert test.examples
         assert doctest.DocTestRunner(verbose=False).run(test, clear_globs=False).failed == 0
         client = next(value for value in test.globs.values() if isinstance(value, LockdClient))
         client.close()
 
 
-def test_the_safe_way_to_hold_a_lock(here: None) -> None:
+def test_the_safe_way_to_hold_a_lock(here: None, capsys: pytest.CaptureFixture[str]) -> None:
     (text,) = code(README)
-    tokens: list[int] = []
+    assert re.findall(r"^(?:from|import) (\w+)", text, re.MULTILINE) == ["lockd_client"]  # needs the client alone
+    exec(text, {})
     with LockdClient() as client:
-        exec(text, {"lockd_client": client, "write_report": lambda fence: tokens.append(fence)})
-        assert not client.is_locked("nightly-report")
-    assert len(tokens) == 1
+        assert not client.is_locked("report")
+    assert re.fullmatch(r"working with fencing token [1-9]\d*\n", capsys.readouterr().out)
 
 
 def test_the_clients_examples(here: None, capsys: pytest.CaptureFixture[str]) -> None:
-    first, progress, functions = code(CLIENTS)
+    first, functions, progress = code(CLIENTS)
     exec(first, {})
     loaded: list[int] = []
     with LockdClient() as client:

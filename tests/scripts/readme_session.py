@@ -1,5 +1,6 @@
 """Follows README.md with an installed lockd: starts a node, types the page's commands, and its lines of Python. Then it
-starts the node again, which has to know what was locked.
+starts the node again, which has to know what was locked. It also types the commands in the first section of
+docs/inspecting.md and the interpreter session in docs/migrating.md.
 
     python3 -m tests.scripts.readme_session ENVIRONMENT
 
@@ -18,7 +19,7 @@ from pathlib import Path
 
 from tests.eventually import eventually
 
-PAGE = Path(__file__).resolve().parents[2] / "README.md"
+ROOT = Path(__file__).resolve().parents[2]
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"^(?:\$ |\.venv/bin/)?(lockd (?!serve).*?)(?: +#.*)?$", re.MULTILINE)
 HELD = "nightly-report"  # what the page's commands ask for
@@ -28,12 +29,12 @@ WITHIN_S = 60.0
 PYTHON = """
 import doctest, sys
 session, code = sys.argv[1:]
-test = doctest.DocTestParser().get_doctest(session, {}, "README.md", "README.md", 0)
+test = doctest.DocTestParser().get_doctest(session, {}, "migrating.md", "migrating.md", 0)
 failed, tried = doctest.DocTestRunner().run(test, clear_globs=False)
 assert tried and not failed
-tokens = []
-exec(code, {**test.globs, "write_report": lambda fence: tokens.append(fence)})
-assert len(tokens) == 1
+names = {}
+exec(code, names)
+assert names["lock"].token > 0
 test.globs["lockd_client"].close()
 """
 
@@ -46,9 +47,9 @@ def commands(page: str) -> list[str]:
 
 def code(page: str) -> tuple[str, str]:
     """The session of an interpreter, and the piece of a program."""
-    blocks = FENCED.findall(page)
-    (session,) = [text for _, text in blocks if text.startswith(">>> ")]
-    (program,) = [text for language, text in blocks if language == "python"]
+    migrating = (ROOT / "docs" / "migrating.md").read_text()
+    (session,) = [text for _, text in FENCED.findall(migrating) if text.startswith(">>> ")]
+    (program,) = [text for language, text in FENCED.findall(page) if language == "python"]
     return session, program
 
 
@@ -92,7 +93,8 @@ class Reader:
 
 
 def follow(programs: Path) -> None:
-    page = PAGE.read_text()
+    inspecting = (ROOT / "docs" / "inspecting.md").read_text().split("\n## ")[1]
+    page = (ROOT / "README.md").read_text() + inspecting
     with tempfile.TemporaryDirectory(prefix="lockd-reader-") as home:
         reader = Reader(programs, Path(home))
         try:

@@ -18,7 +18,7 @@ PYTHON3 = """\
 #!/bin/sh
 # Makes the reader's environment, and lets it find what lockd needs.
 "{python}" "$@" || exit
-for packages in lockd-tutorial/lib/python*/site-packages; do echo "{others}" >"$packages/others.pth"; done
+for packages in venv/lib/python*/site-packages; do echo "{others}" >"$packages/others.pth"; done
 """
 
 
@@ -29,8 +29,15 @@ def test_a_reader_sees_what_the_page_shows(tmp_path: Path) -> None:
     python3.chmod(0o755)
     home = tmp_path / "home"
     home.mkdir()
+    own_files = [home / "mine.log", home / ".local" / "share" / "lockd" / "another-node"]
+    for file in own_files:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.touch()
     env = {**os.environ, **WITHOUT_A_NETWORK, "HOME": str(home), "PYTHONPATH": str(ROOT)}
     env["PATH"] = f"{python3.parent}{os.pathsep}{os.environ['PATH']}"
     reader = f"ip link set lo up && exec {sys.executable} -m tests.tutorial.follow {ROOT}"
     done = subprocess.run([*OWN_NETWORK, "sh", "-c", reader], env=env, cwd=home, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+    assert all(file.exists() for file in own_files), "the clean-up deleted files of the reader"
+    assert [path.name for path in home.glob("[!.]*")] == ["mine.log"]
+    assert list(own_files[1].parent.iterdir()) == [own_files[1]]

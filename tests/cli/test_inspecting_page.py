@@ -1,4 +1,4 @@
-"""README.md shows what `lockd explain` prints."""
+"""docs/inspecting.md shows what `lockd explain` prints."""
 
 import re
 import threading
@@ -29,7 +29,7 @@ def test_the_answer_of_explain(lockd_server: InProcessLockd) -> None:
         waiting.start()
         lockd_server.until_waiting("nightly-report")
         lockd_server.advance(125)
-        name, shown = SHOWN.findall((ROOT / "README.md").read_text())[0]
+        name, shown = SHOWN.findall((ROOT / "docs" / "inspecting.md").read_text())[0]
         said = run(lockd_server.endpoint, "explain", name).stdout
     reporting.join()
     waiting.join()
