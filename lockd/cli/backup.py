@@ -1,18 +1,18 @@
 """backup and restore: all that a cluster keeps, in a file, and a new cluster from it."""
 
-import os
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import nullcontext
 from dataclasses import asdict
+from itertools import chain
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 import click
 
 from lockd.cli import exits, screen
+from lockd.cli.backup_target import open_target
 from lockd.cli.connect import Cluster, access_options, connected, output_option
 from lockd.cli.describe import as_json
 from lockd.cli.progress import Progress
@@ -23,18 +23,29 @@ if TYPE_CHECKING:
     from lockd.raft.backup import Backup, Head
 
 GRACE_S_MAX = 7 * 86400
-_HEAD_BYTES = 64 * 1024
+TIMEOUT_S = 60.0
+STDIN = "-"
 
 
 @click.command("backup", short_help="Save all that the cluster keeps.")
-@click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
+@click.argument("file", type=click.Path(allow_dash=True, readable=False))
 @output_option
 @access_options
-def backup_command(file: Path, output: str, cluster: Cluster) -> None:
+@click.option(
+    "--timeout",
+    type=click.FloatRange(min=0, min_open=True, max=86400),
+    default=TIMEOUT_S,
+    metavar="SECONDS",
+    help="How long to wait for a node to answer, or to send the next part of the backup. Default: 60.",
+)
+def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> None:
     """Save locks, waits, sessions and callers' tokens to FILE, as they are at one moment. The nodes go on serving.
 
-    Any node will do: the first of --endpoint that answers is asked. It takes the role admin. FILE appears once it is
-    complete, and what had its name until then stays. With - the backup goes to stdout.
+    The backup comes from the first node that reaches the leader, and requires the admin role. If no node does, the
+    backup may lack the latest changes: the command warns, and keeps the file that it would replace under another name.
+
+    A regular file is replaced only once the new backup is verified and on disk. Symbolic links are followed. Pipes and
+    devices are written to directly, and - stands for stdout.
 
     `lockd restore` makes a new cluster of it. `lockd restore --check FILE` says whether it is whole. The history of
     locks is not in it, nor are cluster.yml, certificates and secrets: keep copies of those.
@@ -44,60 +55,64 @@ def backup_command(file: Path, output: str, cluster: Cluster) -> None:
       lockd backup /backups/lockd-$(date +%F).backup
       lockd backup - | ssh backups 'cat > lockd.backup'
     """
-    if str(file) == "-":
-        if screen.is_terminal(sys.stdout):
-            exits.fail("a backup is no text: send stdout to a file or a pipe", exits.USAGE)
-        _fetch(sys.stdout.buffer, cluster)
-        sys.stdout.buffer.flush()
-        return
-    with _appearing(file) as writing:
-        head = _fetch(writing, cluster)
-        size = writing.tell()
-    if output == "json":
-        click.echo(as_json({"file": str(file), "bytes": size, **asdict(head)}))
-    else:
-        click.echo(f"{escaped(str(file))}: {_counts(head)}, as of {head.taken}, from node {head.node}")
+    with open_target(file, timeout) as target:
+        head, size = _fetch(target.file, cluster, timeout)
+        target.keeps_previous = not head.is_complete
+    kept = str(target.kept) if target.kept else None
     if not head.is_complete:
-        click.echo(
-            "lockd: no leader answered: this is what that node has, and what the cluster did last may be missing",
-            err=True,
+        warning = (
+            f"no node reached a leader, so the backup may lack the cluster's latest changes. It has the data of node "
+            f"{head.node}; see `lockd status`."
         )
+        click.echo(f"lockd: warning: {warning}", err=True)
+        if kept:
+            click.echo(f"lockd: the previous backup was kept as {escaped(kept)}", err=True)
+    if target.is_stdout:
+        return
+    if output == "json":
+        click.echo(as_json({"file": str(Path(file)), "bytes": size, "kept": kept, **asdict(head)}))
+    else:
+        click.echo(f"{escaped(file)}: {_counts(head)}, as of {head.taken}, from node {head.node}")
 
 
-def _fetch(writing: IO[bytes], cluster: Cluster) -> "Head":
-    from lockd.raft.backup import read_head
+def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, int]":
+    """Copy a backup from the cluster into the file and verify its checksum. Return its header and its size."""
+    with connected(cluster, timeout) as client, Progress() as progress:
+        from lockd.cli.backup_source import open_backup
+        from lockd.raft.backup import BadBackup, Verifier
 
-    first = b""
-    with connected(cluster) as client, Progress() as progress:
-        from lockd_client.operating import backup
+        verifier = Verifier()
+        try:
+            source = open_backup(client, timeout)
+            for part in chain([source.first], source.rest):
+                verifier.add(part.data)
+                file.write(part.data)
+                progress.set("records", part.records, part.records_all)
+            verifier.finish()
+        except BadBackup as error:
+            exits.fail(f"what the node sent {escaped(str(error))}", exits.SOFTWARE)
+    return source.head, verifier.size
 
-        for part in backup(client):
-            first = first or part.data
-            writing.write(part.data)
-            progress.set("records", part.records, part.records_all)
-    return read_head(first)
 
+def _read(file: str, shown: str) -> "Backup":
+    """Read and verify the backup that `restore` was given, or end the command with the reason."""
+    from lockd.raft.backup import BadBackup, read_file
 
-@contextmanager
-def _appearing(file: Path) -> Iterator[IO[bytes]]:
-    """A file that takes its name when all of it is on disk. It has hashes of tokens: nobody else may read it."""
+    if file == STDIN and (sys.stdin is None or screen.is_terminal(sys.stdin)):
+        exits.fail("- stands for standard input: redirect it from a backup, or pipe one in", exits.USAGE)
     try:
-        handle, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}.")
+        with nullcontext(sys.stdin.buffer) if file == STDIN else open(file, "rb") as opened:
+            return read_file(opened)
+    except BadBackup as error:
+        exits.fail(f"{shown} {escaped(str(error))}", exits.DATA)
     except OSError as error:
-        exits.fail(f"{escaped(str(file))} cannot be written: {error.strerror}", exits.IO)
-    try:
-        with os.fdopen(handle, "wb") as writing:
-            yield writing
-            writing.flush()
-            os.fsync(handle)
-        Path(name).replace(file)
-    except BaseException:
-        Path(name).unlink(missing_ok=True)
-        raise
+        exits.fail(f"{shown} cannot be read: {error.strerror}", exits.IO)
+    except MemoryError:
+        exits.fail(f"{shown} cannot be read: it does not fit into memory", exits.IO)
 
 
 @click.command("restore", short_help="Make a new cluster from a backup.")
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("file", type=click.Path(allow_dash=True))
 @click.option("--cluster", type=click.Path(path_type=Path), metavar="FILE", help="cluster.yml. Default: one node.")
 @click.option("--id", type=int, metavar="N", help="Which of its nodes this is. Default: LOCKD_ID, else by address.")
 @click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Its data directory, as for serve.")
@@ -111,7 +126,7 @@ def _appearing(file: Path) -> Iterator[IO[bytes]]:
 @click.option("--check", is_flag=True, help="Only say what is in FILE, and whether it is whole.")
 @output_option
 def restore_command(
-    file: Path,
+    file: str,
     cluster: Path | None,
     id: int | None,
     data_dir: Path | None,
@@ -131,20 +146,19 @@ def restore_command(
     Locks that were taken after the backup are not in it. So the new cluster waits, when it is started first, for as
     long as somebody may believe to hold one. If all who used the old cluster have been stopped, --grace 0 is right.
 
+    With - as FILE, the backup is read from standard input.
+
     \b
     Examples:
       lockd restore --check lockd.backup
       lockd restore lockd.backup --cluster /etc/lockd/cluster.yml
+      zcat lockd.backup.gz | lockd restore --check -
     """
-    from lockd.raft.backup import BadBackup, read
-
-    try:
-        found = read(file.read_bytes())
-    except BadBackup as error:
-        exits.fail(f"{escaped(str(file))} {escaped(str(error))}", exits.DATA)
+    shown = "standard input" if file == STDIN else escaped(file)
+    found = _read(file, shown)
     if check:
-        said = {"file": str(file), **asdict(found.head)}
-        click.echo(as_json(said) if output == "json" else f"{escaped(str(file))} is whole: {_about(found)}")
+        said = {"file": str(Path(file)), **asdict(found.head)}
+        click.echo(as_json(said) if output == "json" else f"{shown} is whole: {_about(found)}")
         return
     from lockd.config import ConfigError, Flags, load
     from lockd.persistence.errors import StoreError

@@ -9,11 +9,15 @@ So `head -n 2 FILE` says what it is, and a file that was cut or changed is known
 """
 
 import hashlib
+import io
 import json
 import re
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field, fields
-from typing import cast
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from typing import IO, cast
+
+import msgspec
 
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
@@ -28,6 +32,10 @@ FORMAT = 1
 
 _MAGIC = b"lockd backup "
 _FIRST_LINE = re.compile(rb"lockd backup (\d{1,9})\n")
+_FIRST_LINE_BYTES_MAX = len(_MAGIC) + 10
+_HEAD_BYTES_MAX = 1024 * 1024
+_READ_BYTES = 1024 * 1024
+_COMPRESSED = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")  # gzip, bzip2, xz, zstd
 _END = b"\nlockd backup end "
 _DIGITS = 64
 _END_BYTES = len(_END) + _DIGITS + 1
@@ -107,38 +115,83 @@ def written(head: Head, view: View) -> Iterator[tuple[bytes, int]]:
 
 
 def read_head(data: bytes) -> Head:
-    """Of a file's beginning. Raises BadBackup."""
-    first = _FIRST_LINE.match(data)
-    if first is None:
-        raise BadBackup("is no backup of lockd")
-    if int(first[1]) > FORMAT:
-        raise BadBackup(f"has format {int(first[1])}, and this lockd knows up to {FORMAT}: use a later lockd")
-    line, newline, _ = data[first.end() :].partition(b"\n")
-    try:
-        said = json.loads(line) if newline else None
-        if isinstance(said, dict):
-            return Head(**{each.name: said[each.name] for each in fields(Head) if each.name in said})
-    except (ValueError, TypeError):
-        pass
+    """Parse the first two lines of a backup. Raises BadBackup."""
+    line, newline, _ = data[_after_first_line(data) :].partition(b"\n")
+    if newline:
+        with suppress(ValueError, RecursionError, msgspec.ValidationError):
+            return msgspec.convert(json.loads(line), Head)
     raise BadBackup("is damaged or cut short: its second line does not say what it is")
 
 
+def _after_first_line(data: bytes) -> int:
+    """Check the first line, and return the offset of the second. Raises BadBackup."""
+    first = _FIRST_LINE.match(data)
+    if first is None:
+        if data.startswith(_COMPRESSED):
+            raise BadBackup("is no backup of lockd but a compressed file: decompress it into `lockd restore -`")
+        raise BadBackup("is no backup of lockd" if data else "is no backup of lockd: it is empty")
+    if int(first[1]) > FORMAT:
+        raise BadBackup(f"has format {int(first[1])}, and this lockd knows up to {FORMAT}: use a later lockd")
+    return first.end()
+
+
+class Verifier:
+    """Checks a backup against its checksum while its parts pass through, without keeping them."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._digest = hashlib.sha256()
+        self._tail = b""  # held back from the digest, because it may be the last line
+
+    def add(self, part: bytes) -> None:
+        self.size += len(part)
+        data = self._tail + part
+        self._digest.update(memoryview(data)[:-_END_BYTES])
+        self._tail = data[-_END_BYTES:]
+
+    def finish(self) -> None:
+        """Raise BadBackup unless the parts so far are a whole backup."""
+        if not (self._tail.startswith(_END) and self._tail.endswith(b"\n")):
+            raise BadBackup(f"is cut short: it has {self.size} bytes, and its last line is missing")
+        if self._digest.hexdigest().encode() != self._tail[len(_END) : -1]:
+            raise BadBackup("is damaged: it does not match its checksum")
+
+
 def read(data: bytes) -> Backup:
-    """The whole of a file. Raises BadBackup."""
-    head = read_head(data)
-    end = data[-_END_BYTES:]
-    if not (end.startswith(_END) and end.endswith(b"\n")):
-        raise BadBackup(f"is cut short: it has {len(data)} bytes, and its last line is missing")
-    body = memoryview(data)[:-_END_BYTES]
-    if hashlib.sha256(body).hexdigest().encode() != end[len(_END) : -1]:
-        raise BadBackup("is damaged: it does not match its checksum")
+    """Parse a whole backup. Raises BadBackup."""
+    return read_file(io.BytesIO(data))
+
+
+def read_file(file: IO[bytes]) -> Backup:
+    """Read a backup from a file or a pipe. Raises BadBackup and OSError.
+
+    Anything else is refused after its first line. A file that can be read twice is only loaded into memory once its
+    checksum has been verified.
+    """
+    first = file.readline(_FIRST_LINE_BYTES_MAX)
+    _after_first_line(first)
+    lines = first + file.readline(_HEAD_BYTES_MAX)
+    head = read_head(lines)
+    if file.seekable():
+        start = file.tell()
+        _verify(lines, file)
+        file.seek(start)
+    rest = file.read()
+    _verify(lines, io.BytesIO(rest))
     if head.machine > VERSION:
         raise BadBackup(
             f"comes from a cluster with machine version {head.machine}, and this lockd knows up to {VERSION}: use a "
             "later lockd"
         )
-    start = data.index(b"\n", data.index(b"\n") + 1) + 1
     try:
-        return Backup(head, State.restored(decode_records(unframed(bytes(body[start:])))))
+        return Backup(head, State.restored(decode_records(unframed(rest[:-_END_BYTES]))))
     except (CodecError, ValueError) as error:
         raise BadBackup(f"contradicts itself: {error}") from error
+
+
+def _verify(lines: bytes, rest: IO[bytes]) -> None:
+    verifier = Verifier()
+    verifier.add(lines)
+    while part := rest.read(_READ_BYTES):
+        verifier.add(part)
+    verifier.finish()

@@ -1,7 +1,8 @@
 """What operators ask a cluster for: `lockd backup` and `lockd transfer` do it by these."""
 
-from collections.abc import Iterator
-from typing import NamedTuple
+import threading
+from collections.abc import Generator, Iterator
+from typing import Any, NamedTuple
 
 from lockd_client import channels, methods
 from lockd_client.attempts import Doubt, Failure, Repeat
@@ -17,13 +18,16 @@ class Part(NamedTuple):
     records_all: int
 
 
-def backup(client: LockdClient) -> Iterator[Part]:
-    """From the first of the client's endpoints that begins. Raises LockdError, also where it breaks off."""
+def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None) -> Generator[Part]:
+    """Stream a backup from this endpoint, or from the first of the client's endpoints that starts to send one.
+
+    `timeout` is how many seconds a node may take for each part. Raises LockdError, also if the stream breaks off.
+    """
     transport, doubt = client._transport, Doubt(Repeat.READ)
-    for endpoint in client.endpoints:
+    for each in [endpoint] if endpoint else client.endpoints:
         has_begun = False
         failure: Failure
-        with transport.way(endpoint) as (way, edition, metadata):
+        with transport.way(each) as (way, edition, metadata):
             call = None
             try:
                 call = way.channel.unary_stream(
@@ -31,24 +35,40 @@ def backup(client: LockdClient) -> Iterator[Part]:
                     request_serializer=methods.BACKUP.request.SerializeToString,
                     response_deserializer=methods.BACKUP.answer.FromString,
                 )(methods.BACKUP.request(), metadata=metadata)
-                for response in transport.responses(call):
+                responses = transport.responses(call)
+                while (response := _next_within(responses, call, timeout)) is not None:
                     way.was_heard = has_begun = True
                     yield Part(response.data, response.records, response.records_all)
                 return
             except grpc.RpcError as error:
-                failure = channels.failure_of(endpoint, error, way.pem)
+                failure = channels.failure_of(each, error, way.pem)
+                if call is not None and call.cancelled():
+                    details = f"no answer within {timeout:g} s"
+                    failure = Failure(endpoint=each, code="DEADLINE_EXCEEDED", details=details)
             except ValueError:  # what gRPC raises for a closed channel
-                failure = channels.closed(endpoint)
+                failure = channels.closed(each)
             finally:
                 if call is not None:
                     call.cancel()
             failure = transport.judged(way, edition, failure)
         if has_begun:
-            raise CallFailed(f"the backup broke off: {failure}", reason=failure.reason, endpoints=[endpoint])
+            raise CallFailed(f"the backup broke off: {failure}", reason=failure.reason, endpoints=[each])
         raised = doubt.failed(failure)
         if raised is not None:
             raise raised
     raise doubt.exhausted()
+
+
+def _next_within(responses: Iterator[Any], call: Any, timeout: float | None) -> Any:
+    """Return the next response, or None at the end of the stream. Cancel the call if that takes too long."""
+    if timeout is None:
+        return next(responses, None)
+    timer = threading.Timer(timeout, call.cancel)
+    timer.start()
+    try:
+        return next(responses, None)
+    finally:
+        timer.cancel()
 
 
 def transfer(client: LockdClient, leader: str, to: int) -> int:

@@ -1,0 +1,291 @@
+"""Which node `lockd backup` reads from, where it writes, and what `lockd restore` accepts as input."""
+
+import gzip
+import hashlib
+import io
+import json
+import os
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from click.testing import CliRunner, Result
+
+from lockd.cli import main
+from lockd.raft.backup import BadBackup, read, read_file
+from lockd_client.proto import lockd_pb2 as pb
+from tests.cli.command import NOWHERE, ROOT, WITHIN_S, Process, run
+from tests.client.fake_node import Fail, FakeNode
+from tests.eventually import stretched
+
+SAMPLE = (ROOT / "tests" / "promises" / "backups" / "ba8620c.backup").read_bytes()
+
+
+def with_head(**changes: object) -> list[bytes]:
+    """Return the parts of the sample backup with other values in its header, and a checksum that fits."""
+    first, head, rest = SAMPLE.split(b"\n", 2)
+    lines = b"%s\n%s\n" % (first, json.dumps(json.loads(head) | changes).encode())
+    records = rest[: rest.rindex(b"\nlockd backup end ")]
+    return [lines, records, b"\nlockd backup end %s\n" % hashlib.sha256(lines + records).hexdigest().encode()]
+
+
+class Node(FakeNode):
+    """A node that sends the sample backup. The steps in `after` run once the first part has been sent."""
+
+    def __init__(self, node_id: int = 1, *, leader_id: int = 1, is_complete: bool | None = None, index: int = 17):
+        self.index = index
+        is_complete = bool(leader_id) if is_complete is None else is_complete
+        self.parts = with_head(node=node_id, is_complete=is_complete, index=index)
+        super().__init__(node_id, leader_id=leader_id)
+
+    @property
+    def backup(self) -> bytes:
+        return b"".join(self.parts)
+
+    def Status(self, request: pb.StatusRequest, context: Any) -> pb.StatusResponse:
+        status = super().Status(request, context)
+        status.applied_index = self.index
+        return status
+
+    def Backup(self, request: pb.BackupRequest, context: Any) -> Iterator[pb.BackupResponse]:
+        self._arrive(request, context)
+        for part in self.parts:
+            yield pb.BackupResponse(data=part)
+            self._leave(context)
+
+
+@pytest.fixture
+def node() -> Iterator[Node]:
+    with Node() as node:
+        yield node
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    """The previous backup."""
+    (tmp_path / "lockd.backup").write_bytes(b"yesterday")
+    return tmp_path / "lockd.backup"
+
+
+def backup(nodes: list[Node | str], file: Path | str, *options: str) -> Result:
+    endpoints = ",".join(each if isinstance(each, str) else each.endpoint for each in nodes)
+    return run(endpoints, "backup", str(file), *options)
+
+
+def contents(folder: Path) -> list[bytes]:
+    return sorted(each.read_bytes() for each in folder.iterdir())
+
+
+# ---- which node
+
+
+def test_a_node_that_reaches_the_leader_is_preferred(file: Path):
+    """Node 2 was cut off a moment ago, and still names a leader."""
+    with Node(1, leader_id=0) as cut_off, Node(2, is_complete=False) as unaware, Node(3) as good:
+        result = backup([NOWHERE, cut_off, unaware, good], file)
+    assert (result.exit_code, result.stderr, contents(file.parent)) == (0, "", [good.backup])
+    assert cut_off.calls(pb.BackupRequest) == []
+
+
+def test_without_a_leader_the_newest_data_is_saved_and_every_previous_file_is_kept(file: Path):
+    with Node(1, leader_id=0, index=5) as behind, Node(2, leader_id=0, index=9) as ahead:
+        kept = []
+        for _ in range(3):
+            os.utime(file, (0, 0))
+            result = backup([behind, ahead], file, "-o", "json")
+            assert result.exit_code == 0
+            kept.append(Path(json.loads(result.stdout)["kept"]))
+            assert "may lack the cluster's latest changes" in result.stderr
+            assert f"kept as {kept[-1]}" in result.stderr
+    assert kept[0].name == "lockd.backup.kept-19700101T000000Z"
+    assert [each.read_bytes() for each in (*kept, file)] == [b"yesterday", *[ahead.backup] * 3]
+
+
+def test_the_previous_file_is_kept_where_there_are_no_hard_links(file: Path, monkeypatch: pytest.MonkeyPatch):
+    def unsupported(*_: object) -> None:
+        raise PermissionError
+
+    monkeypatch.setattr(os, "link", unsupported)
+    with Node(leader_id=0) as node:
+        assert backup([node], file).exit_code == 0
+    assert contents(file.parent) == [node.backup, b"yesterday"]
+
+
+def test_an_incomplete_backup_on_stdout_comes_with_a_warning():
+    with Node(leader_id=0) as node:
+        result = backup([node], "-")
+    assert (result.exit_code, result.stdout_bytes) == (0, node.backup)
+    assert "warning: no node reached a leader" in result.stderr
+
+
+def test_a_healthy_nodes_refusal_is_not_hidden_by_an_incomplete_backup(node: Node, file: Path):
+    node.before.append(Fail(grpc.StatusCode.RESOURCE_EXHAUSTED, "LIMIT_REACHED", "two backups are running"))
+    with Node(2, leader_id=0) as cut_off:
+        result = backup([cut_off, node], file)
+    assert (result.exit_code, contents(file.parent)) == (69, [b"yesterday"])
+    assert "two backups are running" in result.stderr
+
+
+@pytest.mark.parametrize("steps", ["before_status", "before"])
+def test_a_node_that_hangs_is_passed_over(node: Node, file: Path, steps: str):
+    getattr(node, steps).append(node.hang)
+    with Node(2) as good:
+        result = backup([node, good], file, "--timeout", str(stretched(0.5)))
+    assert (result.exit_code, file.read_bytes()) == (0, good.backup)
+
+
+@pytest.mark.parametrize(("steps", "code"), [("before_status", 69), ("before", 69), ("after", 70)])
+def test_the_timeout_ends_every_wait_and_the_previous_file_stays(node: Node, file: Path, steps: str, code: int):
+    getattr(node, steps).append(node.hang)
+    result = backup([node], file, "--timeout", str(stretched(0.3)))
+    assert (result.exit_code, contents(file.parent)) == (code, [b"yesterday"])
+    assert "no answer" in result.stderr
+
+
+@pytest.mark.parametrize(("parts", "why"), [([0, 1], "cut short"), ([0, 1, 1, 2], "checksum"), ([], "empty")])
+def test_a_backup_that_arrives_damaged_replaces_nothing(node: Node, file: Path, parts: list[int], why: str):
+    node.parts = [node.parts[each] for each in parts]
+    result = backup([node], file)
+    assert (result.exit_code, why in result.stderr, contents(file.parent)) == (70, True, [b"yesterday"])
+
+
+# ---- where it goes
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_symbolic_links_are_followed_and_stay(node: Node, file: Path, exists: bool):
+    if not exists:
+        file.unlink()
+    links = file.parent / "links"
+    links.mkdir()
+    (links / "inner").symlink_to(f"../{file.name}")
+    (links / "outer").symlink_to("inner")
+    assert backup([node], links / "outer").exit_code == 0
+    assert [each.is_symlink() for each in links.iterdir()] == [True, True]
+    assert (file.read_bytes(), stat.S_IMODE(file.stat().st_mode)) == (node.backup, 0o600)
+
+
+def test_a_name_of_the_greatest_length_works(tmp_path: Path):
+    file = tmp_path / ("é" * 127)
+    file.write_bytes(b"yesterday")
+    with Node(leader_id=0) as node:
+        assert backup([node], file).exit_code == 0
+    assert contents(tmp_path) == [node.backup, b"yesterday"]
+
+
+def test_a_named_pipe_gets_the_backup_and_stays_a_pipe(node: Node, tmp_path: Path):
+    pipe = tmp_path / "pipe"
+    os.mkfifo(pipe)
+    result = backup([node], pipe, "--timeout", "0.1")
+    assert (result.exit_code, "no program opened this pipe for reading" in result.stderr) == (74, True)
+    with ThreadPoolExecutor() as pool:
+        received = pool.submit(pipe.read_bytes)
+        result = backup([node], pipe, "-o", "json")
+        assert received.result(WITHIN_S) == node.backup
+    assert (json.loads(result.stdout)["bytes"], pipe.is_fifo()) == (len(node.backup), True)
+
+
+def test_a_device_is_written_to_and_its_errors_are_reported(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(os, "replace", None)  # A regression must not replace the devices of whoever runs this as root.
+    for device, code in (("null", 0), ("full", 74)):
+        (tmp_path / device).symlink_to(f"/dev/{device}")
+        result = backup([node], tmp_path / device)
+        assert (result.exit_code, (tmp_path / device).is_char_device()) == (code, True)
+    assert "full cannot be written: No space left on device" in result.stderr
+
+
+def test_a_terminal_is_refused(node: Node):
+    ours, theirs = os.openpty()
+    with open(ours, "rb"), open(theirs, "rb"):
+        assert backup([node], os.ttyname(theirs)).exit_code == 64
+
+
+@pytest.mark.parametrize(("name", "why"), [("", "Is a directory"), ("missing/", "No such file"), ("loop", "Too many")])
+def test_a_name_that_leads_to_no_file_is_refused_before_a_node_is_asked(
+    node: Node, tmp_path: Path, name: str, why: str
+):
+    (tmp_path / "loop").symlink_to("loop")
+    result = backup([node], f"{tmp_path}/{name}")
+    assert (result.exit_code, why in result.stderr, node.seen) == (74, True, [])
+
+
+def test_a_descriptor_is_written_to_at_its_position(node: Node, file: Path):
+    with file.open("ab") as appending:
+        assert backup([node], f"/dev/fd/{appending.fileno()}").exit_code == 0
+    assert file.read_bytes() == b"yesterday" + node.backup
+
+
+def test_a_link_to_stdout_gets_the_backup_and_no_summary(node: Node, file: Path):
+    link = file.with_name("stdout")
+    link.symlink_to("/dev/stdout")
+    with file.open("wb") as redirected, Process(node, "backup", str(link), stdout=redirected) as process:
+        assert process.end() == (0, "", "")
+    assert (file.read_bytes(), link.is_symlink()) == (node.backup, True)
+
+
+# ---- what restore reads
+
+
+def restore_from_stdin(data: bytes, *options: str) -> Result:
+    return CliRunner().invoke(main, ["restore", "-", *options], input=data, catch_exceptions=False)
+
+
+def test_restore_reads_standard_input(tmp_path: Path):
+    assert restore_from_stdin(SAMPLE, "--data-dir", str(tmp_path / "data")).exit_code == 0
+    assert (tmp_path / "data" / "store").is_dir()
+    command = [sys.executable, "-m", "lockd", "restore", "--check", "-"]
+    piped = subprocess.run(command, input=SAMPLE, capture_output=True, check=True)
+    assert piped.stdout.startswith(b"standard input is whole: 11 locks")
+
+
+@pytest.mark.parametrize(
+    ("data", "why"),
+    [
+        pytest.param(b"", "it is empty", id="empty"),
+        pytest.param(gzip.compress(SAMPLE), "decompress it", id="compressed"),
+        pytest.param(SAMPLE[:-1], "is cut short", id="cut"),
+        pytest.param(b"lockd backup 1\n" + b"[" * 100_000 + b"\n", "second line", id="nested"),
+        pytest.param(b"lockd backup 1\n\xff\xfe\xfd\n", "second line", id="binary"),
+        pytest.param(b"".join(with_head(machine="4")), "second line", id="wrong type"),
+        pytest.param(b"".join(with_head(taken_unix_ms=None)), "second line", id="null"),
+    ],
+)
+def test_restore_refuses_other_input_with_the_reason(data: bytes, why: str):
+    result = restore_from_stdin(data, "--check")
+    assert (result.exit_code, why in result.stderr) == (65, True)
+    assert result.stderr.startswith("lockd: standard input ")
+
+
+class Measured(io.BytesIO):
+    """A file that records its longest read."""
+
+    longest = 0
+
+    def read(self, size: int | None = -1) -> bytes:
+        data = super().read(size)
+        self.longest = max(self.longest, len(data))
+        return data
+
+
+@pytest.mark.parametrize(
+    ("start", "read_at_most"),
+    [(b"", 100), (b"lockd backup 1\n", 2**21), (with_head()[0], 2**24)],
+    ids=["no first line", "no second line", "no last line"],
+)
+def test_a_large_file_that_is_no_backup_is_never_loaded(start: bytes, read_at_most: int):
+    file = Measured(start + bytes(2**23))
+    with pytest.raises(BadBackup):
+        read_file(file)
+    assert (file.tell() <= read_at_most, file.longest <= 2**20) == (True, True)
+
+
+def test_unknown_fields_of_the_header_are_ignored():
+    assert read(b"".join(with_head(from_a_later_version=[1]))).head.locks == 11
