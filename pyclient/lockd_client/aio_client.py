@@ -46,33 +46,20 @@ LINGER_S = 1.0  # how long close() waits for what is still to be told to a node
 
 
 class AsyncLockdClient(_Administration):
-    """Calls to a lockd cluster. The threads of a process may share a client that blocks, and a forked child may go on
-    using it. One for asyncio belongs to the event loop of its first call, and a child makes one of its own.
+    """The client for asyncio, which connects to a lockd cluster.
 
-    Endpoints: `host` and `port`, or `endpoints` (each `host`, `host:port` or `[v6]:port`), else the environment's
-    LOCKD_ENDPOINTS (comma separated), else 127.0.0.1:2080. They are tried in turn, beginning with the last that
-    answered, until `timeout` seconds have passed; where the cluster says who leads, the client goes there. HTTP proxies
-    are not used.
+    The client connects on its first call. It prefers the leader, fails over between nodes, and does not use HTTP
+    proxies. Close it when you are done, or use it as a context manager. A call that is interrupted or cancelled is
+    abandoned, so a lock that it was waiting for is not acquired.
 
-    Who the client is: `token`, or `token_file` with the token in it; `cert` and `key`, files in PEM. Whom it believes:
-    `cacert`, a file with one or more certificates in PEM; with it connections are encrypted (TLS), without it they are
-    not, and a token goes to loopback alone unless `insecure` says otherwise. Each is taken from the argument, else from
-    LOCKD_TOKEN, LOCKD_TOKEN_FILE, LOCKD_CERT, LOCKD_KEY, LOCKD_CACERT and LOCKD_INSECURE=1, else, as endpoints too,
-    from ~/.config/lockd/client.toml (LOCKD_CONFIG names another file). Files that change are read again within
-    seconds, and the client goes over to what is in them without failing a call.
+    Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. Create a new
+    client after a fork: the parent keeps its locks, and the child sees them as lost.
 
-    Close it, or use it with `async with`: what it holds of connections and work in the background stays until then, or
-    until the interpreter exits.
+    Omitted arguments are read from the environment (`LOCKD_ENDPOINTS`, `LOCKD_TOKEN` and so on), and then from
+    ``~/.config/lockd/client.toml``. Token and certificate files are reloaded when they change.
 
-    A call that is interrupted, or cancelled, is given up: a lock that it waits for is not taken.
-
-    Forks: what the parent holds is lost in the child (LockLost) and not touched by it. Where a client that blocks is in
-    use, a fork waits up to a second for calls in flight, and then breaks their connections. Import lockd_client before
-    grpc: what makes gRPC survive a fork is read when grpc is loaded.
-
-    Besides what is named at each call, all of them raise Unavailable, OutcomeUnknown (only those that change
-    something), InvalidArgument, LimitReached, PermissionDenied, Unauthenticated, CallFailed and ClientClosed; all are
-    LockdErrors.
+    Any call to the cluster can raise `Unavailable`, `InvalidArgument`, `LimitReached`, `PermissionDenied`,
+    `Unauthenticated`, `CallFailed` or `ClientClosed`. A call that changes something can also raise `OutcomeUnknown`.
     """
 
     def __init__(
@@ -89,10 +76,24 @@ class AsyncLockdClient(_Administration):
         key: str | Path | None = None,
         insecure: bool = False,
     ) -> None:
-        """timeout: seconds for one call with all its attempts, more than 0; of a call that may wait, without a word
-        from a node. Connects when the first call is made.
+        """The constructor only checks and stores the settings.
 
-        Raises InvalidArgument.
+        Args:
+            host: The host of a single node, as an alternative to `endpoints`.
+            port: The port of that node. The default is 2080.
+            endpoints: The addresses of the nodes, each as `host`, `host:port` or `[ipv6]:port`. The default is
+                `127.0.0.1:2080`.
+            timeout: The time limit for one call in seconds, including retries. A call that waits for a lock fails only
+                if no node responds for this long.
+            token: The access token.
+            token_file: A file that contains the access token.
+            cacert: A file with the trusted CA certificates (PEM). It enables TLS.
+            cert: The client certificate file (PEM).
+            key: The private key file of the client certificate (PEM).
+            insecure: Allow sending the access token to other hosts without TLS.
+
+        Raises:
+            InvalidArgument: An argument or a setting is invalid.
         """
         self._timeout = checked_timeout(timeout)
         given = Given(
@@ -115,28 +116,38 @@ class AsyncLockdClient(_Administration):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """host:port of each node that this client knows."""
+        """The address of each node that this client knows, with its port."""
         return self._endpoints
 
     # ---- lockapi.Locking: the Go lockd's three calls
 
     async def Lock(self, name: str) -> bool:
-        """Takes the lock, or answers False if it is held. It is held until somebody calls Unlock with its name.
+        """Try once to acquire a lock without a TTL, as the Go lockd does, and return whether it was acquired.
 
-        The call carries no request id. So it is repeated only if it certainly was not carried out; if nobody knows, it
-        raises OutcomeUnknown. Prefer lock().
+        The lock is held until someone calls `Unlock()`. The call has no request id, so it raises `OutcomeUnknown`
+        instead of retrying if it may have taken effect. Prefer `lock()` in new code.
+
+        Args:
+            name: The name of the lock.
         """
         return await self._transport.ask(calls.by_name(methods.LOCK_BY_NAME, name))
 
     async def Unlock(self, name: str) -> bool:
-        """Releases a lock that was taken with Lock. False if it was not held, or was taken in another way.
+        """Release a lock that was acquired with `Lock()`, and return whether it was released.
 
-        The call carries no request id, as Lock.
+        Locks that were acquired in any other way are not released. Like `Lock()`, the call has no request id.
+
+        Args:
+            name: The name of the lock.
         """
         return await self._transport.ask(calls.by_name(methods.UNLOCK_BY_NAME, name))
 
     async def IsLocked(self, name: str) -> bool:
-        """Whether anybody holds the lock."""
+        """Return whether anyone holds the lock, as the Go lockd does.
+
+        Args:
+            name: The name of the lock.
+        """
         return await self._transport.ask(calls.is_locked_by_name(name))
 
     # ---- locks that are looked after
@@ -157,19 +168,28 @@ class AsyncLockdClient(_Administration):
         progress_within: float | None = None,
         session: aio_locks.AsyncSession | None = None,
     ) -> aio_locks.AsyncLock:
-        """A lock to be used with `with`, or acquire() and release(). Nothing is sent yet.
+        """Create a lock object. Acquire it with `async with`, or by calling its `acquire()` method.
 
-        name: 1 to 512 bytes of UTF-8 without control characters. ttl: seconds that the hold lives without renewal, at
-        least 2 and at most 86400 by default; 0: until it is released, whatever becomes of this process. shared: many
-        may hold it shared, or one exclusively. wait: seconds that `with` waits, None: as long as it takes. auto_renew:
-        False where the lock is to end by itself after `ttl`. owner (at most 256 bytes, default user@host:pid), reason
-        (512 bytes) and metadata (4096 bytes, keys and values together) are for people. lock_delay: seconds, at most 60,
-        for which nobody else gets the lock after its lease ended or it was broken. reentrant: the task that holds it
-        may acquire it again, by any such object of this client with the same ttl; it is then held in the client's own
-        session. progress_within: seconds; it is renewed only while the work calls the lock's progress() at least so
-        often. session: held as long as that session, and `ttl` is not used.
+        Args:
+            name: The name of the lock, 1 to 512 bytes of UTF-8 without control characters.
+            ttl: How many seconds the lock lasts without renewal. By default, nodes accept 2 to 86400. With 0, the lock
+                is held until it is released, even if this process dies.
+            shared: Take a shared (read) lock instead of an exclusive one.
+            wait: How many seconds `async with` waits before it raises `LockTimeout`. None waits indefinitely, and 0
+                does not wait. `acquire()` has its own timeout.
+            auto_renew: Renew the lock in the background. If False, the lock expires after `ttl`.
+            owner: A label for the holder that others can see, up to 256 bytes. The default is `user@host:pid`.
+            reason: Why the lock is held, for others to see, up to 512 bytes.
+            metadata: Strings to store with the hold, up to 4096 bytes of keys and values in total.
+            lock_delay: How many seconds others must wait after the lock expires or is broken, up to 60.
+            reentrant: Let the task that holds the lock acquire it again, through any re-entrant lock object of this
+                client with the same `ttl`. The lock is held in a session that the client manages. If its object is
+                garbage-collected, it is released one TTL later.
+            progress_within: Stop renewing the lock if its `progress()` method is not called for this many seconds.
+            session: Hold the lock in this session. The session's lease applies, and `ttl` is ignored.
 
-        Raises InvalidArgument.
+        Raises:
+            InvalidArgument: An argument is invalid.
         """
         wants = Wants(
             names=((name, shared),),
@@ -196,10 +216,24 @@ class AsyncLockdClient(_Administration):
         progress_within: float | None = None,
         session: aio_locks.AsyncSession | None = None,
     ) -> aio_locks.AsyncLock:
-        """A set of 1 to 64 locks, granted whole or not at all, with one token; it cannot be in a deadlock with itself
-        in another order. names: each a name, or a pair of a name and whether it is to be shared. The rest as in lock().
+        """Create a lock object for a set of locks that are granted together, with one fencing token.
 
-        Raises InvalidArgument.
+        The set holds nothing while it waits, so two sets cannot deadlock, whatever the order of their names.
+
+        Args:
+            names: Up to 64 locks. Each is a name, or a `(name, shared)` pair.
+            ttl: How many seconds the locks last without renewal.
+            wait: How many seconds `async with` waits. None waits indefinitely.
+            auto_renew: Renew the locks in the background.
+            owner: A label for the holder.
+            reason: Why the locks are held.
+            metadata: Strings to store with the hold.
+            lock_delay: How many seconds others must wait after the hold expires or is broken.
+            progress_within: Stop renewing if `progress()` is not called for this many seconds.
+            session: Hold the locks in this session.
+
+        Raises:
+            InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
         """
         wants = Wants(
             names=calls.names_of(names),
@@ -214,13 +248,19 @@ class AsyncLockdClient(_Administration):
     def synchronized(
         self, name: str | Callable[..., str], ttl: float = 30, **options: Unpack[LockOptions]
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[None, None, T]]]:
-        """A decorator: each call of the function runs with the lock held.
+        """Return a decorator that holds a lock during each call of a function.
 
-        name: of the lock, or a function of the call's arguments that answers it. ttl and options as in lock(). Each
-        call raises what a `with` raises: LockTimeout where it was not acquired within `wait`, and then the function
-        does not run; LockLost where the lock was lost before the function ended.
+        The decorated function raises `LockTimeout`, without running, if the lock is not acquired within `wait`. It
+        raises `LockLost` if the lock was lost before the function returned.
 
-        Raises InvalidArgument, for functions that would run on without the lock, as generators do, too.
+        Args:
+            name: The name of the lock, or a function that computes it from the arguments of the call.
+            ttl: How many seconds the lock lasts without renewal.
+            **options: Any keyword argument of `lock()` except `session`.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the function would run after the lock is released, as a
+                generator does.
         """
         if isinstance(name, str):
             self.lock(name, ttl, **options)
@@ -242,28 +282,44 @@ class AsyncLockdClient(_Administration):
     def elect(
         self, name: str, value: str = "", ttl: float = 30, **options: Unpack[ElectionOptions]
     ) -> aio_locks.AsyncLock:
-        """A candidacy: who holds this lock leads until it is released or lost, and `value` is what leader() tells the
-        others of it, such as an address. Candidates wait in line. ttl and options as in lock(); value: at most
-        4091 bytes.
+        """Create a lock object for a leader election. Whoever holds it is the leader, and other candidates queue.
 
-        A leader that was paused may act late: let what it writes to refuse tokens below the highest it saw.
+        A leader that was paused can act after it has been replaced. Use the lock's fencing token to reject its writes.
+
+        Args:
+            name: The name of the election, which is also the name of the lock.
+            value: A string that `leader()` reports to others, such as an address, up to 4091 bytes.
+            ttl: How many seconds the leadership lasts without renewal.
+            **options: `wait`, `auto_renew`, `owner`, `reason`, `lock_delay` or `progress_within`, as for `lock()`.
         """
         return self.lock(name, ttl, metadata={VALUE: value}, **options)
 
     async def leader(self, name: str) -> Leader | None:
-        """Who leads now; None if nobody does."""
+        """Return the current leader of an election, or None if there is none.
+
+        Args:
+            name: The name of the election.
+        """
         return leader_in(await self._transport.ask(calls.get(name, 1)))
 
     def observe(self, name: str) -> AsyncIterator[Leader | None]:
-        """Gives who leads now, and again each time that changes; None if nobody leads. It never ends. A leader that
-        led for a moment may be left out.
+        """Yield the current leader, and then each new one, indefinitely.
+
+        It yields None when there is no leader, and may skip a leader that led only briefly.
+
+        Args:
+            name: The name of the election.
         """
         return aio_feeds.observe(self, name)
 
     async def open_session(self, ttl: float = 30, owner: str | None = None) -> aio_locks.AsyncSession:
-        """A lease that many locks can share, kept alive in the background until it is closed or lost.
+        """Open a session, which is a lease that many locks can share.
 
-        ttl: seconds that it lives without being kept alive, bounds as in lock(). owner: default user@host:pid.
+        The session is renewed in the background until it is closed or lost.
+
+        Args:
+            ttl: How many seconds the session lasts without renewal. By default, nodes accept 2 to 86400.
+            owner: A label for the session. The default is `user@host:pid`.
         """
         session = aio_locks.AsyncSession(self._transport, ttl, owner)
         await self._transport.run(session.hold.open())
@@ -283,12 +339,23 @@ class AsyncLockdClient(_Administration):
         lock_delay: float = 0,
         request: RequestId | None = None,
     ) -> LockAnswer:
-        """Takes the lock, or says at once who holds it. Test `answer.acquired`. Nothing renews it: see renew().
+        """Try once to acquire a lock, and return an answer that is true if it was acquired.
 
-        name, ttl, shared, owner, reason, metadata and lock_delay as in lock(). request: that of an OutcomeUnknown, to
-        learn what became of that call; all else must be as it was then.
+        The lock is not renewed automatically. Use `renew()` and `unlock()` with the answer's token.
 
-        Raises RequestTooOld where `request` is no longer answered.
+        Args:
+            name: The name of the lock.
+            ttl: How many seconds the lock lasts without renewal. With 0, it is held until it is released.
+            shared: Take a shared lock instead of an exclusive one.
+            owner: A label for the holder. The default is `user@host:pid`.
+            reason: Why the lock is held.
+            metadata: Strings to store with the hold.
+            lock_delay: How many seconds others must wait after the lock expires or is broken.
+            request: The `request` of an `OutcomeUnknown` error, to find out what happened to that call. All other
+                arguments must be the same as they were.
+
+        Raises:
+            RequestTooOld: The cluster no longer remembers `request`.
         """
         wants = Wants(
             names=((name, shared),), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
@@ -296,72 +363,122 @@ class AsyncLockdClient(_Administration):
         return await self._transport.run(taken_at_once(wants, self._agents.label(), request))
 
     async def unlock(self, token: int, *, name: str = "", request: RequestId | None = None) -> UnlockAnswer:
-        """Releases the hold with this token. Releasing what is not held changes nothing.
+        """Release a hold, and return an answer that is true if it was released.
 
-        name: where given, the token must be this lock's, and the answer names who holds it otherwise. request: as
-        in try_lock.
+        Args:
+            token: The fencing token of the hold. If there is no such hold, nothing changes.
+            name: If given, the token must belong to this lock. Otherwise the answer lists the lock's holders.
+            request: The `request` of an `OutcomeUnknown` error, to find out what happened to that call. All other
+                arguments must be the same as they were.
 
-        Raises RequestTooOld where `request` is no longer answered.
+        Raises:
+            RequestTooOld: The cluster no longer remembers `request`.
         """
         return await self._transport.ask(calls.unlock(token, name=name, request=request))
 
     async def break_hold(self, token: int, *, reason: str, owner: str | None = None) -> UnlockAnswer:
-        """Frees a hold whoever has it, however often it was acquired; its lock delay begins. Needs the admin role.
+        """Release anyone's hold by force, which starts its lock delay. This requires the admin role.
 
-        reason, and owner (default user@host:pid), are what watchers read.
+        Args:
+            token: The fencing token of the hold.
+            reason: Why the hold is being broken. Watchers see it.
+            owner: A label for whoever breaks the hold. The default is `user@host:pid`.
         """
         label = calls.default_owner() if owner is None else owner
         return await self._transport.ask(calls.unlock(token, force=True, reason=reason, owner=label))
 
     async def renew(self, token: int, ttl: float) -> RenewAnswer:
-        """Lets the hold live `ttl` seconds from now, or as long as before if that is longer. ttl: bounds as in lock().
+        """Extend a lease, and return an answer that is true if it was renewed.
 
-        It may be called again after OutcomeUnknown. Raises CallFailed with the reason NO_LEASE for a hold without a
-        ttl, IN_SESSION for one in a session.
+        It is safe to call this again after `OutcomeUnknown`.
+
+        Args:
+            token: The fencing token of the hold.
+            ttl: How many seconds from now the lease should last. A lease is never shortened.
+
+        Raises:
+            CallFailed: The hold has no TTL (reason `NO_LEASE`) or belongs to a session (`IN_SESSION`).
         """
         return await self._transport.ask(calls.renew(token, ttl))
 
     async def cancel(self, request: RequestId) -> None:
-        """Undoes a Lock by its request id, whether it waits, was granted or has not arrived yet. Afterwards it holds
-        nothing and never will. Raises RequestTooOld if it was answered long ago.
+        """Undo a lock request, whether it is waiting, has been granted or has not yet arrived.
+
+        Args:
+            request: The id of the request, for example from an `OutcomeUnknown` error.
+
+        Raises:
+            RequestTooOld: The cluster no longer remembers `request`.
         """
         await self._transport.ask(cancel(request))
 
     async def is_locked(self, name: str) -> bool:
-        """Whether anybody holds the lock now."""
+        """Return whether anyone holds the lock.
+
+        Args:
+            name: The name of the lock.
+        """
         return await self._transport.ask(calls.is_locked(name))
 
     async def holders(self, name: str) -> tuple[Holder, ...]:
-        """Who holds the lock now."""
+        """Return the current holders of the lock.
+
+        Args:
+            name: The name of the lock.
+        """
         return await self._transport.ask(calls.holders(name))
 
     async def get(self, name: str, *, limit: int = 100) -> LockInfo:
-        """Who holds the lock now, and who waits for it: at most `limit` (1 to 1000) of each."""
+        """Return the holders and waiters of a lock.
+
+        Args:
+            name: The name of the lock.
+            limit: The maximum number of holders, and of waiters, to return (1 to 1000).
+        """
         return await self._transport.ask(calls.get(name, limit))
 
     async def explain(self, name: str) -> Explanation:
-        """Why the lock is not free: its holders and waiters, and what its holders wait for themselves. For people who
-        ask why nothing goes on: it looks through what is waited for in the whole cluster.
+        """Return why a lock is not free, including the locks that its holders are waiting for.
+
+        This searches the waits of the whole cluster, so use it for diagnosis and not in a hot path.
+
+        Args:
+            name: The name of the lock.
         """
         return await self._transport.run(explaining.explain(name))
 
     async def history(
         self, name: str = "", *, prefix: str = "", limit: int = 100, since: float = 0, until: float = math.inf
     ) -> history.History:
-        """The last holds of the lock, or of all that begin with `prefix`: who, when, how long, and why they ended.
-        since, until: leaves out what ended before, or began after, as time.time(). Raises InvalidArgument.
+        """Return the recent holds of a lock, with their owners, times and the reasons why they ended.
+
+        Args:
+            name: The name of the lock.
+            prefix: Include all locks whose names begin with this, instead of one named lock.
+            limit: The maximum number of entries to return.
+            since: Omit entries that ended before this Unix time.
+            until: Omit entries that began after this Unix time.
         """
         return await self._transport.run(history.read(name, prefix, limit, since, until))
 
     async def check_token(self, name: str, token: int) -> TokenCheck:
-        """Whether the lock is held now with this token."""
+        """Return an answer that is true if the lock is currently held with this fencing token.
+
+        Args:
+            name: The name of the lock.
+            token: The fencing token to check.
+        """
         return await self._transport.ask(calls.check_token(name, token))
 
     async def list(self, prefix: str = "", owner: str = "", *, mode: Mode | None = None) -> AsyncIterator[Holder]:
-        """Every hold whose name begins with `prefix`, whose owner is `owner` (empty: any) and whose mode is `mode`
-        (None: any), in name order.
+        """Yield the current holds, sorted by name.
 
-        They are read in pages while you iterate. Each page shows one moment, but not all pages the same one.
+        Holds are fetched in pages as you iterate. Each page is consistent, but locks can change between pages.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+            owner: Include only this owner. By default, all owners are included.
+            mode: Include only this mode. By default, both modes are included.
         """
         after = ""
         while True:
@@ -373,7 +490,13 @@ class AsyncLockdClient(_Administration):
             after = page.next
 
     async def waiters(self, prefix: str = "", owner: str = "", *, mode: Mode | None = None) -> AsyncIterator[Waiter]:
-        """Every waiter. The arguments are those of list(). Waiters for one name come in the order of their turns."""
+        """Yield the current waiters. The waiters for each lock are in queue order.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+            owner: Include only this owner. By default, all owners are included.
+            mode: Include only this mode. By default, both modes are included.
+        """
         after = ""
         while True:
             page = await self._transport.ask(calls.page(prefix, after, owner=owner, mode=mode, waiters=True))
@@ -384,9 +507,10 @@ class AsyncLockdClient(_Administration):
             after = page.next
 
     async def status(self, endpoint: str | None = None) -> Status:
-        """A node's own view of itself and its cluster, read locally.
+        """Return one node's view of itself and the cluster.
 
-        endpoint: ask this node, once; default: the one that this client is connected to.
+        Args:
+            endpoint: The node to ask, without retries. By default, the client asks the node it is connected to.
         """
         if endpoint is not None:
             endpoint = parse_endpoint(endpoint)
@@ -394,11 +518,17 @@ class AsyncLockdClient(_Administration):
         return await self._transport.ask(calls.status(endpoint or ""))
 
     def watch(self, prefix: str = "", from_revision: int = 0) -> AsyncIterator[Event]:
-        """Gives each event of locks whose names begin with `prefix`, from a revision on (0: from now on). It never ends
-        by itself: if a connection or a node fails, it goes on by another, and leaves out and repeats nothing. It fails
-        once no node could be reached for the client's timeout.
+        """Yield lock events as they happen, indefinitely.
 
-        Raises Compacted if the events from that revision on are no longer kept.
+        If a connection or a node fails, the watch resumes on another node without gaps or duplicates. It fails if no
+        node can be reached within the client's timeout.
+
+        Args:
+            prefix: Include only locks whose names begin with this.
+            from_revision: The revision of the first event to yield. With 0, the watch starts now.
+
+        Raises:
+            Compacted: The node no longer has the events from that revision.
         """
         with calls.arguments():
             watching = Watching(prefix, from_revision, Route(self._endpoints, random.random), self._timeout, now())
@@ -408,10 +538,10 @@ class AsyncLockdClient(_Administration):
     # ---- the end
 
     async def close(self) -> None:
-        """Stops the background work and closes the connections. Holds stay until they are released or their lease
-        ends; what is held re-entrantly is freed, with the client's own sessions. Waits up to a second for what is still
-        to be told to a node; interrupted or cancelled, it does not wait. Calls in other tasks raise ClientClosed. May
-        be called twice.
+        """Stop renewing locks and close the connections. It is safe to call this twice.
+
+        Re-entrant locks are released. Other locks stay held until they are released or expire. The client waits up to a
+        second for pending messages to be sent. Calls in other tasks raise `ClientClosed`.
         """
         try:
             self._sessions.close()

@@ -66,13 +66,19 @@ class _Loss:
 
 
 class AsyncLock(_Lock):
-    """A lock, or a set of locks that is taken whole; made by AsyncLockdClient.lock() and lock_all().
+    """A lock or a set of locks, created by `AsyncLockdClient.lock()` or `lock_all()`.
+
+    Entering the `async with` block acquires the lock, or raises `LockTimeout` after `wait` seconds. Leaving it releases
+    the lock, and raises `LockLost` if the lock was lost and the block raised nothing itself::
 
         async with client.lock("nightly-report", ttl=30) as lock:
             ...
-            lock.check()  # raises LockLost if it is not held any more
+            lock.check()  # raises LockLost if the lock has been lost
 
-    All else as locks.Lock says, with tasks for threads.
+    The object can be reused, and tasks that share it take turns. The lock is renewed in the background after a third of
+    its TTL, but only while the object exists, so keep a reference to it. If no renewal succeeds in time, the client
+    considers the lock lost, sets `lost` and runs the `on_lost()` callbacks. Renewal runs on the event loop, so do not
+    block the loop.
     """
 
     def __init__(
@@ -102,7 +108,7 @@ class AsyncLock(_Lock):
         self._taken_by = ""  # who holds the lock, or is about to
         self._turn: asyncio.Lock | None = None  # held by that one; made when a second task comes
         self.in_session: AsyncSession | None = None
-        """Kept, so that it is kept alive as long as this object is there."""
+        """The session of the lock, if any. This reference keeps the session alive."""
 
     def __del__(self) -> None:
         if hasattr(self, "_holding"):  # else its arguments were refused
@@ -110,20 +116,25 @@ class AsyncLock(_Lock):
 
     @cached_property
     def lost(self) -> asyncio.Event:
-        """Set when the lock is lost, cleared when it is acquired again."""
+        """An event that is set when the lock is lost, and cleared when it is acquired again."""
         return self._loss.event()
 
     # ---- taking and giving back
 
     async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """True where the lock was acquired.
+        """Acquire the lock, and return whether it was acquired.
 
-        blocking: False answers at once. timeout: how many seconds to wait for the lock; up to 2.5 more pass if no node
-        answers. -1 waits as long as it takes, but fails if no node answers for the client's timeout.
+        After `OutcomeUnknown` or cancellation, the client cancels the request in the background, so nothing stays held.
 
-        Raises DeadlockError if holders would wait for each other in a ring, LockLost if this task holds the lock
-        re-entrantly and it was lost, SessionLost, and what all calls raise. After OutcomeUnknown, and after the task
-        was cancelled, the client goes on in the background until a node has confirmed that nothing is held or waits.
+        Args:
+            blocking: Wait for the lock. If False, return immediately.
+            timeout: How many seconds to wait; the call can take 2.5 seconds longer if no node responds. With -1, wait
+                indefinitely, as long as some node responds within the client's timeout.
+
+        Raises:
+            DeadlockError: Waiting would cause a deadlock.
+            LockLost: This task held the lock re-entrantly and has lost it.
+            SessionLost: The lock's session has ended.
         """
         if not blocking and timeout != -1:
             raise InvalidArgument("a timeout needs blocking=True")
@@ -147,8 +158,14 @@ class AsyncLock(_Lock):
         return acquired
 
     async def release(self) -> None:
-        """Raises NotOwned if this object holds nothing, and LockLost if the lock was lost before. From the call on the
-        lock counts as not held, whatever this raises. If no node could be told, the client goes on trying.
+        """Release the lock.
+
+        The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
+        background.
+
+        Raises:
+            NotOwned: This object does not hold the lock.
+            LockLost: The lock was lost before it was released.
         """
         if not self._holding.is_taken:
             raise NotOwned
@@ -175,7 +192,7 @@ class AsyncLock(_Lock):
             error.add_note(f"while the lock was released: {type(failure).__name__}: {failure}")
 
     async def locked(self) -> bool:
-        """Asks the cluster whether anybody holds the lock, or any lock of the set."""
+        """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return await self._transport.run(self._holding.locked())
 
     # ---- turns
@@ -211,22 +228,25 @@ class AsyncLock(_Lock):
 
 
 class AsyncSession(_Session):
-    """A lease that many locks share, made by AsyncLockdClient.open_session(); kept alive in the background.
+    """A lease that many locks can share, created by `AsyncLockdClient.open_session()`.
 
-    Locks taken with session= are held as long as the session lives; when it is lost, all of them are.
+    The session is renewed in the background. Locks that are created with `session=` are lost if the session is. Use it
+    as a context manager, or call `close()`.
     """
 
     def __init__(self, transport: AioTransport, ttl: float, owner: str | None) -> None:
         loss = _Loss()
         self.lost = loss.event()
-        """An asyncio.Event: set when the session is lost."""
+        """An `asyncio.Event` that is set when the session is lost."""
         self._transport = transport
         self.hold = SessionHold(transport, ttl, owner, loss.set)
         weakref.finalize(self, self.hold.forsake).atexit = False
 
     async def close(self) -> None:
-        """Releases all that is held in the session. May be called twice. If it fails or is cancelled, the client tries
-        again in the background; in the worst case the session ends with its ttl.
+        """End the session and release all its locks. It is safe to call this twice.
+
+        If the call fails or is interrupted, the client keeps trying in the background. At worst, the session expires
+        after its TTL.
         """
         await self._transport.run(self.hold.close())
 

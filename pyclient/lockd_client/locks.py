@@ -61,20 +61,19 @@ class _LostEvent(threading.Event):
 
 
 class Lock(_Lock):
-    """A lock, or a set of locks that is taken whole; made by LockdClient.lock() and lock_all().
+    """A lock or a set of locks, created by `LockdClient.lock()` or `lock_all()`.
+
+    Entering the `with` block acquires the lock, or raises `LockTimeout` after `wait` seconds. Leaving it releases the
+    lock, and raises `LockLost` if the lock was lost and the block raised nothing itself::
 
         with client.lock("nightly-report", ttl=30) as lock:
             ...
-            lock.check()  # raises LockLost if it is not held any more
+            lock.check()  # raises LockLost if the lock has been lost
 
-    Re-usable: one hold at a time. Threads that share the object take turns; others, and other processes, queue at the
-    cluster in the order of their arrival. A `ttl` is how long the hold lives without renewal; it is renewed in the
-    background at a third of it, as long as this object is there: keep it. By its own clock the client calls the lock
-    lost when a renewal could not be had in time, even without a network: `lost` is set, callbacks run, check() and the
-    end of the `with` raise LockLost. A machine that is paused as a whole cannot know: let what the lock protects refuse
-    tokens below the highest it saw.
-
-    After a fork the child's lock is lost; the parent's hold is not touched.
+    The object can be reused, and threads that share it take turns. The lock is renewed in the background after a third
+    of its TTL, but only while the object exists, so keep a reference to it. If no renewal succeeds in time, the client
+    considers the lock lost, sets `lost` and runs the `on_lost()` callbacks. After a fork, the parent keeps the lock and
+    the child sees it as lost.
     """
 
     def __init__(
@@ -89,7 +88,7 @@ class Lock(_Lock):
         progress_within: float = math.inf,
     ) -> None:
         self.lost = _LostEvent()
-        """A threading.Event: set when the lock is lost, cleared when it is acquired again."""
+        """A `threading.Event` that is set when the lock is lost, and cleared when it is acquired again."""
         self._wait = seconds(wait, "wait")
         self._transport = transport
         self._agent = agent
@@ -106,19 +105,24 @@ class Lock(_Lock):
         self._turns = Turns()  # it is the turn of who holds the lock, or is about to
         self._process = os.getpid()
         self.in_session: Session | None = None
-        """Kept, so that it is kept alive as long as this object is there."""
+        """The session of the lock, if any. This reference keeps the session alive."""
 
     # ---- taking and giving back
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """True where the lock was acquired, as threading.Lock.acquire().
+        """Acquire the lock, and return whether it was acquired.
 
-        blocking: False answers at once. timeout: how many seconds to wait for the lock; up to 2.5 more pass if no node
-        answers. -1 waits as long as it takes, but fails if no node answers for the client's timeout.
+        After `OutcomeUnknown` or Ctrl-C, the client cancels the request in the background, so nothing stays held.
 
-        Raises DeadlockError if holders would wait for each other in a ring, LockLost if this thread holds the lock
-        re-entrantly and it was lost, SessionLost, and what all calls raise. After OutcomeUnknown, and after Ctrl-C, the
-        client goes on in the background until a node has confirmed that nothing is held.
+        Args:
+            blocking: Wait for the lock. If False, return immediately.
+            timeout: How many seconds to wait; the call can take 2.5 seconds longer if no node responds. With -1, wait
+                indefinitely, as long as some node responds within the client's timeout.
+
+        Raises:
+            DeadlockError: Waiting would cause a deadlock.
+            LockLost: This thread held the lock re-entrantly and has lost it.
+            SessionLost: The lock's session has ended.
         """
         if not blocking and timeout != -1:
             raise InvalidArgument("a timeout needs blocking=True")
@@ -132,8 +136,14 @@ class Lock(_Lock):
             raise
 
     def release(self) -> None:
-        """Raises NotOwned if this object holds nothing, and LockLost if the lock was lost before. From the call on the
-        lock counts as not held, whatever this raises. If no node could be told, the client goes on trying.
+        """Release the lock.
+
+        The object stops owning the lock even if this raises. If no node can be reached, the client keeps trying in the
+        background.
+
+        Raises:
+            NotOwned: This object does not hold the lock.
+            LockLost: The lock was lost before it was released.
         """
         with put_off:
             self._turns.refuse_inside()
@@ -170,7 +180,7 @@ class Lock(_Lock):
                 error.add_note(f"while the lock was released: {type(failure).__name__}: {failure}")
 
     def locked(self) -> bool:
-        """Asks the cluster whether anybody holds the lock, or any lock of the set."""
+        """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return self._transport.run(self._holding.locked())
 
     # ---- inside
@@ -217,22 +227,24 @@ class Lock(_Lock):
 
 
 class Session(_Session):
-    """A lease that many locks share, made by LockdClient.open_session(); kept alive in the background.
+    """A lease that many locks can share, created by `LockdClient.open_session()`.
 
-    Locks taken with session= are held as long as the session lives; when it is lost, all of them are. After a fork the
-    child's session is lost; the parent's is not touched.
+    The session is renewed in the background. Locks that are created with `session=` are lost if the session is. Use it
+    as a context manager, or call `close()`.
     """
 
     def __init__(self, transport: Transport, ttl: float, owner: str | None) -> None:
         self.lost = _LostEvent()
-        """A threading.Event: set when the session is lost."""
+        """A `threading.Event` that is set when the session is lost."""
         self._transport = transport
         self.hold = SessionHold(transport, ttl, owner, self.lost.tell)
         weakref.finalize(self, self.hold.forsake).atexit = False
 
     def close(self) -> None:
-        """Releases all that is held in the session. May be called twice. If it fails or is interrupted, the client
-        tries again in the background; in the worst case the session ends with its ttl.
+        """End the session and release all its locks. It is safe to call this twice.
+
+        If the call fails or is interrupted, the client keeps trying in the background. At worst, the session expires
+        after its TTL.
         """
         self._transport.run(self.hold.close())
 

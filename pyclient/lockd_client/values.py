@@ -12,6 +12,8 @@ PASSED = -math.inf  # the deadline of what is not held
 
 
 class Outcome(StrEnum):
+    """The result of a request. `UNSPECIFIED` stands for an outcome that only a newer node knows."""
+
     UNSPECIFIED = "UNSPECIFIED"  # a newer node's answer, for which this version has no name
     GRANTED = "GRANTED"
     HELD_BY_OTHER = "HELD_BY_OTHER"
@@ -27,17 +29,20 @@ class Outcome(StrEnum):
 
 
 class Mode(StrEnum):
+    """Whether a lock is held by one holder or shared among several."""
+
     EXCLUSIVE = "EXCLUSIVE"
     SHARED = "SHARED"
 
 
 class State(StrEnum):
-    """What a holder may believe of its hold, by its own clock alone.
+    """The state of a hold, judged by the client's own clock.
 
-    CONNECTED: its lease is renewed as it should be, and nobody else has the lock. SUSPENDED: less than a third of the
-    ttl is left, since no node answered a renewal, or the work reported no progress; nobody else has the lock yet, and
-    remaining() says for how long: begin nothing that takes longer. It may become CONNECTED again. LOST: the lease may
-    have ended, and another may hold the lock; it stays lost. Without renewals it is CONNECTED until it is LOST.
+    Attributes:
+        CONNECTED: The lock is held. A lock without automatic renewal stays in this state until it is lost.
+        SUSPENDED: The lock is still held, but less than a third of its TTL is left, because renewals failed or the work
+            reported no progress. Do not start work that takes longer than `remaining()`.
+        LOST: The lease may have expired, and someone else may hold the lock. This state is final.
     """
 
     CONNECTED = "CONNECTED"
@@ -47,11 +52,14 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RequestId:
-    """What makes a repeated call act once.
+    """An id that makes a repeated request take effect only once. Set either `id`, or `client` and `sequence`.
 
-    Either `id`, 1 to 64 bytes of the caller's choice; or `client` (16 bytes) and `sequence` (from 1), as the library
-    makes them. not_after_ms: on the cluster's clock; after it, an id without a record is refused. attempts: how often
-    the call went out; one more is higher than all of them.
+    Attributes:
+        id: Any 1 to 64 bytes.
+        not_after_ms: The cluster time after which the request is rejected, unless the cluster remembers it.
+        client: The 16 bytes that identify a client, in ids that the library generates.
+        sequence: The number of the request within that client, starting at 1.
+        attempts: How many times the request has been sent.
     """
 
     id: bytes = b""
@@ -63,10 +71,24 @@ class RequestId:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holder:
-    """One hold of one name. `age`, `ttl` and `lease_remaining` are seconds at the moment of the answer; a ttl of 0
-    means that it is held until it is unlocked. session_id 0: none. `count`: re-entrant acquisitions that were not
-    released yet. `names`: how many locks the grant spans. `identity`: who took it, as the cluster knows them; empty
-    where it asks nobody who they are.
+    """One hold on one lock. Durations are in seconds, as of the response.
+
+    Attributes:
+        name: The name of the lock.
+        token: The fencing token.
+        owner: The holder's label.
+        acquired_ms: When the lock was granted, on the cluster clock.
+        age: How long the lock has been held.
+        ttl: The length of the lease, or 0 if the lock is held until it is released.
+        lease_remaining: How long the lease lasts unless it is renewed.
+        reason: The reason that the holder gave.
+        metadata: The metadata that the holder gave.
+        mode: Whether the hold is exclusive or shared.
+        session_id: The session of the hold, or 0.
+        agent: The label of the thread or task that holds the lock.
+        count: The number of re-entrant acquisitions that have not been released.
+        names: The number of locks that were granted together, including this one.
+        identity: The authenticated caller, or an empty string if the cluster has no authentication.
     """
 
     name: str
@@ -88,8 +110,20 @@ class Holder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Waiter:
-    """One waiter for one name. position: how many wait for this name before it. `waited`: seconds. until_ms: on the
-    cluster's clock; 0: as long as its session, or its call, lives. `identity` as in Holder.
+    """A request that is waiting for a lock.
+
+    Attributes:
+        name: The name of the lock.
+        mode: The requested mode.
+        position: The number of waiters ahead of this one.
+        owner: The waiter's label.
+        session_id: The session of the request, or 0.
+        agent: The label of the waiting thread or task.
+        waited: How many seconds it has waited.
+        until_ms: When it will time out, on the cluster clock, or 0 if it has no time limit.
+        reason: The reason that the waiter gave.
+        metadata: The metadata that the waiter gave.
+        identity: The authenticated caller, or an empty string if the cluster has no authentication.
     """
 
     name: str
@@ -107,8 +141,16 @@ class Waiter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockInfo:
-    """One lock. holders and waiters are the first of them, waiters in the order of their turns; the counts are whole.
-    delayed_until_ms: the end of a lock delay on the cluster's clock, 0 where there is none.
+    """The holders and waiters of one lock.
+
+    Attributes:
+        name: The name of the lock.
+        holders: The holders, up to the requested limit.
+        waiters: The waiters in queue order, up to the requested limit.
+        holders_count: The total number of holders.
+        waiters_count: The total number of waiters.
+        delayed_until_ms: When the lock delay ends, on the cluster clock, or 0 if there is none.
+        clock_ms: The cluster clock at the time of the response.
     """
 
     name: str
@@ -122,8 +164,13 @@ class LockInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Leader:
-    """Who won an election. value: what they said of themselves. token: rises from leader to leader. `age`: seconds
-    since then, at the moment of the answer.
+    """The winner of an election.
+
+    Attributes:
+        value: The value that the leader passed to `elect()`.
+        token: The fencing token, which is higher than that of every earlier leader.
+        owner: The leader's label.
+        age: How many seconds it has been the leader.
     """
 
     value: str
@@ -134,7 +181,13 @@ class Leader:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WaitingHolder:
-    """Somebody holds a lock and waits for another: `waits` says for which, and since when; `lock` is that one."""
+    """A holder of one lock that is waiting for another.
+
+    Attributes:
+        holder: The hold that it has.
+        waits: Its request for the other lock.
+        lock: The other lock.
+    """
 
     holder: Holder
     waits: Waiter
@@ -143,9 +196,13 @@ class WaitingHolder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
-    """Why a lock is not free. chain: those of its holders that wait for other locks themselves, then the holders of
-    these that wait, and so on; waits of callers that name no agent are not found. is_whole: False where the search came
-    to its bound, or where this caller may not see all names. Each lock is of a moment of its own.
+    """The reason why a lock is not free. The locks in it are read one at a time, not as one snapshot.
+
+    Attributes:
+        lock: The lock that was asked about.
+        chain: Its holders that are waiting for other locks, then the waiting holders of those locks, and so on. Waits
+            without an agent are not included.
+        is_whole: False if the search reached its limit, or if the caller may not see all locks.
     """
 
     lock: LockInfo
@@ -155,7 +212,14 @@ class Explanation:
 
 @dataclass(frozen=True, slots=True)
 class CycleLink:
-    """In a cycle: this agent waits for this lock, and so for the next agent."""
+    """One wait in a deadlock. This agent waits for a lock that the next agent in the cycle blocks.
+
+    Attributes:
+        owner: The waiter's label.
+        session_id: The waiter's session, or 0.
+        agent: The label of the waiting thread or task.
+        name: The lock that it is waiting for.
+    """
 
     owner: str
     session_id: int
@@ -165,7 +229,12 @@ class CycleLink:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TokenCheck:
-    """True where the token is that of a present hold. `holders` says who holds the lock."""
+    """The result of `check_token()`, which is true if the token is current.
+
+    Attributes:
+        is_current: Whether the lock is held with the token.
+        holders: The current holders of the lock.
+    """
 
     is_current: bool
     holders: tuple[Holder, ...]
@@ -175,6 +244,8 @@ class TokenCheck:
 
 
 class EventKind(StrEnum):
+    """The kind of an event. `LEFT` means that a waiter left the queue without getting the lock."""
+
     UNSPECIFIED = "UNSPECIFIED"  # a newer node's, for which this version has no name
     GRANTED = "GRANTED"
     RELEASED = "RELEASED"
@@ -187,9 +258,20 @@ class EventKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
-    """What happened to locks. revision: one number over all events of the cluster, rising by one. wants: the names and
-    their modes. `by`: who broke a hold, by their own label, and `reason` why. by_identity: who that is, as the cluster
-    knows them; by_credential: by which token or certificate.
+    """A change to a lock or a set of locks.
+
+    Attributes:
+        revision: The cluster-wide sequence number of the event.
+        kind: What happened.
+        wants: The names of the locks, each with its mode.
+        clock_ms: When it happened, on the cluster clock.
+        token: The fencing token of the hold, or 0.
+        owner: The label of the holder or waiter.
+        session_id: The session of the holder or waiter, or 0.
+        reason: The holder's reason, why the hold was broken, or why the waiter left.
+        by: The label of whoever broke the hold.
+        by_identity: The authenticated identity of whoever broke the hold.
+        by_credential: The access token or certificate that they used.
     """
 
     revision: int
@@ -207,14 +289,23 @@ class Event:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockAnswer:
-    """True where the lock was acquired.
+    """The result of `try_lock()`, which is true if the lock was acquired.
 
-    `token` is the fencing token, 0 where not acquired. `deadline` is on this client's clock (`lockd_client.now()`) and
-    earlier than the lease's end by a margin for clocks that run at different rates: infinite for a hold without a ttl,
-    minus infinity where not acquired. `holders` says who holds the lock, at most 32, and `waiters` how many wait for
-    it. `waited` is how long the request waited, in seconds on the cluster's clock. delayed_until_ms: the end of a
-    lock delay on that clock. `cycle` with DEADLOCK: the ring that the wait would have closed, the request's own link
-    first. `count`: re-entrant acquisitions, this one included.
+    Attributes:
+        acquired: Whether the lock was acquired.
+        outcome: The outcome of the request.
+        token: The fencing token, or 0 if the lock was not acquired.
+        lease_remaining: How many seconds of the lease were left when the node responded.
+        deadline: When to consider the lock lost, on the clock of `lockd_client.now()`. It includes a margin for clock
+            drift. It is infinite without a TTL, and minus infinity if the lock was not acquired.
+        holders: Up to 32 current holders.
+        clock_ms: The cluster clock at the time of the response.
+        waited: How many seconds the request waited.
+        waiters: The number of waiters.
+        delayed_until_ms: When the lock delay ends, on the cluster clock, or 0 if there is none.
+        cycle: For a deadlock, the waits in the cycle, starting with this request.
+        count: The number of re-entrant acquisitions, including this one.
+        sent: When the answered attempt was sent, on the same clock as `deadline`.
     """
 
     acquired: bool
@@ -235,14 +326,19 @@ class LockAnswer:
         return self.acquired
 
     def remaining(self) -> float:
-        """Seconds until `deadline`, never below 0. At 0 stop what the lock protects."""
+        """Return the seconds until `deadline`, or 0 if it has passed. At 0, stop the protected work."""
         return max(0.0, self.deadline - now())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnlockAnswer:
-    """True where a hold was released. Otherwise nothing was changed and `holders` says who holds the name, if one was
-    given. `count`: re-entrant acquisitions that are left.
+    """The result of `unlock()` or `break_hold()`, which is true if a hold was released.
+
+    Attributes:
+        released: Whether a hold was released. If not, nothing changed.
+        outcome: The outcome of the request.
+        holders: The current holders, if nothing was released and a name was given.
+        count: The number of re-entrant acquisitions that remain.
     """
 
     released: bool
@@ -256,7 +352,14 @@ class UnlockAnswer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RenewAnswer:
-    """True where the hold was renewed. `deadline` as in LockAnswer."""
+    """The result of `renew()`, which is true if the hold was renewed.
+
+    Attributes:
+        renewed: Whether the hold was renewed.
+        lease_remaining: How many seconds of the lease were left when the node responded.
+        deadline: When to consider the lock lost, as in `LockAnswer`.
+        sent: When the answered attempt was sent, on the same clock as `deadline`.
+    """
 
     renewed: bool
     lease_remaining: float
@@ -267,13 +370,23 @@ class RenewAnswer:
         return self.renewed
 
     def remaining(self) -> float:
-        """Seconds until `deadline`, never below 0."""
+        """Return the seconds until `deadline`, or 0 if it has passed."""
         return max(0.0, self.deadline - now())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Peer:
-    """Another node, as the answering node sees it. match_index and machine_version: 0 unless that node leads."""
+    """Another node, as the responding node sees it.
+
+    Attributes:
+        node_id: The peer's id.
+        address: The peer's address.
+        connected: Whether the responding node is connected to it.
+        match_index: The last log entry that the peer is known to have. It is 0 unless the responding node is the
+            leader.
+        machine_version: The newest state machine version that the peer supports. It is 0 unless the responding node is
+            the leader.
+    """
 
     node_id: int
     address: str
@@ -284,8 +397,13 @@ class Peer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A node and its part: it votes, it learns (it gets everything, and does not count yet), or it waits to be let in.
-    address: empty where the cluster.yml of the answering node does not name it. connected: as that node sees it.
+    """A member of the cluster, or a node that is waiting to be added.
+
+    Attributes:
+        node_id: The node's id.
+        part: `votes` for a voter, `learns` for a non-voting learner, or `waits` for a node that has not been added.
+        address: The node's address, or an empty string if it is not in the responding node's `cluster.yml`.
+        connected: Whether the responding node is connected to it.
     """
 
     node_id: int
@@ -296,7 +414,12 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberChange:
-    """refused: why nothing was changed; empty: it was. is_passing: the same may be done a moment later."""
+    """The result of `change_member()`.
+
+    Attributes:
+        refused: Why the change was rejected, or an empty string if it was made.
+        is_passing: Whether the rejection is temporary, so that a retry may succeed.
+    """
 
     refused: str = ""
     is_passing: bool = False
@@ -304,8 +427,11 @@ class MemberChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuotaBound:
-    """most: how many there may be. used: how many there are; more than `most` where they were there before the bound
-    was set, or where waiters got their turn.
+    """One limit of a quota, and its current use.
+
+    Attributes:
+        most: The limit.
+        used: The current use. It can exceed the limit if the limit was lowered, or if waiters were granted locks.
     """
 
     most: int
@@ -314,8 +440,14 @@ class QuotaBound:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quota:
-    """Bounds on the locks under a prefix, or of an identity: one of the two is empty. None: without a bound. A name
-    counts once for each request that holds it, or waits for it.
+    """The limits for a prefix or an identity. A lock counts once for each request that holds it or waits for it.
+
+    Attributes:
+        prefix: The prefix of lock names, or an empty string if the quota is for an identity.
+        identity: The identity, or an empty string if the quota is for a prefix.
+        holds: The limit on holds, or None.
+        waiters: The limit on waiters, or None.
+        sessions: The limit on sessions, or None.
     """
 
     prefix: str = ""
@@ -327,19 +459,44 @@ class Quota:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """One node's own view, read locally. role: leader, follower, candidate or joining. leader_id 0: none known.
-    refused: how many calls this process of the node refused, by limit or reason. identity: as whom the node knows this
-    caller; empty where it asks nobody who they are. prefixes: of the names of locks that this caller may see; none: all
-    names. Who has prefixes is told no counts of what all callers have: they are 0.
-    state_bytes: of memory for all that the cluster keeps; from state_bytes_max on nothing new is taken in.
-    certificate_expires: when the node's certificate ends, or its authority, in seconds of Unix time; 0: it has none.
-    machine_version: of the rules for locks, the newest that the node knows. version_in_force: that by which the cluster
-    works; it rises once all nodes know a newer one.
-    unix_time: the node's wall clock. disk_free, disk_size: bytes of the file system with its data; 0 and 0: it keeps
-    nothing there. write_time, write_time_max: seconds until its last writes were on disk, the median and the longest.
-    members: and who waits to be one. members_settled: most members know of the last
-    change, and need nobody who left. members_complaint: where the node's cluster.yml names others.
-    quotas: those that this caller may see and of which little is left, or nothing.
+    """One node's view of itself and the cluster. For a caller with prefixes, the cluster-wide totals are 0.
+
+    Attributes:
+        node_id: The node's id.
+        version: The version of lockd that it runs.
+        role: `leader`, `follower`, `candidate` or `joining`.
+        leader_id: The leader's id, or 0 if the node knows of no leader.
+        leader_address: The leader's address.
+        term: The current Raft term.
+        epoch: The term of the last leader whose first entry has been applied.
+        clock_ms: The cluster clock.
+        commit_index: The index of the last committed log entry.
+        applied_index: The index of the last applied log entry.
+        first_log_index: The index of the first entry in the node's log.
+        last_log_index: The index of the last entry in the node's log.
+        held_locks: The number of held locks.
+        request_records: The number of request ids that the cluster remembers.
+        machine_version: The newest state machine version that the node supports.
+        peers: The other nodes.
+        waiters: The number of waiting requests.
+        sessions: The number of open sessions.
+        revision: The revision of the last event.
+        refused: The number of calls that the node has rejected since it started, by limit or reason.
+        identity: The authenticated caller, or an empty string if the cluster has no authentication.
+        prefixes: The prefixes that the caller is restricted to. It is empty if there is no restriction.
+        state_bytes: The estimated memory used by the replicated state.
+        state_bytes_max: The size of the state at which the node rejects new locks.
+        certificate_expires: When the node's certificate or its CA expires, in Unix time, or 0 without TLS.
+        version_in_force: The state machine version that the cluster uses. It rises when all nodes support a newer one.
+        unix_time: The node's wall clock.
+        disk_free: The free bytes on the file system of the data directory, or 0 if the node has none.
+        disk_size: The size of that file system in bytes, or 0.
+        write_time: The median duration of recent disk writes, in seconds.
+        write_time_max: The longest duration of recent disk writes, in seconds.
+        members: The members, and the nodes that are waiting to be added.
+        members_settled: Whether a quorum has the last membership change and no longer depends on a removed node.
+        members_complaint: How the node's `cluster.yml` disagrees with the actual membership, if it does.
+        quotas: The quotas visible to the caller that are nearly or completely used.
     """
 
     node_id: int
@@ -380,7 +537,9 @@ class Status:
 
 
 class Role(StrEnum):
-    """What a caller may do; each includes those before it."""
+    """What a caller may do. `READ` can inspect and watch locks, `LOCK` can also take them, and `ADMIN` can also break
+    them. An admin without prefixes can manage the cluster.
+    """
 
     READ = "read"  # look and watch
     LOCK = "lock"  # and take, release, wait, open sessions
@@ -389,9 +548,15 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessToken:
-    """A token that was created, without its secret. name: the identity; tokens of one name are one caller. prefixes: of
-    the names of locks that it is for; none: all names. role None: a newer node's, for which this version has no name.
-    created_ms: on the cluster's clock. created_by: whose identity.
+    """An access token that the cluster stores, without its secret.
+
+    Attributes:
+        id: The id to pass to `revoke_token()`.
+        name: The caller's identity. Tokens with the same name belong to the same caller.
+        role: The caller's role, or None for a role that only a newer node knows.
+        prefixes: The lock name prefixes that the token is restricted to. It is empty if there is no restriction.
+        created_ms: When the token was created, on the cluster clock.
+        created_by: The identity that created it.
     """
 
     id: int
@@ -404,7 +569,15 @@ class AccessToken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewToken:
-    """A new token. `secret` is what calls have to show. Keep it: the cluster stores its hash alone."""
+    """A newly created access token, with its secret.
+
+    Attributes:
+        id: The id to pass to `revoke_token()`.
+        name: The caller's identity.
+        role: The caller's role.
+        prefixes: The lock name prefixes that the token is restricted to.
+        secret: The secret that clients authenticate with. Save it, because the cluster stores only its hash.
+    """
 
     id: int
     name: str
