@@ -32,7 +32,9 @@ class CatchingUp:
         """A snapshot that waits for the replica to install it."""
 
     def step(self, now: float, connected: set[int]) -> None:
-        """Of a node that does not vote yet, once a tick."""
+        """Advance the join of a node that does not vote yet, and remove an obsolete download. Called every tick."""
+        if self._journal.joined and (removal := self._snapshots.discard_partial(self._journal.applied)):
+            self._tasks.start(removal)
         if not self._journal.joined and not self.founding.decides(now, self._say, self._fetch):
             self._entering.step(now, connected)
 

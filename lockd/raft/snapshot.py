@@ -43,6 +43,8 @@ class Snapshots:
         self.newest: Manifest | None = None
         self._making = False
         self._fetching: bytes | None = None
+        self._partial: Manifest | None = None
+        """The snapshot whose fetch broke off. Its file is kept so that the next fetch can resume."""
 
     def tidy(self) -> None:
         """Removes what an earlier life of this process left. Blocks."""
@@ -122,20 +124,34 @@ class Snapshots:
         return self._fetch(link, peer, manifest)
 
     async def _fetch(self, link: Link, peer: int, manifest: Manifest) -> Body | None:
-        name = f"fetched-{manifest.sha256.hex()}"
+        name = _fetched_name(manifest)
+        abandoned, self._partial = self._partial, None
         try:
+            if abandoned and abandoned.sha256 != manifest.sha256:
+                await self._remove_fetched(abandoned)
             await self._receive(link, peer, manifest, name)
             body = await self._offload(lambda: self._read(manifest, name))
             assert isinstance(body, Body)
             return body
         except LinkError as error:
+            self._partial = manifest
             log.info("snapshot fetch broke off", peer=peer, error=str(error))
         except CodecError as error:
             log.warning("snapshot refused", peer=peer, error=str(error))
-            await self._offload(lambda: self._shelf.remove(name))
+            await self._remove_fetched(manifest)
         finally:
             self._fetching = None
         return None
+
+    def discard_partial(self, applied: int) -> Coroutine[None, None, None] | None:
+        """Return a coroutine that removes the partly fetched snapshot, if the node has caught up without it."""
+        if self._partial is None or self._partial.index > applied or self.is_fetching:
+            return None
+        obsolete, self._partial = self._partial, None
+        return self._remove_fetched(obsolete)
+
+    async def _remove_fetched(self, manifest: Manifest) -> None:
+        await self._offload(lambda: self._shelf.remove(_fetched_name(manifest)))
 
     async def _receive(self, link: Link, peer: int, manifest: Manifest, name: str) -> None:
         offset = await self._offload(lambda: self._shelf.size(name))
@@ -180,6 +196,10 @@ def framed(records: Iterable[tuple[bytes, bytes]]) -> bytes:
 def unframed(data: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Raises CodecError."""
     return _records(data)
+
+
+def _fetched_name(manifest: Manifest) -> str:
+    return f"fetched-{manifest.sha256.hex()}"
 
 
 def _made_name(index: int, term: int) -> str:

@@ -107,6 +107,18 @@ def test_a_short_body_is_no_body_and_the_next_fetch_goes_on(made):
     assert source.asked == [0, 130, 130]
 
 
+def test_a_partial_file_is_removed_when_another_snapshot_is_fetched(made):
+    manifest, body = made
+    shelf = MemoryShelf()
+    snapshots = Snapshots(shelf, offload)
+    for number in range(3):
+        superseded = Manifest(number + 1, 1, manifest.size, hashlib.sha256(bytes(number)).digest())
+        assert asyncio.run(snapshots.fetch(Source(body[:130]), 2, superseded)) is None
+        assert shelf.names() == [f"fetched-{superseded.sha256.hex()}"]
+    assert asyncio.run(snapshots.fetch(Source(body), 2, manifest))
+    assert shelf.names() == []
+
+
 def test_a_body_of_another_checksum_is_refused(made):
     manifest, body = made
     lie = Manifest(manifest.index, manifest.term, manifest.size, hashlib.sha256(b"other").digest())
@@ -179,6 +191,24 @@ def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pyt
     assert len(fetches) == 3
     assert set(fetches) == {before}
     assert list(follower.replica.state.all_records()) == list(leader.replica.state.all_records())
+
+
+def test_a_partial_file_is_removed_when_the_node_catches_up_from_the_log(made):
+    manifest, body = made
+    cluster = Cluster()
+    cluster.do(range(3))
+    cluster.run(0.5)
+    replica = cluster.followers[0].replica
+    ahead = Manifest(replica.journal.applied + 3, 1, manifest.size, manifest.sha256)
+    shelf = replica.snapshots._shelf
+    cluster.followers[0].process.call(
+        lambda: replica._tasks.start(replica.snapshots.fetch(Source(body[:130]), 2, ahead))
+    )
+    cluster.run(0.1)
+    assert shelf.names() == [f"fetched-{ahead.sha256.hex()}"]
+    cluster.do(range(3, 8))
+    cluster.run(0.5)
+    assert shelf.names() == []
 
 
 def test_a_snapshot_that_is_not_ahead_is_not_even_fetched():
