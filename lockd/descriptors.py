@@ -1,28 +1,43 @@
-"""How many connections a node may hold, so that its store can always open a file."""
+"""Limits on client connections that leave the process enough file descriptors for its own work."""
 
 import resource
+from typing import NamedTuple
 
 import structlog
 
 log = structlog.get_logger("lockd")
 
 RESERVE = 160
-"""File descriptors for the store, the log, the peers and strangers on their port."""
+"""File descriptors that a node keeps for its store, its log, and connections on the peer port."""
+
+HTTP_SHARE = 4
+"""When descriptors are short, HTTP gets at least one in this many. gRPC has a fixed limit, so the two cannot borrow."""
 
 
-def connections(wanted: int) -> int:
-    """wanted, or as many as descriptors allow. Raises the soft limit on them to the hard one."""
+class ConnectionLimits(NamedTuple):
+    """The number of connections that each client port accepts."""
+
+    grpc: int
+    http: int
+
+
+def connection_limits(wanted: int, *, serves_http: bool, reserve: int = RESERVE) -> ConnectionLimits:
+    """Return `wanted` for each port, or less if the ports together could otherwise use up the descriptors.
+
+    This also raises the soft limit on open files to the hard limit.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    if hard == resource.RLIM_INFINITY:
-        return wanted
-    allowed = hard - min(RESERVE, hard // 2)
-    if allowed < wanted:
+    available = 2 * wanted if hard == resource.RLIM_INFINITY else hard - min(reserve, hard // 2)
+    http = min(wanted, max(available // HTTP_SHARE, available - wanted)) if serves_http else 0
+    grpc = min(wanted, available - http)
+    if grpc < wanted:
         log.warning(
             "fewer connections than configured: raise the limit on open files (ulimit -n)",
-            connections=allowed,
+            connections=grpc,
+            http_connections=http,
             connections_max=wanted,
             open_files_max=hard,
         )
-    return min(wanted, allowed)
+    return ConnectionLimits(grpc, http)

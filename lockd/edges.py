@@ -16,6 +16,7 @@ from lockd.access.authority import Authority
 from lockd.access.feed import Feed
 from lockd.access.freshness import Freshness
 from lockd.config import Config, NodeAddress, address
+from lockd.descriptors import connection_limits
 from lockd.gateway.application import application
 from lockd.gateway.calls import Edge as HttpEdge
 from lockd.machine.outcomes import Event
@@ -131,7 +132,7 @@ class Edges:
         )
         self.web = application(
             HttpEdge(services, authentication, refusals, room, limits.message_bytes, calls, monitor),
-            {socket.gethostname(), *(node.host for node in config.nodes)},
+            _host_names(config),
             config.http_origins,
             asks_for_tokens=config.auth is not None,
         )
@@ -150,7 +151,8 @@ class Edges:
             REFLECTION: (Reflection((*names, HEALTH.full_name, REFLECTION.full_name), limits.watchers_max),),
         }
         open_edge = replace(edge, callers=Callers(None))
-        self.server = server(limits.message_bytes, limits.connections_max, options)
+        self.connection_limits = connection_limits(limits.connections_max, serves_http=config.http is not None)
+        self.server = server(limits.message_bytes, self.connection_limits.grpc, options)
         self.server.add_generic_rpc_handlers(
             (
                 *(generic_handler(descriptor, parts, edge) for descriptor, parts in services.items()),
@@ -173,6 +175,10 @@ class Edges:
             self._addresses[node.id] = node.endpoint
             self._web_addresses[node.id] = address(node.host, node.http_port) if node.http_port else ""
 
+    def allow_origins(self, config: Config) -> None:
+        """Apply the host names and http_origins of a reloaded configuration to HTTP requests."""
+        self.web.allow(_host_names(config), config.http_origins)
+
     def end_unknown(self) -> None:
         """Streams and watches of tokens that were revoked. What they ask for is refused anyway."""
         self.streams.end_unknown()
@@ -189,3 +195,8 @@ class Edges:
         self.streams.end()
         self.feed.end()
         self.health.tell(serving=False)
+
+
+def _host_names(config: Config) -> set[str]:
+    """Return the names that HTTP requests may use for this node."""
+    return {socket.gethostname(), *(node.host for node in config.nodes)}

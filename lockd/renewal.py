@@ -4,7 +4,7 @@ It also says, once a day, that its certificate will soon end.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -75,18 +75,16 @@ class Renewal:
                 log.warning(reminder)
 
     def reload(self, config: Config) -> None:
-        """cluster.yml was read again. What only a new start can change is named in the log."""
-        now = self._started
-        stays = [name for name in _NEED_A_START if getattr(config, name) != getattr(now, name)]
-        if len(now.nodes) == 1 != len(config.nodes):
-            stays.insert(0, "nodes")  # it does not listen for peers yet
-        if config.tls and now.tls and config.tls.client_certificates != now.tls.client_certificates:
-            stays.append("tls.client_certificates")
-        if stays:
-            log.warning("changes of cluster.yml that need a new start", fields=stays)
-        if (config.tls is None, config.auth is None) != (now.tls is None, now.auth is None):
+        """Apply the certificates and tokens of a reloaded cluster.yml, and log the changes that need a restart."""
+        started = self._started
+        if ignored := needs_restart(started, config):
+            log.warning("changes of cluster.yml that need a new start", fields=ignored)
+        if "tls" in ignored or "auth" in ignored:
             log.warning("to begin or to end with tls or auth takes a new start")
-            return
+        if "tls" in ignored:
+            config = replace(config, tls=self._config.tls)
+        if "auth" in ignored:
+            config = replace(config, auth=self._config.auth)
         self._take(config)
         self._renew_certificates()
         if config.auth is not None:
@@ -145,10 +143,22 @@ class _Files:
             log.error(event, reason=str(error))
 
 
-_NEED_A_START = (
-    *("me", "listen_host", "listen_port", "peer_listen", "data_dir"),
-    *("timing", "compaction", "limits", "peer_secret"),
-)
+_RELOADED = frozenset({"nodes", "tls", "auth", "http_origins"})
+"""The fields of Config that a running node applies. Any other field, including a future one, needs a restart."""
+
+_NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default"})
+
+
+def needs_restart(started: Config, wanted: Config) -> list[str]:
+    """Return the names of the settings that differ between the two and that a reload cannot apply."""
+    names = [field.name for field in fields(Config) if field.name not in _RELOADED | _NOT_SETTINGS]
+    changed = [name for name in names if getattr(wanted, name) != getattr(started, name)]
+    if len(started.nodes) == 1 != len(wanted.nodes):
+        changed.insert(0, "nodes")  # A node that started alone does not listen for peers.
+    changed += [name for name in ("tls", "auth") if (getattr(wanted, name) is None) != (getattr(started, name) is None)]
+    if wanted.tls and started.tls and wanted.tls.client_certificates != started.tls.client_certificates:
+        changed.append("tls.client_certificates")
+    return changed
 
 
 def _certificate_files(config: Config) -> list[Path]:

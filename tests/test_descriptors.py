@@ -1,17 +1,17 @@
-"""Connections never take the descriptors that the store needs."""
+"""Client connections never take the file descriptors that the process needs for its own work."""
 
 import resource
 
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.descriptors import RESERVE, connections
+from lockd.descriptors import RESERVE, connection_limits
 
 
 @pytest.fixture
 def limits(monkeypatch):
-    """What the system is asked for, and answers."""
-    found = {"soft": 1_024, "hard": 20_000, "set": None}
+    """The limits that the system reports, and the ones that it was asked to set."""
+    found = {"soft": 1_024, "hard": 65_536, "set": None}
     monkeypatch.setattr(resource, "getrlimit", lambda _: (found["soft"], found["hard"]))
     monkeypatch.setattr(resource, "setrlimit", lambda _, both: found.update(set=both))
     return found
@@ -19,21 +19,28 @@ def limits(monkeypatch):
 
 def test_the_soft_limit_is_raised_and_leaves_room_for_all(limits):
     with capture_logs() as said:
-        assert connections(10_000) == 10_000
-    assert limits["set"] == (20_000, 20_000)
+        assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)
+    assert limits["set"] == (65_536, 65_536)
     assert said == []
 
 
 @pytest.mark.parametrize(("hard", "allowed"), [(1_024, 1_024 - RESERVE), (256, 128), (64, 32)])
-def test_fewer_descriptors_are_fewer_connections_and_said(limits, hard, allowed):
+@pytest.mark.parametrize("serves_http", [False, True])
+def test_both_ports_together_stay_within_a_low_limit(limits, hard, allowed, serves_http):
     limits.update(soft=hard, hard=hard)
+    http = allowed // 4 if serves_http else 0
     with capture_logs() as said:
-        assert connections(10_000) == allowed
+        assert connection_limits(10_000, serves_http=serves_http) == (allowed - http, http)
     assert limits["set"] is None
-    assert said[0]["connections"] == allowed
+    assert (said[0]["connections"], said[0]["http_connections"]) == (allowed - http, http)
     assert said[0]["open_files_max"] == hard
+
+
+def test_http_gets_what_grpc_does_not_need(limits):
+    limits.update(hard=20_000)
+    assert connection_limits(10_000, serves_http=True, reserve=500) == (10_000, 9_500)
 
 
 def test_without_a_limit_there_are_as_many_as_configured(limits):
     limits.update(soft=resource.RLIM_INFINITY, hard=resource.RLIM_INFINITY)
-    assert connections(10_000) == 10_000
+    assert connection_limits(10_000, serves_http=True) == (10_000, 10_000)

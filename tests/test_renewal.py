@@ -1,17 +1,18 @@
 """Certificates that change while a node runs: what it takes, and what it keeps."""
 
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.config import Config, Flags, load
+from lockd.config import Auth, Config, DeclaredToken, Flags, load
 from lockd.config.values import Tls
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
-from lockd.renewal import Renewal
+from lockd.renewal import Renewal, needs_restart
 from tests.certificates import Authority
 
 
@@ -85,3 +86,21 @@ def test_without_tls_nothing_ends(config: Config) -> None:
     renewal = Renewal(replace(config, tls=None), lambda material: None, lambda auth: None, lambda: now)
     now += timedelta(days=5)
     assert (renewal.expires(), said(renewal)) == (None, [])
+
+
+def test_every_setting_is_either_reloaded_or_reported(config: Config) -> None:
+    changed: Any = object()
+    names = {field.name for field in fields(Config)} - {"nodes", "tls"}
+    reported = {name for name in names if needs_restart(config, replace(config, **{name: changed})) == [name]}
+    assert names - reported == {"http_origins", "warnings", "source", "http_is_default"}
+
+
+def test_a_token_is_revoked_although_another_change_needs_a_restart(config: Config) -> None:
+    declared: list[Auth] = []
+    token = DeclaredToken(name="leaked", role="admin", sha256=bytes(32))
+    renewal = Renewal(replace(config, auth=Auth(tokens=(token,))), lambda material: None, declared.append)
+    with capture_logs() as lines:
+        renewal.reload(replace(config, tls=None, auth=Auth()))
+    assert lines[0]["fields"] == ["tls"]
+    assert declared == [Auth()]
+    assert renewal.material is not None

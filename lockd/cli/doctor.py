@@ -1,7 +1,6 @@
 """doctor: what is wrong with a cluster, and what to do about it."""
 
 import os
-import socket
 import tempfile
 import time
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd.config import Config
+    from lockd.config.hosts import HostLookups
 
 PROBES, PROBE_BYTES = 8, 4096
 
@@ -83,15 +83,18 @@ def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
     """cluster.yml, as the nodes of this host find it here."""
     from lockd.config import ConfigError, Flags
     from lockd.config.cluster_file import parse, read_cluster
-    from lockd.config.load import examined, is_of_this_machine
+    from lockd.config.hosts import HostLookups
+    from lockd.config.load import examined
 
     up = {answer.status.node_id for answer in answers if answer.status}
-    for node in parse(read_cluster(file), str(file)).nodes:
-        if not is_of_this_machine(node.host):
-            yield from _of_name(node.host)
+    nodes, hosts = parse(read_cluster(file), str(file)).nodes, HostLookups()
+    hosts.prefetch(node.host for node in nodes)
+    for node in nodes:
+        if not hosts.is_local(node.host):
+            yield from _of_name(node.host, hosts)
             continue
         try:
-            config, warnings = examined(Flags(cluster=file, id=node.id))
+            config, warnings = examined(Flags(cluster=file, id=node.id), hosts=hosts)
         except ConfigError as error:
             if "Permission denied" not in str(error):  # they are for the node's user
                 yield Finding("cluster.yml", escaped(str(error)), "Until it is mended, the node does not start.")
@@ -102,16 +105,14 @@ def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
             yield from _of_disk(config)
 
 
-def _of_name(host: str) -> Iterator[Finding]:
+def _of_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
     """Of another host, which must not lead back to this one."""
     from lockd.config.validate import is_loopback
 
-    try:
-        places = {str(place[0]) for *_, place in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)}
-    except (OSError, UnicodeError) as error:
+    if error := hosts.failure(host):
         yield Finding("names", f"{escaped(host)} is not known here: {error}", "Look at the DNS, or at /etc/hosts.")
         return
-    if not is_loopback(host) and all(map(is_loopback, places)):
+    if not is_loopback(host) and all(map(is_loopback, hosts.addresses(host))):
         yield Finding("names", f"{escaped(host)} leads to loopback here", "Correct /etc/hosts: it is another host.")
 
 

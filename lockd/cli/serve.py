@@ -1,7 +1,9 @@
 """serve: flags -> Config -> the daemon."""
 
 import os
+import signal
 import sys
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,11 +13,16 @@ from lockd.cli import exits
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.config import Persistence
+    from lockd.config import Config, Flags, Persistence
     from lockd.logs import Format, Level
 
 FORMATS = ("auto", "json", "text")  # logs.FORMATS: importing it would load structlog for the client verbs too
 LEVELS = ("debug", "info", "warning", "error")
+
+DNS_WAIT_S = 120.0
+"""How long a starting node waits for its host name to resolve. Then it exits with a code that allows a restart."""
+
+DNS_RETRY_S = 1.0
 
 
 @click.command("serve")
@@ -59,13 +66,14 @@ def serve_command(
 
     Without arguments: one durable node on 127.0.0.1:2080 that keeps its data in a directory of this user.
 
-    SIGTERM and Ctrl-C stop it: it hands over the lead and answers what is under way first. SIGHUP has it read the
-    tokens and certificates of cluster.yml again.
+    SIGTERM and Ctrl-C stop it: it hands over the lead and answers what is under way first. SIGHUP reloads
+    cluster.yml: it applies tokens, certificates, the other nodes and http_origins, and logs any other change.
     """
     import structlog
 
     from lockd import logs
-    from lockd.config import ConfigError, Flags, load
+    from lockd.config import ConfigError, Flags
+    from lockd.config.load import load_again
 
     logs.configure(log_level, log_format)
     flags = Flags(
@@ -79,7 +87,7 @@ def serve_command(
         insecure=insecure,
     )
     try:
-        config = load(flags)
+        config = _load_when_names_resolve(flags)
     except ConfigError as error:
         exits.fail(escaped(str(error)), exits.CONFIG)
     for warning in config.warnings:
@@ -88,4 +96,31 @@ def serve_command(
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from lockd.daemon import serve
 
-    sys.exit(serve(config, lambda: load(flags)))
+    sys.exit(serve(config, lambda: load_again(flags, config)))
+
+
+def _load_when_names_resolve(flags: "Flags") -> "Config":
+    """Load the configuration, waiting for DNS if necessary: a host may boot before its name server does."""
+    import structlog
+
+    from lockd.complaints import Complaints
+    from lockd.config.hosts import UnresolvedHost
+    from lockd.config.load import load_to_serve
+
+    complaints = Complaints(structlog.get_logger("lockd"))
+    deadline = time.monotonic() + DNS_WAIT_S
+    # The daemon installs its own handlers later. Process 1 of a container would ignore SIGTERM without one.
+    on_term = signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    on_hangup = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        while True:
+            try:
+                return load_to_serve(flags)
+            except UnresolvedHost as error:
+                if time.monotonic() >= deadline:
+                    exits.fail(f"{escaped(str(error))}; gave up after {DNS_WAIT_S:.0f} s", exits.UNAVAILABLE)
+                complaints.say("waiting for this node's host name to resolve", reason=str(error))
+            time.sleep(DNS_RETRY_S)
+    finally:
+        signal.signal(signal.SIGTERM, on_term)
+        signal.signal(signal.SIGHUP, on_hangup)

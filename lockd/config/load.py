@@ -1,12 +1,12 @@
 """From flags, environment and file to a Config. resolve() is pure; load() adds what touches this machine."""
 
 import os
-import socket
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from lockd.config.cluster_file import DEFAULT_PORT, PORT_MAX, ClusterFile, is_ip, parse, read_cluster, split_address
+from lockd.config.hosts import HostLookups
 from lockd.config.memory import memory_bytes
 from lockd.config.secret import checked_secret, read_secret, users_secret
 from lockd.config.security import read_tokens
@@ -22,13 +22,57 @@ STATE_PART = 4
 """Of the memory, for the replicated state. A node that fetches a snapshot has the state up to four times."""
 
 
-def load(flags: Flags, environ: Mapping[str, str] | None = None) -> Config:
-    """The configuration of this node; may make the per-user secret's file. Raises ConfigError."""
+def load(flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLookups | None = None) -> Config:
+    """Return the configuration of this node. This may create the per-user secret file.
+
+    Raises ConfigError. If the node has to find its entry by address and cannot because a name does not resolve, the
+    error is an UnresolvedHost.
+    """
     environ = os.environ if environ is None else environ
-    cluster = _alone(flags) if flags.cluster is None else parse(read_cluster(flags.cluster), str(flags.cluster))
-    config = resolve(cluster, flags, environ, is_of_this_machine)
+    hosts = hosts or HostLookups()
+    cluster = _cluster(flags)
+    if cluster.source and flags.id is None and not environ.get("LOCKD_ID", "").strip():
+        names = [node.host for node in cluster.nodes]
+        hosts.prefetch(names)
+        if not any(map(hosts.is_local, names)):
+            hosts.require(names, "nodes", cluster.source)
+    config = _with_files(cluster, resolve(cluster, flags, environ, hosts.is_local), environ)
+    return replace(config, warnings=config.warnings + _heard_by_nobody(config, hosts))
+
+
+def load_to_serve(flags: Flags) -> Config:
+    """Like load(), but also raise UnresolvedHost if a name that the node has to listen on does not resolve."""
+    hosts = HostLookups()
+    config = load(flags, hosts=hosts)
+    names = [config.listen_host]
+    if len(config.nodes) > 1:
+        names.append(config.peer_place[0])
+    if config.http:
+        names.append(config.http[0])
+    hosts.require(names, "listen", config.source)
+    return config
+
+
+def load_again(flags: Flags, running: Config) -> Config:
+    """Return the present configuration of a node that is already running. Raises ConfigError.
+
+    The node keeps its ID, so no name is looked up. A slow lookup would block the event loop and cost it the lead.
+    """
+    cluster = _cluster(flags)
+    if cluster.source:
+        if all(node.id != running.me.id for node in cluster.nodes):
+            raise ConfigError("nodes", f"this is node {running.me.id}, which is no longer listed", cluster.source)
+        flags = replace(flags, id=running.me.id)
+    return _with_files(cluster, resolve(cluster, flags, os.environ, lambda _: False), os.environ)
+
+
+def _cluster(flags: Flags) -> ClusterFile:
+    return _alone(flags) if flags.cluster is None else parse(read_cluster(flags.cluster), str(flags.cluster))
+
+
+def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]) -> Config:
+    """Add the secrets and the memory limit to the configuration, and check its certificates."""
     secret, warnings = _peer_secret(cluster, config, environ)
-    warnings += _heard_by_nobody(config)
     warnings += check_certificates(config, cluster.source)
     auth = config.auth
     if auth is not None:
@@ -40,12 +84,15 @@ def load(flags: Flags, environ: Mapping[str, str] | None = None) -> Config:
     return replace(config, auth=auth, limits=limits, peer_secret=secret, warnings=config.warnings + warnings)
 
 
-def examined(flags: Flags, environ: Mapping[str, str] | None = None) -> tuple[Config, tuple[str, ...]]:
+def examined(
+    flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLookups | None = None
+) -> tuple[Config, tuple[str, ...]]:
     """What load() would warn of. It makes nothing, and leaves out the secrets. Raises ConfigError."""
     assert flags.cluster is not None
     cluster = parse(read_cluster(flags.cluster), str(flags.cluster))
-    config = resolve(cluster, flags, os.environ if environ is None else environ, is_of_this_machine)
-    warnings = config.warnings + _heard_by_nobody(config) + check_certificates(config, cluster.source)
+    hosts = hosts or HostLookups()
+    config = resolve(cluster, flags, os.environ if environ is None else environ, hosts.is_local)
+    warnings = config.warnings + _heard_by_nobody(config, hosts) + check_certificates(config, cluster.source)
     if cluster.peer_secret_file is not None:
         warnings += read_secret(beside(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)[1]
     if config.auth is not None:
@@ -87,12 +134,12 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
     return replace(config, warnings=_warnings(cluster, flags, config))
 
 
-def _heard_by_nobody(config: Config) -> tuple[str, ...]:
+def _heard_by_nobody(config: Config, hosts: HostLookups) -> tuple[str, ...]:
     """A warning where a name of this machine leads to loopback here, as Debian's /etc/hosts has it (127.0.1.1)."""
     places = {"listen": config.listen_host}
     if len(config.nodes) > 1:
         places["peer_listen"] = config.peer_place[0]
-    found = {field: place for field, host in places.items() if (place := _loopback_of(host))}
+    found = {field: place for field, host in places.items() if (place := _loopback_of(host, hosts))}
     if not found:
         return ()
     where = next(iter(found.values()))
@@ -101,34 +148,13 @@ def _heard_by_nobody(config: Config) -> tuple[str, ...]:
     return (warning,)
 
 
-def _loopback_of(host: str) -> str:
+def _loopback_of(host: str, hosts: HostLookups) -> str:
     """`NAME is ADDRESS on this machine, …`; empty where it is no name, or leads elsewhere."""
     if is_loopback(host) or is_ip(host):
         return ""
-    try:
-        found = [str(place[0]) for *_, place in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):
-        return ""
-    is_loopback_alone = all(map(is_loopback, found))
+    found = hosts.addresses(host)
+    is_loopback_alone = bool(found) and all(map(is_loopback, found))
     return f"{host} is {found[0]} on this machine, a loopback address (/etc/hosts?)" if is_loopback_alone else ""
-
-
-def is_of_this_machine(host: str) -> bool:
-    """Whether a socket can be bound to it."""
-    try:
-        found = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
-        return False
-    return any(_can_bind(family, place) for family, _, _, _, place in found)
-
-
-def _can_bind(family: int, place: tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]) -> bool:
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind(place)
-    except OSError:
-        return False
-    return True
 
 
 def _alone(flags: Flags) -> ClusterFile:

@@ -2,15 +2,14 @@
 
 from collections.abc import Iterable
 
-from starlette.types import ASGIApp
-
 from . import console, description, lockd_v1, monitoring, older
 from .calls import Edge
+from .guard import Guard
 from .routes import ROUTES
 from .site import calls, site
 
 
-def application(edge: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> ASGIApp:
+def application(edge: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> Guard:
     """hosts, origins, asks_for_tokens: as Guard's."""
     routes = [
         *calls(ROUTES, edge),

@@ -51,6 +51,10 @@ class Guard:
         where an operator adds one.
         """
         self._app, self._asks_for_tokens, self._origins_in = app, asks_for_tokens, origins_in
+        self.allow(hosts, origins)
+
+    def allow(self, hosts: Iterable[str], origins: Iterable[str]) -> None:
+        """Replace the accepted host names and origins. This applies to every request that arrives from now on."""
         self._origins = frozenset(origin.lower().rstrip("/") for origin in origins)
         self._hosts = frozenset(
             {"localhost", *(host.lower() for host in hosts), *(urlsplit(each).hostname or "" for each in self._origins)}

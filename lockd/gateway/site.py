@@ -7,7 +7,6 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Match, Route
-from starlette.types import ASGIApp
 
 from . import problems
 from .calls import Call, Edge
@@ -20,7 +19,7 @@ from .watching import Watch
 
 def site(
     routes: Iterable[BaseRoute], hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool, origins_in: str
-) -> ASGIApp:
+) -> Guard:
     """hosts, origins, asks_for_tokens, origins_in: as Guard's."""
     app = Starlette(routes=list(routes), exception_handlers={HTTPException: _not_routed})
     app.router.redirect_slashes = False  # a slash at the end may be part of a lock's name

@@ -6,7 +6,7 @@ import logging
 import socket
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import h11
@@ -16,6 +16,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from lockd.access.authentication import Certificate
 
+from .acceptor import Acceptor
 from .calls import CERTIFICATE
 
 HEAD_BYTES_MAX = 32 * 1024
@@ -28,8 +29,11 @@ IDLE_S = 75
 CERTIFICATE_GRACE_S = 10.0
 """A connection ends so long after its client certificate has, or after other authorities are believed."""
 
-BACKLOG = 2048
-"""Connections that wait to be accepted."""
+EVICT_AFTER_S = 1.0
+"""At the connection limit, a keep-alive connection that has been idle this long is closed to admit a new one.
+
+Otherwise a proxy's idle pool could lock out health probes. A connection that was just used is likely to be used again.
+"""
 
 DRAIN_S = 2
 """What a stopping node gives requests that it has begun."""
@@ -55,20 +59,38 @@ class Listener:
             access_log=False,
             server_header=False,
             h11_max_incomplete_event_size=HEAD_BYTES_MAX,
-            limit_concurrency=connections_max,
-            backlog=BACKLOG,
             timeout_keep_alive=IDLE_S,
             timeout_graceful_shutdown=DRAIN_S,
         )
         config.load()
-        config.ssl = tls
         self._server, self._place = _Embedded(config), place
+        self._idle: dict[_Protocol, float] = {}
+        """The keep-alive connections that wait for a request, and since when. The oldest comes first."""
+        self._acceptor = Acceptor(
+            place, self._create_protocol, self._evict_idle, limit=connections_max, tls=tls, handshake_s=HEAD_S
+        )
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """From now on the system takes connections in, though the server's task has yet to begin."""
-        self._place.listen(BACKLOG)
-        self._task = asyncio.ensure_future(self._server.serve(sockets=[self._place]))
+        """Start serving. Clients can connect as soon as this returns."""
+        self._task = asyncio.ensure_future(self._server.serve(sockets=[]))
+        self._acceptor.start()
+
+    def _create_protocol(self, on_lost: Callable[[], None]) -> "_Protocol":
+        protocol = _Protocol(config=self._server.config, server_state=self._server.server_state, app_state={})
+        protocol.on_lost, protocol.idle = on_lost, self._idle
+        return protocol
+
+    def _evict_idle(self) -> bool:
+        """Close the connection that has been idle longest, and return whether there was one to close."""
+        for protocol, since in self._idle.items():
+            if time.monotonic() - since < EVICT_AFTER_S:
+                break
+            if not protocol.transport.get_write_buffer_size():
+                del self._idle[protocol]
+                protocol.transport.abort()
+                return True
+        return False
 
     def renew(self) -> None:
         """Other authorities are believed. Whoever has shown a certificate connects again: after the answer that is on
@@ -82,6 +104,8 @@ class Listener:
 
     async def stop(self) -> None:
         """What is in flight has DRAIN_S to end."""
+        if self._task and not self._server.should_exit:
+            await self._acceptor.stop()
         self._server.should_exit = True
         if self._task:
             await self._task
@@ -100,6 +124,8 @@ class _Protocol(H11Protocol):
     those certificates.
     """
 
+    on_lost: Callable[[], None]
+    idle: "dict[_Protocol, float]"
     _due: asyncio.TimerHandle | None = None
     _end: asyncio.TimerHandle | None = None
 
@@ -110,7 +136,13 @@ class _Protocol(H11Protocol):
             self.end_in(ssl.cert_time_to_seconds(found["notAfter"]) - time.time() + CERTIFICATE_GRACE_S)
         self._expect()
 
+    def on_response_complete(self) -> None:
+        super().on_response_complete()
+        if self.conn.their_state is h11.IDLE and not self.transport.is_closing():
+            self.idle[self] = time.monotonic()
+
     def data_received(self, data: bytes) -> None:
+        self.idle.pop(self, None)
         super().data_received(data)
         if self.conn.their_state is not h11.IDLE:
             self._forget()
@@ -128,6 +160,8 @@ class _Protocol(H11Protocol):
         self._end = self.loop.call_later(seconds, self.transport.close)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.on_lost()
+        self.idle.pop(self, None)
         self._forget()
         if self._end:
             self._end.cancel()

@@ -4,8 +4,6 @@ from collections.abc import Sequence
 
 import grpc
 
-from lockd.descriptors import connections
-
 KEEPALIVE = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
@@ -46,7 +44,7 @@ def server(message_bytes: int, connections_max: int, options: ServerOptions = CO
             ("grpc.so_reuseport", 0),
             ("grpc.max_receive_message_length", MESSAGE_ROOM * message_bytes),
             ("grpc.max_metadata_size", 16 * 1024),
-            ("grpc.max_allowed_incoming_connections", connections(connections_max)),
+            ("grpc.max_allowed_incoming_connections", connections_max),
             *options,
             *PENDING,
         ]

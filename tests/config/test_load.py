@@ -9,7 +9,8 @@ import pytest
 
 from lockd.config import Config, ConfigError, Flags, load
 from lockd.config.cluster_file import parse
-from lockd.config.load import is_of_this_machine, resolve
+from lockd.config.hosts import HostLookups
+from lockd.config.load import resolve
 from lockd.config.secret import users_secret
 
 HOME = {"HOME": "/home/me"}
@@ -304,8 +305,8 @@ def test_a_name_that_leads_to_loopback_is_warned_of(tmp_path: Path, monkeypatch:
 
 
 def test_addresses_of_this_machine() -> None:
-    assert is_of_this_machine("127.0.0.1")
-    assert is_of_this_machine("localhost")
-    assert not is_of_this_machine("192.0.2.77")
-    assert not is_of_this_machine("nothing.invalid")
-    assert not is_of_this_machine("a" * 70 + ".example")
+    assert HostLookups().is_local("127.0.0.1")
+    assert HostLookups().is_local("localhost")
+    assert not HostLookups().is_local("192.0.2.77")
+    assert not HostLookups().is_local("nothing.invalid")
+    assert not HostLookups().is_local("a" * 70 + ".example")

@@ -201,9 +201,8 @@ def test_a_partial_file_is_removed_when_the_node_catches_up_from_the_log(made):
     replica = cluster.followers[0].replica
     ahead = Manifest(replica.journal.applied + 3, 1, manifest.size, manifest.sha256)
     shelf = replica.snapshots._shelf
-    cluster.followers[0].process.call(
-        lambda: replica._tasks.start(replica.snapshots.fetch(Source(body[:130]), 2, ahead))
-    )
+    fetching = replica.snapshots.fetch(Source(body[:130]), 2, ahead)
+    cluster.followers[0].process.call(replica._tasks.start, replica.catching_up._keep(fetching))
     cluster.run(0.1)
     assert shelf.names() == [f"fetched-{ahead.sha256.hex()}"]
     cluster.do(range(3, 8))

@@ -3,8 +3,10 @@
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from lockd.pki.making import make_ca, make_node
@@ -12,7 +14,7 @@ from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, Unauthenticated
 from tests.certificates import Authority
 from tests.eventually import eventually
-from tests.integration.cluster import Cluster, new_secret, running
+from tests.integration.cluster import Cluster, free_port, new_secret, running
 
 WITHIN_S = 20.0
 
@@ -117,6 +119,22 @@ def test_to_end_with_tls_or_auth_needs_a_new_start(cluster: Cluster, changes: di
     assert said[0]["level"] == "warning"
     assert is_known(cluster, cluster.secured.secret("ci"))
     assert not is_known(cluster, new_secret())
+
+
+def test_http_origins_come_and_go(tmp_path: Path) -> None:
+    origin, port = "https://console.example", free_port()
+
+    def status() -> int:
+        return httpx.get(f"http://127.0.0.1:{port}/v1/status", headers={"Origin": origin}, trust_env=False).status_code
+
+    with running(tmp_path, 1, settings={"http_origins": [origin]}, options=["--http", f"127.0.0.1:{port}"]) as node:
+        assert status() == 200
+        with logs(node, "cluster.yml reloaded") as said:
+            hang_up(node, http_origins=None)
+        assert (said[0]["http_origins"], status()) == ([], 403)
+        with logs(node, "cluster.yml reloaded"):
+            hang_up(node)
+        assert status() == 200
 
 
 def test_a_file_that_is_wrong_is_not_taken(cluster: Cluster) -> None:

@@ -14,6 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.config.values import address
+from lockd.descriptors import connection_limits
 from lockd.gateway import console, description, monitoring
 from lockd.gateway.calls import Edge as HttpEdge
 from lockd.gateway.door import Door
@@ -36,6 +37,7 @@ log = structlog.get_logger("lockd.workflows")
 MESSAGE_BYTES = 1024 * 1024
 UNSENT_BYTES = 32 * 1024 * 1024
 CONNECTIONS_MAX = 2000
+RESERVED_DESCRIPTORS = 512  # for the jobs: their databases, files and subprocesses
 WATCHERS_MAX = 1000
 DRAIN_S = 2.0
 LOOK_S = 1.0
@@ -78,13 +80,14 @@ class Server:
         self._tls = ServerTls(*material, _believed, asks_clients=False) if material else None
         self._files = Watched(place.tls or ())
         self._files.changed()
-        self._door = Door(_OneSlash(web), place.http, material, connections_max=CONNECTIONS_MAX)
+        limits = connection_limits(CONNECTIONS_MAX, serves_http=True, reserve=RESERVED_DESCRIPTORS)
+        self._door = Door(_OneSlash(web), place.http, material, connections_max=limits.http)
         edge = Edge(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, room, condition.calls)
         names = (service.full_name,)
         self._health = Health(names, WATCHERS_MAX)
         reflection = Reflection((*names, HEALTH.full_name, REFLECTION.full_name), WATCHERS_MAX)
         open_edge = replace(edge, callers=GrpcCallers(None))
-        self._server = server(MESSAGE_BYTES, CONNECTIONS_MAX)
+        self._server = server(MESSAGE_BYTES, limits.grpc)
         self._server.add_generic_rpc_handlers(
             (
                 generic_handler(service, (offer.implementation,), edge),

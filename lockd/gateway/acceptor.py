@@ -1,0 +1,98 @@
+"""Accepts TCP connections up to a limit that counts file descriptors.
+
+The event loop's own server cannot enforce such a limit. It accepts a whole backlog before any protocol can object, and
+it hides connections that are still in their TLS handshake.
+"""
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable
+from functools import partial
+
+BACKLOG = 2048
+"""The number of connections that the kernel queues until they are accepted."""
+
+BATCH = 64
+"""At most this many connections are accepted in one iteration of the event loop."""
+
+RETRY_S = 0.1
+"""The pause after accept() has failed, which it does when the system runs out of descriptors or memory."""
+
+ProtocolFactory = Callable[[Callable[[], None]], asyncio.Protocol]
+"""Creates the protocol of a connection. The protocol must call the given function when it loses the connection."""
+
+
+class Acceptor:
+    """Hands connections from a listening socket to protocols, and closes those that exceed the limit."""
+
+    def __init__(
+        self,
+        listener: socket.socket,
+        create_protocol: ProtocolFactory,
+        make_room: Callable[[], bool],
+        *,
+        limit: int,
+        tls: ssl.SSLContext | None,
+        handshake_s: float,
+    ) -> None:
+        """At the limit, make_room is called to close an idle connection. It returns whether there was one."""
+        self._listener, self._create_protocol, self._make_room = listener, create_protocol, make_room
+        self._limit, self._tls, self._handshake_s = limit, tls, handshake_s
+        self._open: set[socket.socket] = set()
+        self._handshakes: set[asyncio.Task[None]] = set()
+        self._retry: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        self._listener.setblocking(False)
+        self._listener.listen(BACKLOG)
+        self._resume()
+
+    async def stop(self) -> None:
+        """Close the listening socket and abort unfinished handshakes. Established connections stay open."""
+        if self._retry:
+            self._retry.cancel()
+        asyncio.get_running_loop().remove_reader(self._listener.fileno())
+        self._listener.close()
+        await asyncio.sleep(0)  # Every task must have started, or nobody would close its socket.
+        for handshake in self._handshakes:
+            handshake.cancel()
+        await asyncio.gather(*self._handshakes, return_exceptions=True)
+
+    def _resume(self) -> None:
+        asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
+
+    def _accept(self) -> None:
+        loop = asyncio.get_running_loop()
+        for _ in range(BATCH):
+            try:
+                connection, _ = self._listener.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError:
+                loop.remove_reader(self._listener.fileno())
+                self._retry = loop.call_later(RETRY_S, self._resume)
+                return
+            is_full = len(self._open) >= self._limit
+            if is_full and not self._make_room():
+                connection.close()
+                continue
+            self._open.add(connection)
+            handshake = loop.create_task(self._hand_over(connection))
+            self._handshakes.add(handshake)
+            handshake.add_done_callback(self._handshakes.discard)
+            if is_full:
+                return  # The idle connection gives up its descriptor in the next iteration.
+
+    async def _hand_over(self, connection: socket.socket) -> None:
+        release = partial(self._open.discard, connection)
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(
+                partial(self._create_protocol, release),
+                connection,
+                ssl=self._tls,
+                ssl_handshake_timeout=self._handshake_s if self._tls else None,
+            )
+        except OSError:  # The client has left, or its TLS handshake has failed.
+            release()
+            connection.close()
