@@ -155,6 +155,8 @@ class Connection:
 
     def watch(self, call: str, message: Any, response: Any) -> Iterator[Any]:
         """Goes on from the beginning where the connection breaks: whoever reads it leaves out what it knows."""
+        from lockd_client.watching import as_lost_connection
+
         fails_since: float | None = None
         while True:
             try:
@@ -162,7 +164,7 @@ class Connection:
                     fails_since = None
                     yield each
             except _rpc_error() as error:
-                failure = self._failure(error)
+                failure = as_lost_connection(self._failure(error))
                 fails_since = fails_since or time.monotonic()
                 is_over = time.monotonic() - fails_since > max(self.access.timeout, BACK_S)
                 if failure.code != "UNAVAILABLE" or not failure.patience or is_over:

@@ -3,7 +3,9 @@
 Reading the past is work like any other. It goes in parts, and watchers take turns with them.
 """
 
+import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from lockd.access import rules
 from lockd.access.admission import Admission
@@ -25,6 +27,12 @@ MESSAGE_BYTES_MAX = 1024 * 1024
 EVENTS_A_PART = 64
 EVENTS_A_START = 4
 """So many events take as much of a turn as one call."""
+
+QUIET_S = 2.0
+"""After this long without events, a watch gets a progress message, or is ended if the node has stalled."""
+
+STALLED_S = 2.0
+"""A node has stalled when a write has taken this long, or when it has been without a leader for this long."""
 
 
 class Watches:
@@ -58,11 +66,41 @@ class Watches:
         try:
             events, revision = watcher.take()
             while True:
-                await self._tell(watcher, caller, send, events, revision)
-                events, revision = await watcher.next()
+                await self._tell(watcher, caller, send, events, revision, progress=message.progress)
+                events, revision = await self._next(watcher, send, progress=message.progress)
         finally:
             del self._open[watcher]
             watcher.close()
+
+    async def _next(self, watcher: Watcher, send: Send, *, progress: bool) -> tuple[list[Event], int]:
+        """Wait until there is something to send. Raises Refused if the node has stalled.
+
+        A stalled node still accepts a new watch, and ends it only after QUIET_S. Clients thus move from node to node
+        during an outage of the whole cluster, without running into their timeout.
+        """
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(QUIET_S):
+                    return await watcher.next()
+            watcher.check()
+            stall = self._stall()
+            if stall or progress:
+                events, revision = watcher.take()
+                if events or not stall:
+                    return events, revision
+                await send(self._message((), revision, progress=progress))  # The client resumes from this revision.
+                raise stall
+
+    def _stall(self) -> Refused | None:
+        """Return the reason why the other nodes may be applying events that this one does not see, if there is one."""
+        replica = self._admission.replica
+        if not replica.others:
+            return None
+        if replica.writing_s > STALLED_S:
+            return Refused(Reason.NO_ANSWER, "this node's disk does not complete a write; watch on another node")
+        if not replica.reaches_leader and replica.news_age_ms > 1000 * STALLED_S:
+            return Refused(Reason.NO_LEADER, "this node does not reach a leader; watch on another node")
+        return None
 
     def count(self) -> int:
         return len(self._open)
@@ -81,7 +119,9 @@ class Watches:
             watcher.fail(Refused(Reason.RECONNECT))
             await pace()
 
-    async def _tell(self, watcher: Watcher, caller: Caller, send: Send, events: Sequence[Event], revision: int) -> None:
+    async def _tell(
+        self, watcher: Watcher, caller: Caller, send: Send, events: Sequence[Event], revision: int, *, progress: bool
+    ) -> None:
         """A message that is not the last says the revision of its own last event: who saw no more goes on from there.
 
         Raises Refused, where the watcher ends meanwhile.
@@ -98,11 +138,11 @@ class Watches:
                 self._turns.charge(min(EVENTS_A_PART, len(events) - place) // EVENTS_A_START * BYTES_A_START)
             part = self._part(event, sees)
             if parts and size + len(part) > MESSAGE_BYTES_MAX:
-                await send(self._message(parts, last))
+                await send(self._message(parts, last, progress=progress))
                 parts, size = [], 0
             parts.append(part)
             size, last = size + len(part), event.revision
-        await send(self._message(parts, revision))
+        await send(self._message(parts, revision, progress=progress))
 
     def _part(self, event: Event, sees: Callable[[str], bool]) -> bytes:
         """A message with this event alone: joined, they are one with all their events."""
@@ -116,6 +156,6 @@ class Watches:
                 del self._encoded[next(iter(self._encoded))]
         return part
 
-    def _message(self, parts: Sequence[bytes], revision: int) -> bytes:
-        end = pb.WatchResponse(revision=revision, clock_ms=self._admission.clock_ms).SerializeToString()
-        return b"".join((*parts, end))
+    def _message(self, parts: Sequence[bytes], revision: int, *, progress: bool) -> bytes:
+        end = pb.WatchResponse(revision=revision, clock_ms=self._admission.clock_ms, progress=progress)
+        return b"".join((*parts, end.SerializeToString()))

@@ -11,6 +11,7 @@ from lockd_client.channels import grpc
 from lockd_client.clock import now
 from lockd_client.elections import concerns
 from lockd_client.errors import Compacted
+from lockd_client.silence import aio_until_silent
 from lockd_client.values import Event, Leader
 from lockd_client.watching import Watching
 
@@ -32,10 +33,13 @@ async def watch(transport: AioTransport, watching: Watching) -> AsyncIterator[Ev
                     request_serializer=methods.WATCH.request.SerializeToString,
                     response_deserializer=methods.WATCH.answer.FromString,
                 )(watching.request(), metadata=metadata)
-                async for response in transport.responses(call):
+                async for response in aio_until_silent(transport.responses(call), call, watching.silence_limit):
                     way.was_heard = True
                     for event in watching.took(response, endpoint):
                         yield event
+            except TimeoutError:
+                watching.timed_out(endpoint, now())
+                continue
             except grpc.RpcError as error:
                 failure = channels.failure_of(endpoint, error, way.pem)
             except ValueError:  # what gRPC raises for a closed channel

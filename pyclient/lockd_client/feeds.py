@@ -12,6 +12,7 @@ from lockd_client.channels import grpc
 from lockd_client.clock import now
 from lockd_client.elections import concerns
 from lockd_client.errors import Compacted
+from lockd_client.silence import until_silent
 from lockd_client.transport import Transport
 from lockd_client.values import Event, Leader
 from lockd_client.watching import Watching
@@ -34,9 +35,12 @@ def watch(transport: Transport, watching: Watching) -> Iterator[Event]:
                     request_serializer=methods.WATCH.request.SerializeToString,
                     response_deserializer=methods.WATCH.answer.FromString,
                 )(watching.request(), metadata=metadata)
-                for response in transport.responses(call):
+                for response in until_silent(transport.responses(call), call, watching.silence_limit):
                     way.was_heard = True
                     yield from watching.took(response, endpoint)
+            except TimeoutError:
+                watching.timed_out(endpoint, now())
+                continue
             except grpc.RpcError as error:
                 failure = channels.failure_of(endpoint, error, way.pem)
             except ValueError:  # what gRPC raises for a closed channel

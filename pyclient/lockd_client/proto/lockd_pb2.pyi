@@ -524,22 +524,26 @@ class CloseSessionResponse(_message.Message):
     def __init__(self, clock_ms: _Optional[int] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
-    __slots__ = ("prefix", "from_revision")
+    __slots__ = ("prefix", "from_revision", "progress")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     FROM_REVISION_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     prefix: str
     from_revision: int
-    def __init__(self, prefix: _Optional[str] = ..., from_revision: _Optional[int] = ...) -> None: ...
+    progress: bool
+    def __init__(self, prefix: _Optional[str] = ..., from_revision: _Optional[int] = ..., progress: bool = ...) -> None: ...
 
 class WatchResponse(_message.Message):
-    __slots__ = ("events", "revision", "clock_ms")
+    __slots__ = ("events", "revision", "clock_ms", "progress")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     events: _containers.RepeatedCompositeFieldContainer[Event]
     revision: int
     clock_ms: int
-    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+    progress: bool
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., progress: bool = ...) -> None: ...
 
 class Event(_message.Message):
     __slots__ = ("revision", "kind", "wants", "clock_ms", "token", "owner", "session_id", "reason", "by", "by_identity", "by_credential")

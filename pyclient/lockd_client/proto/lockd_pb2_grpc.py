@@ -223,7 +223,8 @@ class LockServiceServicer(object):
 
     def Watch(self, request, context):
         """What happens to locks, from a revision on. Past what a node keeps, the answer is OUT_OF_RANGE with the
-        reason COMPACTED: read with List, and watch from now on.
+        reason COMPACTED: read with List, and watch from now on. A node whose disk hangs, or that has lost the leader,
+        ends the stream with UNAVAILABLE: continue on another node from the next revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

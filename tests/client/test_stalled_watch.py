@@ -1,0 +1,98 @@
+"""Watches and elections go on when a node hangs although its connection works, or when a proxy resets the stream."""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any
+
+import grpc
+import pytest
+
+from lockd_client import AsyncLockdClient, CallFailed, LockdClient, silence, watching
+from lockd_client.attempts import Failure, Route
+from lockd_client.proto import lockd_pb2
+from tests.client.fake_node import Fail, FakeNode
+from tests.client.fake_state import State
+
+TIMEOUT_S = 60.0
+
+
+class FreezingNode(FakeNode):
+    """Promises progress messages and then sends nothing more. gRPC still answers pings."""
+
+    def Watch(self, request: lockd_pb2.WatchRequest, context: Any) -> Iterator[lockd_pb2.WatchResponse]:
+        self._arrive(request, context)
+        yield lockd_pb2.WatchResponse(revision=request.from_revision - 1, progress=request.progress)
+        self.hang(context)
+
+
+@pytest.fixture(autouse=True)
+def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watching, "SILENCE_S", 0.3)
+    monkeypatch.setattr(silence, "CHECK_S", 0.02)
+
+
+def first_event_blocking(endpoints: list[str]) -> int:
+    with LockdClient(endpoints=endpoints, timeout=TIMEOUT_S) as client:
+        events: Any = client.watch(from_revision=1)
+        with closing(events):
+            return int(next(events).revision)
+
+
+def first_event_async(endpoints: list[str]) -> int:
+    async def main() -> int:
+        async with AsyncLockdClient(endpoints=endpoints, timeout=TIMEOUT_S) as client:
+            return (await anext(client.watch(from_revision=1))).revision
+
+    return asyncio.run(main())
+
+
+FirstEvent = Callable[[list[str]], int]
+both_clients = pytest.mark.parametrize("first_event", [first_event_blocking, first_event_async])
+
+
+@pytest.fixture
+def healthy() -> Iterator[FakeNode]:
+    """A node that has one event to tell."""
+    event = lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED, wants=[lockd_pb2.Want(name="a")])
+    with FakeNode(2, state=State(events=[event])) as node:
+        yield node
+
+
+@both_clients
+@pytest.mark.parametrize("answers_first", [True, False])
+def test_a_watch_leaves_a_node_that_hangs(first_event: FirstEvent, answers_first: bool, healthy: FakeNode) -> None:
+    with FreezingNode(1) as frozen:
+        if not answers_first:
+            frozen.before.append(frozen.hang)
+        assert first_event([frozen.endpoint, healthy.endpoint]) == 1
+
+
+@both_clients
+@pytest.mark.parametrize("code", [grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN])
+def test_a_watch_resumes_after_a_reset(first_event: FirstEvent, code: grpc.StatusCode, healthy: FakeNode) -> None:
+    healthy.before.append(Fail(code, details="Received RST_STREAM with error code 2"))
+    assert first_event([healthy.endpoint]) == 1
+
+
+def test_an_internal_error_of_the_node_is_still_raised(healthy: FakeNode) -> None:
+    healthy.before.append(Fail(grpc.StatusCode.INTERNAL, "INTERNAL"))
+    with pytest.raises(CallFailed):
+        first_event_blocking([healthy.endpoint])
+
+
+def test_silence_is_expected_of_a_node_that_sends_no_progress_messages() -> None:
+    watch = watching.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=10, time=0)
+    assert watch.silence_limit() == watching.SILENCE_S
+    watch.took(lockd_pb2.WatchResponse(revision=4), "a:1")
+    assert watch.silence_limit() == math.inf
+    watch.took(lockd_pb2.WatchResponse(revision=4, progress=True), "a:1")
+    assert watch.silence_limit() == watching.SILENCE_S
+
+
+def test_silence_does_not_use_up_the_timeout() -> None:
+    watch = watching.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
+    watch.timed_out("a:1", 5)
+    assert watch.route.endpoint == "b:1"
+    assert watch.failed(Failure(endpoint="b:1", code="UNAVAILABLE"), 5.5) is None

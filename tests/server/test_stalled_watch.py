@@ -1,0 +1,83 @@
+"""A quiet watch shows that its node is alive, and a node that has stalled sends its watchers elsewhere."""
+
+import asyncio
+
+import grpc
+import pytest
+
+from lockd.raft.replica import Replica
+from lockd.server import watch as module
+from lockd_client.proto import lockd_pb2 as pb
+from tests.gateway.web import serving
+from tests.server.node import Node, Refusal, Talk, running
+
+
+@pytest.fixture(autouse=True)
+def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "QUIET_S", 0.02)
+    monkeypatch.setattr(module, "STALLED_S", 0.02)
+
+
+def with_progress(node: Node, prefix: str = "") -> Talk:
+    return Talk(node.locks.Watch(pb.WatchRequest(prefix=prefix, progress=True)))
+
+
+async def refusal(watch: Talk) -> Refusal:
+    async with asyncio.timeout(60):
+        while True:
+            try:
+                await watch.read()
+            except Refusal as found:
+                return found
+
+
+def test_progress_messages_carry_the_revision_and_come_only_on_request():
+    async def scenario() -> None:
+        async with running() as node, with_progress(node, "a") as asked, node.watch("a") as plain:
+            assert (await asked.read()).progress
+            assert not (await plain.read()).progress
+            await node.lock("other")
+            async with asyncio.timeout(60):
+                while (message := await asked.read()).revision < 1:
+                    pass
+            assert (list(message.events), message.progress) == ([], True)
+            await node.lock("a")
+            assert [event.revision for event in (await plain.read()).events] == [2]
+
+    asyncio.run(scenario())
+
+
+def test_a_node_without_a_leader_accepts_a_watch_and_then_ends_it():
+    async def scenario() -> None:
+        async with running(leads=False) as node, node.watch() as watch:
+            assert (await watch.read()).revision == 0
+            ended = await refusal(watch)
+            assert (ended.code, ended.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
+
+    asyncio.run(scenario())
+
+
+def test_a_hung_disk_ends_watches_if_there_are_other_nodes(monkeypatch: pytest.MonkeyPatch):
+    async def scenario() -> None:
+        async with running() as node, with_progress(node) as watch:
+            monkeypatch.setattr(Replica, "writing_s", 60.0)
+            for _ in range(5):
+                await watch.read()
+            with monkeypatch.context() as patch:
+                patch.setattr(Replica, "others", frozenset({2, 3}))
+                ended = await refusal(watch)
+            assert (ended.code, ended.reason) == (grpc.StatusCode.UNAVAILABLE, "NO_ANSWER")
+            assert "disk" in ended.message
+
+    asyncio.run(scenario())
+
+
+def test_server_sent_events_end_with_the_reason():
+    async def scenario() -> None:
+        async with serving(leads=False) as (http, _):
+            text = (await http.get("/v1/watch")).text
+            assert text.startswith("id: 0\n")
+            assert "event: problem\n" in text
+            assert '"reason": "NO_LEADER"' in text
+
+    asyncio.run(scenario())
