@@ -537,7 +537,7 @@ class Status:
 
 
 class Role(StrEnum):
-    """What a caller may do. `READ` can inspect and watch locks, `LOCK` can also take them, and `ADMIN` can also break
+    """The role of a caller. `READ` can inspect and watch locks, `LOCK` can also take them, and `ADMIN` can also break
     them. An admin without prefixes can manage the cluster.
     """
 

@@ -32,9 +32,9 @@ session, code = sys.argv[1:]
 test = doctest.DocTestParser().get_doctest(session, {}, "migrating.md", "migrating.md", 0)
 failed, tried = doctest.DocTestRunner().run(test, clear_globs=False)
 assert tried and not failed
-names = {}
-exec(code, names)
-assert names["lock"].token > 0
+tokens = []
+exec(code, {"print": lambda _, token: tokens.append(token)})
+assert len(tokens) == 1 and tokens[0] > 0
 test.globs["lockd_client"].close()
 """
 
