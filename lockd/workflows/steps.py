@@ -49,6 +49,10 @@ class Run(Protocol):
         """Tells people: with the job, in the log, and wherever else reports go. level: INFO, WARN or ERROR."""
         ...
 
+    def status(self, message: str) -> None:
+        """Replaces the job's message without adding a report. Use it for news that is outdated within seconds."""
+        ...
+
     def progress(self, complete: int, total: int) -> None:
         """To be called before the report that says so."""
         ...

@@ -87,6 +87,9 @@ class JobRun:
     def report(self, message: str, level: str = "INFO") -> None:
         self.write({}, [self.said(message, Level(level))])
 
+    def status(self, message: str) -> None:
+        self.write({"message": hidden(message)[:MESSAGE_MAX]})
+
     def progress(self, complete: int, total: int) -> None:
         self.write({"progress_complete": complete, "progress_total": total})
 

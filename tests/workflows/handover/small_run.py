@@ -19,6 +19,7 @@ class SmallRun:
         self.spec = spec
         self.job_id = job_id
         self.reports: list[tuple[str, str]] = []
+        self.statuses: list[str] = []
         self.done: list[str] = []
         self.progressed: list[tuple[int, int]] = []
         self.at: Callable[[], object] = lambda: None
@@ -42,6 +43,9 @@ class SmallRun:
     def report(self, message: str, level: str = "INFO") -> None:
         self.reports.append((level, message))
         self.moment()
+
+    def status(self, message: str) -> None:
+        self.statuses.append(message)
 
     def progress(self, complete: int, total: int) -> None:
         self.progressed.append((complete, total))
