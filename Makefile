@@ -34,6 +34,13 @@ endif
 .PHONY: set-up
 set-up: $(STAMP)  ## make the virtual environment and install both distributions into it
 
+.mysql8/bin/mysqld:
+	@command -v micromamba >/dev/null || { echo "MySQL 8 is installed with micromamba, which is not in PATH." >&2; exit 1; }
+	micromamba create --quiet --yes --prefix $(CURDIR)/.mysql8 --channel conda-forge 'mysql-server=8.*' 'mysql-client=8.*'
+
+.PHONY: mysql8
+mysql8: $(if $(MYSQLD),,.mysql8/bin/mysqld)  ## install MySQL 8 into .mysql8 for the tests, unless MYSQLD names a server
+
 # ---- run
 
 .PHONY: run
@@ -65,6 +72,10 @@ losses: $(STAMP)  ## 100 holders that are paused, 100 that are cut off: who know
 .PHONY: kills
 kills: $(STAMP)  ## handovers while services, workers, RabbitMQ and lockd's leader are killed 100 times; ARGS: --kills N --seed N
 	@$(BIN)/python -m tests.workflows.trial.run $(ARGS)
+
+.PHONY: copies
+copies: $(STAMP) mysql8  ## copy, verify and damage 300 random databases for each pair of MariaDB and MySQL 8
+	@COPY_EXAMPLES=300 $(BIN)/python -m pytest --timeout 0 tests/workflows/databases/test_copy_across_servers.py -k random $(ARGS)
 
 .PHONY: trial
 trial: $(STAMP)  ## all that operators do, in random order, while callers take 500 locks a second; ARGS: --minutes N --seed N
@@ -99,6 +110,10 @@ bench-many: $(STAMP)  ## measure 100,000 held locks and their end, under two min
 .PHONY: bench-greedy
 bench-greedy: $(STAMP)  ## measure what a caller that asks for all does to another one, about two minutes; ARGS: --kind
 	@$(BIN)/python bench/greedy.py $(ARGS)
+
+.PHONY: bench-copy
+bench-copy: $(STAMP)  ## compare the CPU time of copying 500 MB with mysqldump | mysql, about six minutes; ARGS: --megabytes
+	@$(BIN)/python bench/database_copy.py $(ARGS)
 
 .PHONY: lint
 lint: $(STAMP)  ## style, types, who imports whom, generated code
@@ -149,7 +164,7 @@ try-deb: $(STAMP) deb  ## install, use, upgrade and purge that package on three 
 
 .PHONY: clean
 clean:  ## remove the environments, the state of make run, and caches
-	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .debian
+	rm -rf $(VENV) $(STATE) .proto-venv .floor-venv .lock-venv .newest-venv .release-venv .site-venv .debian .mysql8
 	rm -rf build dist pyclient/build pyclient/dist *.egg-info pyclient/*.egg-info
 	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .import_linter_cache
 	find lockd pyclient tests -name __pycache__ -type d -prune -exec rm -rf {} +

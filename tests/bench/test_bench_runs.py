@@ -106,6 +106,12 @@ def test_beside(tmp_path):
         assert all(float(cell) > 0 for cell in table[f"{kind}: HTTP on, nobody asks"]), text
 
 
+def test_database_copy():
+    table = rows(printed("database_copy.py", "--megabytes", "1"))
+    assert table["mysqldump into mysql"][1] == "1.00"
+    assert float(table["lockd, with verification"][1]) > 0
+
+
 def test_handovers():
     text = printed("handovers.py", "--count", "5", "--every", "1")
     assert "5 submitted in" in text

@@ -10,6 +10,7 @@ from sqlalchemy.pool import NullPool
 from lockd.workflows.databases import Address
 from tests.fence import databases
 from tests.integration.cluster import free_port
+from tests.workflows import mysql_server
 
 PASSWORD = "S3cret-pa55"
 _numbers = itertools.count(1)
@@ -24,6 +25,15 @@ def mariadb() -> Iterator[Address]:
             root.execute(text(f"CREATE USER ada@'127.0.0.1' IDENTIFIED BY '{PASSWORD}'"))
             root.execute(text("GRANT ALL ON *.* TO ada@'127.0.0.1' WITH GRANT OPTION"))
         yield Address.of_place(f"mysql://ada:{PASSWORD}@127.0.0.1:{port}/")
+
+
+@pytest.fixture(scope="session")
+def mysql8() -> Iterator[Address]:
+    """A MySQL 8 server, as root."""
+    if not mysql_server.PROGRAM.exists():
+        pytest.skip("MySQL 8 is not installed: run `make mysql8`, or set MYSQLD")
+    with mysql_server.running() as server:
+        yield server
 
 
 @pytest.fixture

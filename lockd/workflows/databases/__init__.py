@@ -7,7 +7,17 @@ placing         how it is copied, and how the copy takes its target's place
 
 from lockd.workflows.databases.address import Address, BadAddress
 from lockd.workflows.databases.connections import connected, drop, exists, meta, tables
-from lockd.workflows.databases.placing import copy, is_placed, replace, restore, restore_all, settle, side
+from lockd.workflows.databases.placing import (
+    copy,
+    fingerprint_of,
+    is_placed,
+    replace,
+    restore,
+    restore_all,
+    settle,
+    side,
+    verify_external,
+)
 
 __all__ = [
     "Address",
@@ -16,6 +26,7 @@ __all__ = [
     "copy",
     "drop",
     "exists",
+    "fingerprint_of",
     "is_placed",
     "meta",
     "replace",
@@ -24,4 +35,5 @@ __all__ = [
     "settle",
     "side",
     "tables",
+    "verify_external",
 ]

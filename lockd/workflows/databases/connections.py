@@ -7,7 +7,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import quote
 
 import pymysql
@@ -37,6 +37,22 @@ _LOCKED = (1205, 1213, 1290, 1836)  # or the server may not write at the moment
 _THERE = (1007, 1050, 1304, 1359, 1537)  # what is to be made: another attempt has not quite ended
 _MAY_PASS = frozenset({*_ENDED, *_FULL, *_LOCKED, *_THERE})
 _CLIENT_CODES = range(2000, 3000)
+
+
+class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  # PyMySQL has no type annotations
+    """A connection that shares its TLS context with all others that have no TLS options.
+
+    PyMySQL 1.2 would load the system's CA certificates for each of them, which takes 30 ms, and then not use them.
+    """
+
+    _default_context: ClassVar[Any] = None
+
+    def _create_ssl_ctx(self, options: Any) -> Any:
+        if options:
+            return super()._create_ssl_ctx(options)
+        if _MySQLConnection._default_context is None:
+            _MySQLConnection._default_context = super()._create_ssl_ctx(options)
+        return _MySQLConnection._default_context
 
 
 def exists(address: Address) -> bool:
@@ -127,7 +143,7 @@ def raw_connection(address: Address, *, write: bool = False, **options: Any) -> 
     tls: dict[str, Any] = dict(address.options)
     if tls:
         tls |= {"ssl_verify_cert": True, "ssl_verify_identity": True}  # PyMySQL looks at neither by itself
-    return pymysql.connect(
+    return _MySQLConnection(
         **{
             "host": address.host,
             "port": address.port,
@@ -136,6 +152,7 @@ def raw_connection(address: Address, *, write: bool = False, **options: Any) -> 
             "database": address.name or None,
             "charset": "utf8mb4",
             "connect_timeout": CONNECT_S,
+            "init_command": "SET SESSION sql_select_limit = 18446744073709551615",  # A server may set a lower default.
             **tls,
             **options,
         }

@@ -1,74 +1,134 @@
-"""Copies a MySQL or MariaDB database into one beside the target, by the tools that come with them."""
+"""Copies a MySQL or MariaDB database into a database beside the target, and verifies the copy.
 
-from contextlib import suppress
+The source is not locked, and its tables are read at different times. The copy is consistent all the same, because it is
+accepted only if every table matches one fingerprint of the source that was taken beforehand.
+"""
 
-import pymysql
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
 
-from lockd.workflows.databases import mysql_places, mysql_tools
+from lockd.workflows.databases import mysql_places
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql_objects import broken_views, events, known_users, objects, view_names
-from lockd.workflows.databases.mysql_rows import copy_rows, tables_that_lose
-from lockd.workflows.databases.mysql_session import Ask, asking
+from lockd.workflows.databases.fingerprint import CopyDiffers, Fingerprint, SourceChanged, content_difference
+from lockd.workflows.databases.mysql_objects import (
+    StoredObject,
+    create_objects,
+    drop_objects,
+    object_differences,
+    read_objects,
+)
+from lockd.workflows.databases.mysql_parallel import in_parallel
+from lockd.workflows.databases.mysql_rows import RowCopier, content_of
+from lockd.workflows.databases.mysql_schema import Schema, contents, largest_first, read_schema
+from lockd.workflows.databases.mysql_session import asking, copy_session, naming, version_of
+from lockd.workflows.databases.mysql_tables import Table, read_tables, table_differences
 from lockd.workflows.databases.pulse import Pulse
 from lockd.workflows.steps import Failed
 
-_TABLES = ("--skip-triggers", "--skip-add-locks")
+DIAGNOSED_BYTES_MAX = 64 << 20
+"""Finding the columns that differ takes two scans for each column, so it is only done for tables up to this size."""
 
 
-def copy(source: Address, target: Address, side: Address, pulse: Pulse) -> None:
-    """The source as of one moment, as far as its tables are InnoDB; others are read one after another."""
-    _refuse_unfit(source, target)
-    with asking(source) as ask:
-        charset, collation = ask("SELECT @@character_set_database, @@collation_database")[0]
-        sizes = _sizes(ask)
-        views = view_names(ask, source.name)
-    with asking(target.place) as ask:
-        ask(f"CREATE DATABASE {quoted(side.name)} CHARACTER SET {charset} COLLATE {collation}")
-        users = known_users(ask)
-    by_rows = tables_that_lose(source, pulse)
-    without = [f"--ignore-table={source.name}.{name}" for name in (*views, *by_rows)]
-    mysql_tools.pour(source, [*_TABLES, *without], side, pulse, lambda: _share(side, sizes))
-    if by_rows:
-        mysql_tools.run(side, mysql_tools.written(source, ["--no-data", "--skip-triggers"], by_rows))
-    for table in by_rows:
-        copy_rows(source, side, table, pulse)
-    mysql_tools.run(side, objects(source, users))
-    with asking(target.place) as ask:
-        mysql_places.note(ask, side.name, events=events(source, users))  # there they would begin to run
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """One copy of `source` into `side`, which must end up with the fingerprint `expected`."""
 
+    source: Address
+    side: Address
+    schema: Schema
+    objects: Sequence[StoredObject]
+    """The source's objects as they will be created on the target."""
+    expected: Fingerprint
+    threads: int
+    pulse: Pulse
 
-def _refuse_unfit(source: Address, target: Address) -> None:
-    with asking(source) as ask:
-        query = (
-            "SELECT TABLE_NAME, COLUMN_NAME FROM information_schema.COLUMNS"
-            " WHERE TABLE_SCHEMA = DATABASE() AND LOWER(COLUMN_DEFAULT) LIKE 'nextval(%'"
-        )
-        for table, column in ask(query):
-            raise Failed(f"{source}: {table}.{column} has a sequence as its default, which cannot be copied")
-        for view in broken_views(ask, source.name):
-            raise Failed(f"{source}: the view {view} refers to what is not there, or its definer may not read that")
-    with asking(target.place) as ask, suppress(pymysql.err.Error):  # MySQL has no such table, and not all may read it
-        own = mysql_places.in_innodb(target.name) + "/"
-        query = "SELECT FOR_NAME FROM information_schema.INNODB_SYS_FOREIGN WHERE LEFT(REF_NAME, %s) = %s"
-        for (table,) in ask(query, len(own), own):
-            if not table.startswith(own):
-                raise Failed(f"{target}: a foreign key of {table} refers to it, and would be lost: drop that first")
+    def fill(self) -> None:
+        """Creates the database, tries out all definitions in it, and then copies the rows."""
+        with self._watching_definitions():
+            with asking(self.side.place) as ask:
+                ask(f"CREATE DATABASE {quoted(self.side.name)} COLLATE {quoted(self.schema.collation)}")
+            mysql_places.mark_unverified(self.side)
+            with copy_session(self.side) as ask:
+                for table in self.schema.tables.values():
+                    with naming(self.side, f"table {table.name}"):
+                        ask(table.statement)
+                    self.pulse.beat()
+            self._compare_tables()
+            self.try_objects()
+            self._copy_rows()
 
+    def try_objects(self) -> None:
+        """Creates the stored objects beside the target, compares them with the source's, and drops them again.
 
-def _sizes(ask: Ask) -> dict[str, int]:
-    """Of the tables, in the order in which the tool writes them."""
-    query = (
-        "SELECT TABLE_NAME, COALESCE(DATA_LENGTH, 0) FROM information_schema.TABLES"
-        " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_TYPE <> 'VIEW'"
-    )
-    return {str(name): 1 + int(size) for name, size in sorted(ask(query))}
+        Objects cannot move between databases, so the real ones are created after the swap. This shows that it works.
+        """
+        harmless = [item.disabled() for item in self.objects]
+        with copy_session(self.side) as ask:
+            drop_objects(ask, self.side.name)
+            create_objects(self.side, self.schema.collation, harmless)
+            found = read_objects(ask, self.side.name)
+            drop_objects(ask, self.side.name)
+            differences = list(object_differences(harmless, found, version_of(ask) == self.schema.version))
+        if differences:
+            raise CopyDiffers(self.source, differences)
 
+    def verify(self) -> None:
+        """Compares each table's definition, row count and checksum, and then allows the copy to replace the target."""
+        with self._watching_definitions():
+            self._compare_tables()
+            found = contents(self.side, self.schema.tables.values(), self.threads, self.pulse)
+            wrong = [self.schema.tables[name] for name in sorted(found) if found[name] != self.expected.tables[name]]
+            for name, content in contents(self.source, wrong, self.threads, self.pulse).items():
+                if content != self.expected.tables[name]:
+                    raise SourceChanged(self.source, f"the rows of table {name}")
+            if wrong:
+                raise CopyDiffers(self.source, [self._describe(table, found[table.name].rows) for table in wrong])
+        self.pulse.check()
+        mysql_places.mark_verified(self.side, self.schema.collation, self.objects)
 
-def _share(side: Address, sizes: dict[str, int]) -> float:
-    """By the size of the tables that are there. The newest is on its way; the server knows its size roughly."""
-    with asking(side) as ask:
-        there = _sizes(ask)
-    begun = [name for name in sizes if name in there]
-    done = sum(sizes[name] for name in begun[:-1]) + sum(min(sizes[name], there[name]) for name in begun[-1:])
-    return done / sum(sizes.values())
+    def _copy_rows(self) -> None:
+        rows = {name: content.rows for name, content in self.expected.tables.items()}
+        tables = [table for table in largest_first(self.schema.tables.values()) if rows[table.name]]
+        copier = RowCopier(self.source, self.schema.version, self.side)
+
+        def share() -> float:
+            done = sum(table.size * copier.rows_copied.get(table.name, 0) / rows[table.name] for table in tables)
+            return done / max(sum(table.size for table in tables), 1)
+
+        in_parallel(self.side, copier.copy, tables, self.threads, self.pulse, share=share, interrupt=copier.interrupt)
+
+    def _compare_tables(self) -> None:
+        with copy_session(self.side) as ask:
+            tables = read_tables(ask)
+            same_version = version_of(ask) == self.schema.version
+        tables.pop(mysql_places.NOTES, None)
+        if differences := list(table_differences(self.schema.tables, tables, same_version)):
+            raise CopyDiffers(self.source, differences)
+
+    def _describe(self, table: Table, rows: int) -> str:
+        """Says how the rows of a copied table differ, and in which columns if that is cheap to find out."""
+        expected = self.expected.tables[table.name]
+        text = content_difference(table.name, expected, expected._replace(rows=rows))
+        if rows != expected.rows or table.size > DIAGNOSED_BYTES_MAX:
+            return text
+        columns = []
+        with copy_session(self.source) as original, copy_session(self.side) as copy:
+            for column in table.columns:
+                self.pulse.beat()
+                if content_of(original, table, [column]) != content_of(copy, table, [column]):
+                    columns.append(column.name)
+        return f"{text} in {', '.join(columns)}" if columns else text
+
+    @contextmanager
+    def _watching_definitions(self) -> Iterator[None]:
+        """Raises SourceChanged if the source's definitions are not the expected ones, or if that explains a failure."""
+        if self.schema.digest != self.expected.definitions:
+            raise SourceChanged(self.source, "its definitions")
+        try:
+            yield
+        except Failed:
+            if read_schema(self.source).digest != self.expected.definitions:
+                raise SourceChanged(self.source, "its definitions") from None
+            raise

@@ -1,18 +1,25 @@
-"""The places beside a MySQL or MariaDB database (see placing), each a database of its own:
+"""Swaps a copy with its MySQL or MariaDB target (see placing). Two databases beside the target take part:
 
     TARGET_lockd_OWNER_new    the copy
     TARGET_lockd_OWNER_old    the former content, once the copy is the target
 
-One RENAME TABLE moves all tables of the target to `_old` and those of `_new` to the target: it happens as a whole or
-not at all. Triggers, views, routines and events cannot move. So they are noted as SQL in a table, `_lockd_copy`, which
-moves with the others: where it is says which content the target has. While the notes say `pending`, what cannot move
-may be missing from the target; whoever comes next sees to that first.
+One atomic RENAME TABLE moves all tables of the target to `_old` and those of `_new` to the target. Views, routines,
+triggers and events cannot move, so their definitions are kept in a table of notes, `_lockd_copy`. That table moves in
+the same statement, and so its location shows which content the target has. The notes have these rows:
+
+    unverified    the copy is incomplete or has not been verified, and must not replace the target
+    after         the objects of the new content
+    before        the objects of the former content
+    made          instead of `before`, if the target did not exist
+    pending       the target's objects may be missing; whoever comes next creates them first
 """
 
 import hashlib
+import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import asdict
 from dataclasses import replace as changed
 from typing import NamedTuple
 
@@ -21,26 +28,30 @@ import pymysql
 from lockd.workflows.databases import mysql_tools
 from lockd.workflows.databases.address import MYSQL_NAME_MAX, Address
 from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.fingerprint import listed
+from lockd.workflows.databases.mysql_definers import Adoption, adopt
+from lockd.workflows.databases.mysql_grants import Grants
 from lockd.workflows.databases.mysql_objects import (
-    drop_events,
+    StoredObject,
+    create_objects,
     drop_objects,
-    drop_triggers,
-    events,
-    objects,
-    table_names,
+    object_differences,
+    read_objects,
     trigger_names,
     view_names,
 )
-from lockd.workflows.databases.mysql_session import Ask, asking, names
+from lockd.workflows.databases.mysql_schema import default_collation
+from lockd.workflows.databases.mysql_session import Ask, asking, copy_session, names
+from lockd.workflows.databases.mysql_tables import table_names
 from lockd.workflows.steps import Failed, TryAgain
 
 NOTES = "_lockd_copy"
 IDLE_S = 300  # a session that says nothing for so long is ended by the server: its worker is paused, or cut off
 TURN_S = 90
 IN_USE_S = 30  # for those who read the target at the moment
+OWNER_LENGTH = 8
 
 _MARK = "_lockd_"
-_OWNER = 8  # characters
 
 
 class Places(NamedTuple):
@@ -51,7 +62,7 @@ class Places(NamedTuple):
 
 
 def places(target: Address, owner: str) -> Places:
-    stem = _stem(target.name) + owner
+    stem = prefix(target.name) + owner
     return Places(f"{stem}_new", f"{stem}_old")
 
 
@@ -61,7 +72,7 @@ def side(target: Address, owner: str) -> Address:
 
 def owners(target: Address) -> list[str]:
     """Of whatever is beside this target."""
-    form = re.compile(re.escape(_stem(target.name)) + rf"([0-9a-f]{{{_OWNER}}})_(?:new|old)")
+    form = re.compile(re.escape(prefix(target.name)) + rf"([0-9a-f]{{{OWNER_LENGTH}}})_(?:new|old)")
     with asking(target.place) as ask:
         found = map(form.fullmatch, names(ask, "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA"))
         return sorted({match[1] for match in found if match})
@@ -80,10 +91,13 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
             return
         if not _is_there(ask, beside.new):
             raise TryAgain(f"{target}: there is no copy to take its place")
-        if "pending" not in _noted(ask, beside.new):
+        noted = _noted(ask, beside.new)
+        if "unverified" in noted:
+            raise TryAgain(f"{target}: the copy has not been verified")
+        if "pending" not in noted:
             _prepare(ask, target, beside.new)
         ask(f"CREATE DATABASE IF NOT EXISTS {quoted(beside.old)}")
-        _swap(ask, target, beside.new, beside.old, check)
+        _swap(ask, target, beside.new, beside.old, "before", check)
         _complete(ask, target, beside.old, "after")
 
 
@@ -101,8 +115,8 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
     beside = places(target, owner)
     with _turn(target) as ask:
         if _is_noted(ask, beside.old):
-            note(ask, beside.old, pending=b"1")
-            _swap(ask, target, beside.old, beside.new, check)
+            _note(ask, beside.old, pending=b"1")
+            _swap(ask, target, beside.old, beside.new, "after", check)
         check()
         if "made" not in _noted(ask, beside.new):
             _complete(ask, target, beside.new, "before")
@@ -111,38 +125,77 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
         _drop(ask, beside)
 
 
-# ---- the parts of these
+def mark_unverified(copy: Address) -> None:
+    """Keeps replace() from accepting this copy until mark_verified() is called."""
+    with asking(copy.place) as ask:
+        _note(ask, copy.name, unverified=b"1")
+
+
+def mark_verified(copy: Address, collation: str, objects: Sequence[StoredObject]) -> None:
+    """Allows this copy to replace its target, which will then get this default collation and these objects."""
+    with asking(copy.place) as ask:
+        _note(ask, copy.name, after=_serialized(collation, objects))
+        _remove_note(ask, copy.name, "unverified")
+
+
+def former_objects(target: Address) -> Adoption:
+    """Returns the objects of an existing database as restore() would create them again. Broken views are left out."""
+    with copy_session(target) as ask:
+        objects = [item for item in read_objects(ask, target.name) if not item.is_broken]
+        result = adopt(ask, Grants(ask), [item for item in objects if item.statement], target.name, same_server=True)
+    result.problems += [f"its user may not read {item}" for item in objects if not item.statement]
+    result.problems = [
+        f"the target could not be restored after a failure, because {problem}: drop that object first"
+        for problem in result.problems
+    ]
+    return result
 
 
 def _prepare(ask: Ask, target: Address, new: str) -> None:
-    """Notes what the target has besides tables, and what it will have. `pending` comes last: then all is noted."""
-    copy = changed(target, name=new)
-    after = objects(copy) + events(copy) + _noted(ask, new).get("events", b"")
+    """Notes the objects that the target has and those that it will have. `pending` is written last."""
+    if "after" not in _noted(ask, new):
+        _note(ask, new, after=_objects_of(changed(target, name=new)))
     if _is_there(ask, target.name):
-        note(ask, new, before=objects(target) + events(target), after=after)
+        _note(ask, new, before=_objects_of(target))
     else:
-        note(ask, new, made=b"1", after=after)
-    note(ask, new, pending=b"1")
+        _note(ask, new, made=b"1")
+    _note(ask, new, pending=b"1")
 
 
-def _swap(ask: Ask, target: Address, coming: str, going: str, check: Callable[[], None]) -> None:
-    """The tables of `coming` become the target's, and those of the target go to `going`."""
+def _objects_of(database: Address) -> bytes:
+    found = former_objects(database)
+    if found.problems:
+        raise Failed(f"{database}: {listed(found.problems)}")
+    with asking(database) as ask:
+        return _serialized(default_collation(ask), found.objects)
+
+
+def _serialized(collation: str, objects: Sequence[StoredObject]) -> bytes:
+    return json.dumps({"collation": collation, "objects": [asdict(item) for item in objects]}).encode()
+
+
+def _swap(ask: Ask, target: Address, coming: str, going: str, present: str, check: Callable[[], None]) -> None:
+    """Moves the target's tables to `going`, and those of `coming` to the target.
+
+    `present` names the note that holds the target's present objects.
+    """
     here = quoted(target.name)
     triggers = trigger_names(ask, target.name)
-    if triggers:  # they are dropped first: so see that nobody keeps the tables busy
+    if triggers:  # They must be dropped before the swap, so first make sure that nobody keeps the tables busy.
         ask("LOCK TABLES " + ", ".join(f"{here}.{quoted(table)} WRITE" for table in table_names(ask, target.name)))
         ask("UNLOCK TABLES")
-    former = objects(target) if triggers else b""
+    former = _noted(ask, coming).get(present) if triggers else None
     check()
     ask(f"CREATE DATABASE IF NOT EXISTS {here}")
-    drop_events(ask, coming)  # they would go on to run there
-    drop_triggers(ask, coming)  # a table that has any cannot leave its database
+    # Events would go on running there, and a table with triggers cannot leave its database.
+    drop_objects(ask, coming, ("EVENT", "TRIGGER"))
     try:
-        drop_triggers(ask, target.name)
+        drop_objects(ask, target.name, ("TRIGGER",))
         ask(_renaming(ask, target.name, coming, going))
     except pymysql.err.Error:
-        with suppress(Failed, TryAgain):  # the notes say `pending`, so that another attempt will do it
-            mysql_tools.run(target, former)
+        if former:
+            with suppress(Failed, TryAgain, pymysql.err.Error):  # The notes say `pending`, so a retry will do it.
+                _install(ask, target, former)
         raise
 
 
@@ -162,15 +215,31 @@ def _complete(ask: Ask, target: Address, database: str, part: str) -> None:
     noted = _noted(ask, database)
     if "pending" not in noted:
         return
+    _install(ask, target, noted[part])
+    _remove_note(ask, database, "pending")
+
+
+def _install(ask: Ask, target: Address, note: bytes) -> None:
+    """Replaces the target's objects with those of a note, and checks the result."""
     drop_objects(ask, target.name)
-    mysql_tools.run(target, noted[part])
-    ask(f"DELETE FROM {quoted(database)}.{NOTES} WHERE part = 'pending'")  # noqa: S608 - a quoted name
+    if not note.startswith(b"{"):  # Up to version 0.4.5, the note was an SQL script.
+        mysql_tools.run(target, note)
+        return
+    content = json.loads(note)
+    objects = [StoredObject(**fields) for fields in content["objects"]]
+    create_objects(target, content["collation"], objects)
+    with copy_session(target) as reader:
+        found = read_objects(reader, target.name)
+    # An event may have run and removed itself by now.
+    expected, found = ([item for item in items if item.kind != "EVENT"] for items in (objects, found))
+    if differences := list(object_differences(expected, found, same_version=False)):
+        raise Failed(f"{target}: {listed(differences)}")
 
 
 def _drop(ask: Ask, beside: Places) -> None:
     """The notes first: what is half dropped must not be taken for a whole."""
     query = "SELECT ID FROM information_schema.PROCESSLIST WHERE DB IN (%s, %s)"
-    for (connection,) in ask(query, *beside):  # of a worker that was killed, whose tools go on
+    for (connection,) in ask(query, *beside):  # They belong to a worker that was killed or paused.
         with suppress(pymysql.err.Error):
             ask(f"KILL {int(connection)}")
     for database in beside:
@@ -179,12 +248,15 @@ def _drop(ask: Ask, beside: Places) -> None:
         ask(f"DROP DATABASE IF EXISTS {quoted(database)}")
 
 
-def note(ask: Ask, database: str, **parts: bytes) -> None:
-    """Keeps SQL with the copy."""
+def _note(ask: Ask, database: str, **parts: bytes) -> None:
     table = f"{quoted(database)}.{quoted(NOTES)}"
     ask(f"CREATE TABLE IF NOT EXISTS {table} (part VARCHAR(16) PRIMARY KEY, script LONGBLOB NOT NULL) ENGINE=InnoDB")
     for part, script in parts.items():
         ask(f"REPLACE INTO {table} VALUES (%s, %s)", part, script)  # noqa: S608 - a quoted name
+
+
+def _remove_note(ask: Ask, database: str, part: str) -> None:
+    ask(f"DELETE FROM {quoted(database)}.{NOTES} WHERE part = %s", part)  # noqa: S608 - a quoted name
 
 
 def _noted(ask: Ask, database: str) -> dict[str, bytes]:
@@ -202,8 +274,9 @@ def _is_there(ask: Ask, database: str) -> bool:
     return bool(ask("SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = %s", database))
 
 
-def _stem(target: str) -> str:
-    room = MYSQL_NAME_MAX - len(_MARK) - _OWNER - len("_new")
+def prefix(target: str) -> str:
+    """Returns what the names of all databases beside this target begin with."""
+    room = MYSQL_NAME_MAX - len(_MARK) - OWNER_LENGTH - len("_new")
     if len(target) > room:
         target = f"{target[: room - 9]}_{hashlib.sha256(target.encode()).hexdigest()[:8]}"
     return target + _MARK

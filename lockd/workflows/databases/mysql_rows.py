@@ -1,137 +1,154 @@
-"""Rows that the tools would not copy as they are. They write everything as text in UTF-8, with six digits of a FLOAT:
-so they lose further digits, and characters of older character sets that Unicode does not have.
+"""Copies the rows of a MySQL or MariaDB table, and computes their checksum.
 
-Few tables have such values. The rows of those are copied here: more slowly, and exactly.
+Dump tools round FLOAT values to six digits and convert text to UTF-8, which loses characters of some older character
+sets. Here the source server formats each row as an exact SQL tuple instead. The command-line client streams these
+tuples, and Python only cuts the stream into INSERT statements, so it never handles a single row.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
 
-import pymysql
-from pymysql.converters import encoders
-from pymysql.cursors import SSCursor
-
+from lockd.workflows.databases import mysql_tools
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import quoted, raw_connection, trouble_of
-from lockd.workflows.databases.mysql_session import Ask, asking
-from lockd.workflows.databases.pulse import Pulse
+from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.fingerprint import Content
+from lockd.workflows.databases.mysql_session import Ask, Version, naming
+from lockd.workflows.databases.mysql_tables import Column, Table
+from lockd.workflows.steps import Failed
 
-ROWS_AT_ONCE = 1000
-STATEMENT_MAX = 1_000_000  # characters, unless one row has more
+BATCH_BYTES = 1 << 20
 
-_SYNTAX = 1064
-_WITHIN_UNICODE = ("ascii", "binary", "latin1", "ucs2", "utf16", "utf16le", "utf32", "utf8", "utf8mb3", "utf8mb4")
-
-
-class _Column(NamedTuple):
-    """charset: of text that may lose something; else empty."""
-
-    table: str
-    name: str
-    is_float: bool
-    charset: str
-
-    @property
-    def loses(self) -> str:
-        """A condition; empty: nothing is lost."""
-        name = quoted(self.name)
-        if self.is_float:
-            return f"{name} <> CAST(CONCAT({name}) AS FLOAT)"
-        if self.charset:
-            return f"BINARY {name} <> BINARY CONVERT(CONVERT({name} USING utf8mb4) USING {self.charset})"
-        return ""
-
-    @property
-    def read(self) -> str:
-        """As a DOUBLE it has all its digits, as BINARY all its bytes."""
-        name = quoted(self.name)
-        return f"{name} + 0E0" if self.is_float else f"BINARY {name}" if self.charset else name
-
-    @property
-    def written(self) -> str:
-        return f"CONVERT(%s USING {self.charset})" if self.charset else "%s"
+_END = b"\x1a\n"  # QUOTE() escapes the byte 0x1A, so this sequence occurs only at the end of a row.
+_TOO_LARGE = b"\x1a\x1a"
+_NUMBERS = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "decimal"})
+_CODED = frozenset({"bit", "enum", "set", "year"})  # Their text is ambiguous, but their number is not.
+_FLOATS = frozenset({"float", "double"})
+_TIMES = frozenset({"date", "time", "datetime", "timestamp"})
+_SHORT_STRINGS = frozenset({"char", "varchar", "binary", "varbinary", "tinytext", "tinyblob"})
+_PARSED = frozenset({"json", "inet4", "inet6", "uuid"})  # They are read from text, not from bytes.
 
 
-def tables_that_lose(source: Address, pulse: Pulse) -> list[str]:
-    """Reads the rows of tables that have such columns. Raises Failed, TryAgain, and what the pulse's check raises."""
-    found = []
-    with asking(source) as ask:
-        of: dict[str, list[str]] = {}
-        for column in _columns(ask):
-            if column.loses:
-                of.setdefault(column.table, []).append(column.loses)
-        for table, conditions in of.items():
-            pulse.check()
-            if _any_row(ask, table, conditions):
-                found.append(table)
-    return found
+class RowCopier:
+    """Copies tables from one source. Several threads may use it at once."""
+
+    def __init__(self, source: Address, version: Version, copy: Address) -> None:
+        self.rows_copied: dict[str, int] = {}
+        self._source, self._version, self._copy = source, version, copy
+        self._clients: dict[str, mysql_tools.Client] = {}
+
+    def copy(self, ask: Ask, table: Table) -> None:
+        """Fills the empty table of the same name in the database that `ask` is connected to."""
+        name = quoted(table.name)
+        defers_indexes = table.engine in ("myisam", "aria") and table.kind != "SEQUENCE"
+        with naming(self._copy, f"table {table.name}"):
+            ask("SET SESSION character_set_connection = binary")  # String literals are stored without conversion.
+            if table.is_versioned:
+                ask("SET SESSION system_versioning_insert_history = 1")
+            if defers_indexes:
+                ask(f"ALTER TABLE {name} DISABLE KEYS")
+            self._insert(ask, table)
+            if defers_indexes:  # The source query has ended by now, so it cannot time out during a long index build.
+                ask(f"ALTER TABLE {name} ENABLE KEYS")
+
+    def interrupt(self) -> None:
+        """Kills the running clients, which makes copy() raise."""
+        for client in list(self._clients.values()):
+            client.kill()
+
+    def _insert(self, ask: Ask, table: Table) -> None:
+        columns = [column for column in table.columns if column.generated in ("", "period")]
+        values = ", ',', ".join(_literal(column, self._version) for column in columns) or "''"
+        # CONCAT() and QUOTE() return NULL if their result exceeds max_allowed_packet.
+        query = f"SELECT IFNULL(CONCAT('(', {values}, ')', X'1A'), X'{_TOO_LARGE.hex()}') FROM {_all_rows(table)}"  # noqa: S608 - quoted names
+        insert = f"INSERT INTO {quoted(table.name)} ({', '.join(quoted(c.name) for c in columns)}) VALUES ".encode()  # noqa: S608 - quoted names
+        room = int(ask("SELECT @@max_allowed_packet")[0][0]) - len(insert) - 2
+        with mysql_tools.querying(self._source, query) as client:
+            self._clients[table.name] = client
+            for batch in _batches(client.read, min(BATCH_BYTES, room)):
+                if _TOO_LARGE in batch or len(batch) > room:
+                    server = self._source if _TOO_LARGE in batch else self._copy
+                    raise Failed(f"table {table.name} has a row too large for max_allowed_packet on {server.place}")
+                ask(insert + batch[: -len(_END)].replace(_END, b","))
+                self.rows_copied[table.name] = self.rows_copied.get(table.name, 0) + batch.count(_END)
+            client.finish()
+        del self._clients[table.name]
 
 
-def _any_row(ask: Ask, table: str, conditions: Iterable[str]) -> bool:
-    query = f"SELECT 1 FROM {quoted(table)} WHERE {' OR '.join(conditions)} LIMIT 1"  # noqa: S608 - quoted names
-    try:
-        return bool(ask(query))
-    except pymysql.err.Error as error:
-        if error.args[0] != _SYNTAX:  # older servers cannot say it
-            raise
-        return True
+def content_of(ask: Ask, table: Table, columns: Sequence[Column] | None = None) -> Content:
+    """Has the server count and checksum the rows of a table, or only some of its columns.
+
+    The checksum is the sum of the first 64 bits of each row's SHA-256. It does not depend on the order of the rows, on
+    the storage engine, or on the server version. Virtual columns are left out, because they store nothing.
+    """
+    stored = [column for column in columns or table.columns if column.generated != "virtual"]
+    row = ", ',', ".join(map(_encoded, stored)) or "''"
+    # CONCAT() returns NULL if its result exceeds max_allowed_packet. Such a row must not go unnoticed.
+    value = f"IFNULL(CAST(CONV(LEFT(SHA2(CONCAT({row}), 256), 16), 16, 10) AS UNSIGNED), -1{'0' * 40})"
+    rows, total = ask(f"SELECT COUNT(*), SUM({value}) FROM {_all_rows(table)}")[0]  # noqa: S608 - quoted names
+    if int(total or 0) < 0:
+        raise Failed(f"table {table.name} has a row too large for the server's max_allowed_packet")
+    return Content(int(rows), f"{int(total or 0):x}")
 
 
-def copy_rows(source: Address, side: Address, table: str, pulse: Pulse) -> None:
-    """Into an empty table that has the same columns. Raises Failed, TryAgain, and what the pulse's check raises."""
-    with asking(source) as ask:
-        columns = [column for column in _columns(ask) if column.table == table]
-    query = f"SELECT {', '.join(column.read for column in columns)} FROM {quoted(table)}"  # noqa: S608 - quoted names
-    names = ", ".join(quoted(column.name) for column in columns)
-    insert = f"INSERT INTO {quoted(table)} ({names}) VALUES "  # noqa: S608 - the same
-    form = f"({', '.join(column.written for column in columns)})"
-    at = source
-    try:
-        # without decoders nothing becomes a value of Python, which might be another one
-        with closing(raw_connection(source, conv=encoders, cursorclass=SSCursor)) as reading:
-            rows = reading.cursor()
-            rows.execute("SET SESSION time_zone = '+00:00'")
-            rows.execute(query)
-            at = side
-            with closing(raw_connection(side, binary_prefix=True)) as writing, writing.cursor() as cursor:
-                cursor.execute(
-                    "SET SESSION time_zone = '+00:00', sql_mode = 'NO_AUTO_VALUE_ON_ZERO',"
-                    " foreign_key_checks = 0, unique_checks = 0"
-                )
-                while some := rows.fetchmany(ROWS_AT_ONCE):
-                    for values in _joined(cursor.mogrify(form, row) for row in some):
-                        cursor.execute(insert + values)
-                    writing.commit()
-                    pulse.beat(lambda: 0.0)
-    except pymysql.err.Error as error:
-        raise trouble_of(at, error) from None
+def _all_rows(table: Table) -> str:
+    return quoted(table.name) + (" FOR SYSTEM_TIME ALL" if table.is_versioned else "")
 
 
-def _joined(rows: Iterable[str]) -> Iterator[str]:
-    """As many as a statement may have."""
-    some: list[str] = []
-    size = 0
-    for row in rows:
-        if some and size + len(row) > STATEMENT_MAX:
-            yield ",".join(some)
-            some, size = [], 0
-        some.append(row)
-        size += len(row)
-    if some:
-        yield ",".join(some)
+def _literal(column: Column, version: Version) -> str:
+    """Returns an expression for the SQL literal that stores exactly this column's value."""
+    name = quoted(column.name)
+    if column.type in _NUMBERS:
+        return f"IFNULL(CONCAT({name}), 'NULL')" if column.is_nullable else name
+    if column.type in _CODED:
+        return f"IFNULL(CONCAT(CAST({name} AS UNSIGNED)), 'NULL')"
+    if column.type in _FLOATS:
+        # As a DOUBLE, a FLOAT prints all its digits. MySQL cuts the result to 22 characters, except in JSON.
+        is_cut = not version.is_mariadb and version.series >= (5, 7)
+        return f"QUOTE(CAST({name} * 1e0 AS JSON))" if is_cut else f"QUOTE({name} * 1e0)"
+    if column.type in _PARSED:
+        return f"'CONVERT(', {_quoted_bytes(f'CONCAT({name})')}, ' USING utf8mb4)'"
+    return _quoted_bytes(name)
 
 
-def _columns(ask: Ask) -> list[_Column]:
-    """Those that have a value of their own, and are not computed from others."""
-    query = (
-        "SELECT c.TABLE_NAME, c.COLUMN_NAME, c.DATA_TYPE, c.CHARACTER_SET_NAME FROM information_schema.COLUMNS c"
-        " JOIN information_schema.TABLES t USING (TABLE_SCHEMA, TABLE_NAME)"
-        " WHERE c.TABLE_SCHEMA = DATABASE() AND t.TABLE_TYPE = 'BASE TABLE'"
-        " AND COALESCE(c.GENERATION_EXPRESSION, '') = '' ORDER BY c.TABLE_NAME, c.ORDINAL_POSITION"
-    )
-    rows: Sequence[tuple[Any, ...]] = ask(query)
-    return [
-        _Column(table, name, type_.lower() == "float", "" if charset in (None, *_WITHIN_UNICODE) else charset)
-        for table, name, type_, charset in rows
-    ]
+def _encoded(column: Column) -> str:
+    """Returns an expression that encodes a column's value unambiguously, in the same way on every server."""
+    name = quoted(column.name)
+    if column.type in _NUMBERS or column.type in _TIMES:
+        value = f"CONCAT({name})"
+    elif column.type in ("enum", "set"):
+        value = f"CONCAT(CAST({name} AS UNSIGNED), {_quoted_bytes(name)})"
+    elif column.type in _CODED:
+        value = f"CONCAT(CAST({name} AS UNSIGNED))"
+    elif column.type in _FLOATS:
+        # A point holds the IEEE 754 bytes, which are much cheaper than digits. MariaDB reads and prints a negative zero
+        # as 0, so its sign is dropped there.
+        value = f"CAST(POINT({name} /*M! + 0e0 */, 0) AS BINARY)"
+    elif column.type in _SHORT_STRINGS:
+        return _quoted_bytes(name)
+    elif column.type in _PARSED:
+        value = f"SHA2(CONCAT({name}), 256)"
+    else:
+        value = f"SHA2({name}, 256)"
+    return f"IFNULL({value}, 'NULL')"
+
+
+def _quoted_bytes(value: str) -> str:
+    """Returns an expression that quotes the bytes of a value. MySQL's QUOTE() would take binary data for UTF-8."""
+    return f"CAST(QUOTE(CONVERT(CAST({value} AS BINARY) USING latin1)) AS BINARY)"
+
+
+def _batches(read: Callable[[int], bytes], size: int) -> Iterator[bytes]:
+    """Cuts a stream into batches of whole rows. A batch has at most `size` bytes, unless it is one larger row.
+
+    An incomplete row at the end is dropped. It means that the client has failed, which its exit code will show.
+    """
+    buffer = bytearray()
+    while True:
+        block = read(size - len(buffer) if len(buffer) < size else size)
+        searched = max(len(buffer) - 1, 0) if len(buffer) >= size else 0
+        buffer += block
+        while (end := buffer.rfind(_END, 0, size)) >= 0 or (end := buffer.find(_END, searched)) >= 0:
+            yield bytes(buffer[: end + len(_END)])
+            del buffer[: end + len(_END)]
+            searched = 0
+        if not block:
+            return

@@ -1,28 +1,51 @@
-"""A connection of its own to a MySQL or MariaDB server, for statements that no transaction holds together."""
+"""Autocommit connections to a MySQL or MariaDB server."""
 
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import pymysql
+from pymysql.converters import encoders
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import raw_connection, trouble_of
 
+SQL_MODE = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION"
+
+COPY_SETTINGS = (
+    f"SET SESSION sql_mode = '{SQL_MODE}', time_zone = '+00:00', foreign_key_checks = 0, sql_quote_show_create = 1,"
+    " sql_big_selects = 1, sql_select_limit = 18446744073709551615, net_write_timeout = 3600, wait_timeout = 604800"
+    " /*M!100101 , max_statement_time = 0 */ /*M!101000 , explicit_defaults_for_timestamp = 1 */"
+    " /*!50708 , max_execution_time = 0 */"
+    " /*!80003 , explicit_defaults_for_timestamp = 1, information_schema_stats_expiry = 0 */"
+)
+"""Overrides the server defaults that would alter a value, shorten a result, or end a long copy."""
+
 
 class Ask(Protocol):
-    """Runs a statement. Its result: the rows."""
+    """Runs one statement and returns its rows."""
 
-    def __call__(self, statement: str, *values: object) -> Sequence[tuple[Any, ...]]: ...
+    def __call__(self, statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]: ...
+
+
+class Version(NamedTuple):
+    """A server's product and its release series, such as MariaDB (10, 11)."""
+
+    is_mariadb: bool
+    series: tuple[int, ...]
 
 
 @contextmanager
-def asking(server: Address) -> Iterator[Ask]:
-    """Raises TryAgain, Failed: also for what goes wrong inside of the `with`."""
-    try:
-        with closing(raw_connection(server, autocommit=True)) as connection:
+def asking(server: Address, **options: Any) -> Iterator[Ask]:
+    """Opens a connection. The options are passed to PyMySQL.
 
-            def ask(statement: str, *values: object) -> Sequence[tuple[Any, ...]]:
+    Driver errors, including those inside the `with` block, are raised as TryAgain or Failed.
+    """
+    try:
+        with closing(raw_connection(server, autocommit=True, **options)) as connection:
+
+            def ask(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
                 with connection.cursor() as cursor:
                     cursor.execute(statement, values or None)
                     return list(cursor.fetchall())
@@ -32,6 +55,43 @@ def asking(server: Address) -> Iterator[Ask]:
         raise trouble_of(server, error) from None
 
 
+@contextmanager
+def copy_session(server: Address) -> Iterator[Ask]:
+    """Opens a connection with COPY_SETTINGS, on which text passes unconverted in both directions.
+
+    Every value in a result is a string or None. Bytes that are not UTF-8, which a definition may contain, appear as
+    surrogate escapes and so survive a round trip.
+    """
+    with asking(server, use_unicode=False, conv=encoders) as ask_bytes:
+
+        def ask(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
+            if isinstance(statement, str) and not values:
+                statement = statement.encode(errors="surrogateescape")
+            return [tuple(map(_decoded, row)) for row in ask_bytes(statement, *values)]
+
+        ask(COPY_SETTINGS + ", character_set_results = binary")
+        yield ask
+
+
+def _decoded(value: object) -> object:
+    return value.decode(errors="surrogateescape") if isinstance(value, bytes) else value
+
+
+@contextmanager
+def naming(server: Address, what: str) -> Iterator[None]:
+    """Adds the name of a table or object to the driver errors that are raised inside the `with` block."""
+    try:
+        yield
+    except pymysql.err.Error as error:
+        trouble = trouble_of(server, error)
+        raise type(trouble)(f"{what}: {trouble}") from None
+
+
 def names(ask: Ask, statement: str, *values: object) -> list[str]:
-    """The first column."""
+    """Returns the first column of a query's result."""
     return [str(row[0]) for row in ask(statement, *values)]
+
+
+def version_of(ask: Ask) -> Version:
+    text = names(ask, "SELECT VERSION()")[0]
+    return Version("mariadb" in text.lower(), tuple(int(number) for number in re.findall(r"\d+", text)[:2]))

@@ -1,6 +1,6 @@
-"""The tools that come with MariaDB and MySQL: one writes a database as SQL, the other runs such SQL.
+"""Runs the command-line client of MariaDB or MySQL.
 
-User and password reach them through a pipe, as an option file: they are in no list of processes and in no file.
+The user and password reach the client through a pipe, as an option file, so they appear in no process list and no file.
 """
 
 import os
@@ -8,140 +8,136 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import IO, Any
+from typing import IO
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import trouble_of
-from lockd.workflows.databases.pulse import Pulse
+from lockd.workflows.databases.connections import CONNECT_S, trouble_of
+from lockd.workflows.databases.mysql_session import COPY_SETTINGS
 from lockd.workflows.steps import Failed, TryAgain
 
-DUMP = ("mariadb-dump", "mysqldump")
-CLIENT = ("mariadb", "mysql")
-LOOK_EVERY_S = 1.0
-KILLED_WITHIN_S = 60.0
+CLIENTS = ("mariadb", "mysql")
 MESSAGE_MAX = 2000
+OPTION_LINE_MAX = 4000
+"""The clients read option files in pieces of 4096 bytes, and take the rest of a longer line for another option."""
 
-_ALWAYS = ("--skip-lock-tables", "--single-transaction", "--no-tablespaces", "--skip-comments")
-_CODE = re.compile(r"(?:ERROR|[Ee]rror:?) (\d{4})\b|\((\d{4})\)$")  # the client's, and both forms of the other tool
-_NOISE = re.compile(r"(?m)^(Warning:|WARNING:|-+$).*\n?")  # options that only one of the two kinds of tools knows
-
-
-def written(source: Address, options: Sequence[str], tables: Sequence[str] = ()) -> bytes:
-    """What the tool writes: for what is small. tables: these alone, or views."""
-    with (
-        tempfile.TemporaryFile() as output,
-        _started(source, DUMP, _dump(source, options, tables), stdout=output) as tool,
-    ):
-        tool.wait()
-        tool.judge()
-        output.seek(0)
-        return output.read()
+_ERROR = re.compile(r"ERROR (\d{4})\b")
+_NOISE = re.compile(r"(?m)^(.*\[Warning\]|Warning:|WARNING:|-+$).*\n?")  # Each client warns of the other's options.
+_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t", "\b": "\\b"})
+_PLUGIN_ERRORS = ("Authentication plugin", "Plugin ", "Authentication requires secure connection")
 
 
-def run(target: Address, script: bytes) -> None:
-    """Runs SQL as written() has it, with its delimiters, in this database."""
-    with tempfile.TemporaryFile() as text:
-        text.write(script)
-        text.seek(0)
-        with _started(target, CLIENT, _client(target), stdin=text, stdout=subprocess.DEVNULL) as tool:
-            tool.wait()
-            tool.judge()
+class Client:
+    """A running client process."""
 
-
-def pour(source: Address, options: Sequence[str], target: Address, pulse: Pulse, share: Callable[[], float]) -> None:
-    """Writes one database and runs that in another at the same time, with little memory however large it is."""
-    with _started(source, DUMP, _dump(source, options, ()), stdout=subprocess.PIPE) as dump:
-        pipe = dump.process.stdout
-        with _started(target, CLIENT, _client(target), stdin=pipe, stdout=subprocess.DEVNULL) as client:
-            assert pipe is not None
-            pipe.close()  # the client has it: if that ends, the other is told
-            while not client.has_ended(LOOK_EVERY_S):
-                pulse.beat(share)
-            client.judge()
-            dump.wait()
-            dump.judge()
-
-
-class _Tool:
     def __init__(self, address: Address, process: "subprocess.Popen[bytes]", errors: IO[bytes]) -> None:
-        self.address, self.process, self._errors = address, process, errors
+        self._address, self._process, self._errors = address, process, errors
 
-    def has_ended(self, within: float) -> bool:
-        try:
-            self.process.wait(within)
-        except subprocess.TimeoutExpired:
-            return False
-        return True
+    def read(self, size: int = -1) -> bytes:
+        """Returns the next `size` bytes of output, or fewer at its end."""
+        assert self._process.stdout is not None
+        return self._process.stdout.read(size)
 
-    def wait(self) -> None:
-        self.process.wait()
+    def kill(self) -> None:
+        self._process.kill()
 
-    def judge(self) -> None:
-        """Raises Failed or TryAgain unless it has ended well."""
-        if self.process.returncode == 0:
+    def finish(self) -> None:
+        """Waits for the client to exit, and raises Failed or TryAgain unless it succeeded."""
+        self._process.communicate()
+        if self._process.returncode == 0:
             return
         self._errors.seek(0)
         text = _NOISE.sub("", self._errors.read().decode(errors="replace")).strip()[-MESSAGE_MAX:]
-        if code := _CODE.search(text):
-            message = text[code.start() :] if code[1] else text  # the client says the statement first, with its data
-            raise trouble_of(self.address, Exception(int(code[1] or code[2]), message))
-        name = os.path.basename(str(self.process.args[0]))  # type: ignore[index]  # ours is a list
-        raise TryAgain(f"{self.address}: {name} ended with {self.process.returncode}: {text or 'it said nothing'}")
+        if any(words in text for words in _PLUGIN_ERRORS) or "unknown option" in text or "unknown variable" in text:
+            raise Failed(
+                f"{self._address}: the installed client does not work with this server; install the client that"
+                f" comes with the server, and put it first in PATH ({text})"
+            )
+        if error := _ERROR.search(text):  # The client prints the statement first, which may contain data.
+            raise trouble_of(self._address, Exception(int(error[1]), text[error.start() :]))
+        raise TryAgain(f"{self._address}: the client exited with {self._process.returncode}: {text or 'no message'}")
+
+
+def run(database: Address, script: bytes) -> None:
+    """Runs an SQL script, which may use DELIMITER, in a database."""
+    with _started(database, script) as client:
+        client.finish()
 
 
 @contextmanager
-def _started(address: Address, names: Sequence[str], arguments: Sequence[str], **streams: Any) -> Iterator[_Tool]:
-    """A tool that is gone at the end of the `with`."""
-    program = next(filter(None, map(shutil.which, names)), None)
-    if program is None:
-        raise Failed(
-            f"neither {' nor '.join(names)} is installed where the work is done: apt-get install mariadb-client"
-        )
-    with tempfile.TemporaryFile() as errors, _option_file(address) as options:
-        process = subprocess.Popen(
-            [program, f"--defaults-file=/dev/fd/{options}", *arguments],
+def querying(database: Address, query: str) -> Iterator[Client]:
+    """Starts a client that streams the result of a one-column query: each value verbatim, followed by a newline."""
+    script = f"{COPY_SETTINGS};\n{query};\n".encode()
+    with _started(database, script, ("--quick", "--raw", "--skip-column-names", "--comments")) as client:
+        yield client
+
+
+@contextmanager
+def _started(database: Address, script: bytes, arguments: Sequence[str] = ()) -> Iterator[Client]:
+    """Starts a client, and kills it at the end of the `with` block if it is still running."""
+    with tempfile.TemporaryFile() as text, tempfile.TemporaryFile() as errors, _option_pipe(database) as options:
+        text.write(script)
+        text.seek(0)
+        # In binary mode, nothing in the script is taken for a client command, such as the one that starts a shell.
+        command = [_program(), f"--defaults-file=/dev/fd/{options}", "--batch", "--binary-mode", "--skip-reconnect"]
+        with subprocess.Popen(
+            [*command, "--local-infile=0", f"--database={database.name}", *arguments],
+            stdin=text,
+            stdout=subprocess.PIPE,
             stderr=errors,
             pass_fds=[options],
-            start_new_session=True,  # Ctrl-C is for the service, which ends it in its own way
-            **{"stdin": subprocess.DEVNULL, **streams},
-        )
-        try:
-            yield _Tool(address, process, errors)
-        finally:
-            if process.poll() is None:
+            env=_environment(),
+            start_new_session=True,  # Ctrl-C goes to the service, which stops the client itself.
+        ) as process:
+            try:
+                yield Client(database, process, errors)
+            finally:
                 process.kill()
-            process.wait(KILLED_WITHIN_S)
+
+
+def _program() -> str:
+    """Returns the first client in PATH, whichever of the two names it has."""
+    for folder in os.get_exec_path():
+        for name in CLIENTS:
+            if program := shutil.which(name, path=folder):
+                return program
+    raise Failed("neither mariadb nor mysql is installed where the copy runs: apt-get install mariadb-client")
+
+
+def _environment() -> dict[str, str]:
+    """Returns an environment in which the client cannot pick up the service's own credentials."""
+    inherited = {name: value for name, value in os.environ.items() if name != "MYSQL_PWD"}
+    return inherited | {"MYSQL_TEST_LOGIN_FILE": os.devnull}  # MySQL's client reads ~/.mylogin.cnf otherwise.
+
+
+def _option_file(address: Address) -> str:
+    options = {"host": address.host, "port": str(address.port), "protocol": "tcp", "user": address.user}
+    options |= {"password": address.password, "default-character-set": "utf8mb4", "max-allowed-packet": "1G"}
+    options |= {"connect-timeout": str(CONNECT_S)}
+    options |= {name.replace("_", "-"): value for name, value in address.options}
+    lines = ["[client]"]
+    for name, value in options.items():
+        line = f'{name}="{value.translate(_ESCAPES)}"'
+        if "\0" in value or len(line.encode()) > OPTION_LINE_MAX:
+            raise Failed(f"{address}: the {name} contains a NUL character or is longer than {OPTION_LINE_MAX} bytes")
+        if value:
+            lines.append(line)
+    if address.options:
+        lines += ["loose-ssl-verify-server-cert", "loose-ssl-mode=VERIFY_IDENTITY"]  # MariaDB's and MySQL's name.
+    else:
+        lines += ["loose-skip-ssl-verify-server-cert"]  # MariaDB 11.4 verifies by default, even without a CA.
+    return "\n".join(lines) + "\n"
 
 
 @contextmanager
-def _option_file(address: Address) -> Iterator[int]:
-    """A pipe from which a tool reads how to connect."""
-    options = {"host": address.host, "port": str(address.port), "protocol": "tcp", "user": address.user}
-    options |= {"password": address.password, "default-character-set": "utf8mb4", "max-allowed-packet": "1G"}
-    options |= {name.replace("_", "-"): value for name, value in address.options}
-    lines = ["[client]", *(f'{name}="{_escaped(value)}"' for name, value in options.items() if value)]
-    if address.options:
-        lines += ["loose-ssl-verify-server-cert", "loose-ssl-mode=VERIFY_IDENTITY"]  # as MariaDB and MySQL call it
-    lines += ["[mysqldump]", "loose-set-gtid-purged=OFF", "loose-column-statistics=0"]  # MySQL's alone
+def _option_pipe(address: Address) -> Iterator[int]:
+    """Yields the read end of a pipe that holds the option file. The file fits into the pipe's buffer."""
+    content = _option_file(address)
     reading, writing = os.pipe()
     try:
-        with open(writing, "w", encoding="utf-8") as file:  # a pipe takes 64 KiB before anybody reads
-            file.write("\n".join(lines) + "\n")
+        with open(writing, "w", encoding="utf-8") as file:
+            file.write(content)
         yield reading
     finally:
         os.close(reading)
-
-
-def _escaped(value: str) -> str:
-    return value.replace("\\", "\\\\").replace('"', '\\"')
-
-
-def _dump(source: Address, options: Sequence[str], tables: Sequence[str]) -> list[str]:
-    return [*_ALWAYS, *options, "--", source.name, *tables]
-
-
-def _client(target: Address) -> list[str]:
-    # in binary mode what is in the data cannot be taken for a command of the client, such as one that starts a shell
-    return ["--batch", "--binary-mode", "--skip-reconnect", f"--database={target.name}"]

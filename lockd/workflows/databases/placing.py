@@ -1,36 +1,49 @@
-"""A copy is made beside its target, takes the target's place, and can give that back until it is settled.
+"""Makes a copy beside its target, swaps it in, and can undo the swap until it is settled.
 
-    copy()      fills a database beside the target; the target is as before
-    replace()   the copy becomes the target; the former content is kept beside it
+    copy()      fills and verifies a database beside the target; the target is untouched
+    replace()   makes the copy the target, and keeps the former content beside it
     settle()    drops the former content; or
-    restore()   the former content is the target again, and the copy is dropped
+    restore()   makes the former content the target again, and drops the copy
 
-All take a token, such as a handover's: what lies beside a target belongs to one. Each may be begun again, and goes on
-from wherever an attempt before it was cut off. At every moment the target is whole, the former or the new one, with one
-exception, which docs/handover.md describes: MySQL and MariaDB move tables in one step, but not what belongs to them.
+Each takes a token, such as a handover's, to which the databases beside the target belong. Each can be called again
+after an interruption. The target always has either its former or its new content in full, with one exception that
+docs/copying.md describes: MySQL and MariaDB move tables atomically, but not views, routines, triggers and events.
 
-For the time of these calls nobody else may write to the source, or use the target: that is for the caller's locks.
-check is called right before each act that cannot be undone, and now and then besides; what it raises ends the call.
+The caller's locks must keep others away from the target. `check` is called right before each action that cannot be
+undone, and periodically during long work. An exception from it ends the call.
 
-All raise Failed and TryAgain.
+All functions raise Failed and TryAgain.
 """
 
 import hashlib
-import time
 from collections.abc import Callable
 from typing import Protocol
 
-from lockd.workflows.databases import mysql_copy, mysql_places, sqlite_places
+from lockd.workflows.databases import (
+    mysql_copy,
+    mysql_places,
+    mysql_preflight,
+    mysql_schema,
+    sqlite_copy,
+    sqlite_places,
+)
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import exists
+from lockd.workflows.databases.fingerprint import Fingerprint
+from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, Preflight, check_copy, pairing_problem
 from lockd.workflows.databases.pulse import Pulse
-from lockd.workflows.steps import Failed
 
-TOLD_EVERY_S = 5.0
-ID_LENGTH = 8
+PROGRESS_EVERY_S = 3.0
+DEFAULT_OPTIONS = CopyOptions()
 
 Check = Callable[[], None]
 Progress = Callable[[float], None]
+
+
+def fingerprint_of(database: Address, check: Check = lambda: None, threads: int = DEFAULT_THREADS) -> Fingerprint:
+    """Reads all definitions and rows of a database, and returns its fingerprint."""
+    if database.engine == "sqlite":
+        return sqlite_copy.fingerprint(database, Pulse(check))
+    return mysql_schema.fingerprint(database, threads, Pulse(check))
 
 
 def copy(
@@ -38,24 +51,56 @@ def copy(
     target: Address,
     token: str,
     *,
+    expected: Fingerprint | None = None,
+    options: CopyOptions = DEFAULT_OPTIONS,
     check: Check = lambda: None,
     progress: Progress = lambda _share: None,
-    every: float = TOLD_EVERY_S,
+    every: float = PROGRESS_EVERY_S,
 ) -> None:
-    """Fills side(target, token) with what is in the source. What others have left beside the target is undone first.
+    """Fills side(target, token) with a verified copy of the source, after undoing what others left beside the target.
 
-    progress: is told the share that is done, 0.0 to 1.0, now and then. every: seconds between two such calls.
+    The copy must have the fingerprint `expected`, which defaults to the source's present one. SourceChanged is raised
+    if the source no longer has it, and CopyDiffers if the copy is wrong for any other reason.
+
+    `progress` is called every `every` seconds with the share of the bytes that has been copied, from 0.0 to 1.0.
     """
-    if source.resource == target.resource:
-        raise Failed(f"source and target are the same database: {source}")
-    if source.engine != target.engine:
-        raise Failed(f"{source} cannot be copied to {target}: SQLite is copied to SQLite, and MySQL to MySQL")
-    if not exists(source):
-        raise Failed(f"{source}: there is no such database")
+    if problem := pairing_problem(source, target):
+        Preflight([problem]).raise_for_problems(source, target)
     restore_all(target, check)
-    pulse = Pulse(check, progress, every, time.monotonic)
-    (sqlite_places if source.engine == "sqlite" else mysql_copy).copy(source, target, side(target, token), pulse)
+    pulse = Pulse(check, progress, every)
+    if source.engine == "sqlite":
+        check_copy(source, target, options).raise_for_problems(source, target)
+        sqlite_copy.copy(source, target, side(target, token), expected or fingerprint_of(source, check), pulse)
+    else:
+        job = plan_mysql_copy(source, target, token, expected, options, pulse)
+        job.fill()
+        pulse.beat(1.0)
+        job.verify()
     progress(1.0)
+
+
+def verify_external(
+    source: Address, target: Address, token: str, expected: Fingerprint, options: CopyOptions, check: Check
+) -> None:
+    """Verifies a MySQL or MariaDB copy that another service has made in side(), as copy() verifies its own.
+
+    The target will get the source's views, routines, triggers and events, whichever ones that service has created.
+    """
+    job = plan_mysql_copy(source, target, token, expected, options, Pulse(check))
+    mysql_places.mark_unverified(job.side)
+    job.try_objects()
+    job.verify()
+
+
+def plan_mysql_copy(
+    source: Address, target: Address, token: str, expected: Fingerprint | None, options: CopyOptions, pulse: Pulse
+) -> mysql_copy.Copy:
+    """Runs the preflight checks, and returns a copy that is ready to be filled and verified."""
+    beside = side(target, token)
+    found = mysql_preflight.inspect(source, target, beside, options.definer, needs_client=not options.is_external)
+    Preflight(found.problems).raise_for_problems(source, target)
+    expected = expected or fingerprint_of(source, pulse.check, options.threads)
+    return mysql_copy.Copy(source, beside, found.schema, found.objects, expected, options.threads, pulse)
 
 
 def side(target: Address, token: str) -> Address:
@@ -109,4 +154,4 @@ def _places(target: Address) -> _Places:
 
 def _id(token: str) -> str:
     """Short, since names of databases are."""
-    return hashlib.sha256(token.encode()).hexdigest()[:ID_LENGTH]
+    return hashlib.sha256(token.encode()).hexdigest()[: mysql_places.OWNER_LENGTH]

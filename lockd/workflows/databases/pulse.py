@@ -1,25 +1,28 @@
-"""What is called now and then during long work."""
+"""Periodic callbacks during long work."""
 
+import time
 from collections.abc import Callable
 
 
 class Pulse:
-    """Asks whether to go on, and tells how far the work is: not more often than every so many seconds."""
+    """Calls `check` and reports progress, at most once every `every` seconds. `check` raises to stop the work."""
 
     def __init__(
-        self, check: Callable[[], None], progress: Callable[[float], None], every: float, clock: Callable[[], float]
+        self,
+        check: Callable[[], None] = lambda: None,
+        progress: Callable[[float], None] = lambda _share: None,
+        every: float = 1.0,
     ) -> None:
         self.check = check
-        self.every = every
-        self._progress, self._clock = progress, clock
-        self._next = clock() + every
-        self._most = 0.0
+        self._progress, self._every = progress, every
+        self._next = time.monotonic() + every
+        self._share = 0.0
 
-    def beat(self, share: Callable[[], float]) -> None:
-        """share: how much is done, 0.0 to 1.0, about; asked only where it is told. Raises what the check raises."""
-        if self._clock() < self._next:
+    def beat(self, share: float = 0.0) -> None:
+        """Notes that this share of the work (0.0 to 1.0) is done. The reported share never decreases."""
+        self._share = min(max(share, self._share), 1.0)
+        if time.monotonic() < self._next:
             return
         self.check()
-        self._most = min(max(share(), self._most), 1.0)
-        self._progress(self._most)
-        self._next = self._clock() + self.every
+        self._progress(self._share)
+        self._next = time.monotonic() + self._every

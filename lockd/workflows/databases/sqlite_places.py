@@ -8,8 +8,6 @@ NAME.lockd-OWNER-none    instead of that, where there was no target
 import glob
 import os
 import re
-import secrets
-import shutil
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -17,28 +15,7 @@ from dataclasses import replace as changed
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import SQLITE_BESIDE, raw_connection, remove, trouble_of
-from lockd.workflows.databases.pulse import Pulse
-from lockd.workflows.steps import Failed, TryAgain
-
-PAGES_AT_ONCE = 1024
-
-
-def copy(source: Address, target: Address, side: Address, pulse: Pulse) -> None:
-    """By SQLite's backup API: the source as of one moment."""
-    path = os.path.realpath(target.path)
-    if not os.path.isdir(os.path.dirname(path)):
-        raise Failed(f"{target}: there is no folder {os.path.dirname(path)} on the machine where the work is done")
-    growing = f"{side.path}.{secrets.token_hex(4)}"  # a worker that was paused has another, and harms nothing
-    try:
-        with _trouble(source):
-            _back_up(source, growing, pulse)
-        with _trouble(target):
-            shutil.copymode(path if os.path.exists(path) else source.path, growing)
-            _sync(growing)
-            os.replace(growing, side.path)
-            _sync(os.path.dirname(path))
-    finally:
-        _remove(growing)
+from lockd.workflows.steps import TryAgain
 
 
 def side(target: Address, owner: str) -> Address:
@@ -66,7 +43,7 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
     new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
     if not os.path.exists(new):
         raise TryAgain(f"{target}: there is no copy to take its place")
-    with _trouble(target):
+    with translating_errors(target):
         _gather(changed(target, path=new))
         remove(old)
         remove(none)
@@ -75,19 +52,19 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
             os.link(path, old)
         else:
             open(none, "xb").close()
-        _sync(new)
-        _sync(os.path.dirname(path))
+        sync(new)
+        sync(os.path.dirname(path))
     check()
-    with _trouble(target):
+    with translating_errors(target):
         os.replace(new, path)
-        _sync(os.path.dirname(path))
+        sync(os.path.dirname(path))
 
 
 def settle(target: Address, owner: str, check: Callable[[], None]) -> None:
     if not is_placed(target, owner):
         return
     check()
-    with _trouble(target):
+    with translating_errors(target):
         for what in ("old", "none"):
             remove(_beside(target, owner, what))
 
@@ -97,32 +74,20 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
     new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
     if is_placed(target, owner):
         check()
-        with _trouble(target):
+        with translating_errors(target):
             if os.path.exists(old):
                 _gather(target)
                 os.replace(old, path)
             else:
-                _remove(path)
-            _sync(os.path.dirname(path))
-    with _trouble(target):
+                remove_database(path)
+            sync(os.path.dirname(path))
+    with translating_errors(target):
         for left in (old, none, new, *glob.glob(glob.escape(new) + ".*")):
-            _remove(left)
+            remove_database(left)
 
 
 def _beside(target: Address, owner: str, what: str) -> str:
     return f"{os.path.realpath(target.path)}.lockd-{owner}-{what}"
-
-
-def _back_up(source: Address, path: str, pulse: Pulse) -> None:
-    with closing(raw_connection(source)) as reading, closing(sqlite3.connect(path)) as writing:
-        writing.execute("PRAGMA synchronous = OFF")  # it is synced once, at the end
-        reading.execute("BEGIN")
-        reading.execute("SELECT COUNT(*) FROM sqlite_master").fetchone()  # from here on it is read as of this moment
-
-        def told(_status: int, remaining: int, total: int) -> None:
-            pulse.beat(lambda: 1 - remaining / total if total else 1.0)
-
-        reading.backup(writing, pages=PAGES_AT_ONCE, progress=told)
 
 
 def _gather(target: Address) -> None:
@@ -135,12 +100,13 @@ def _gather(target: Address) -> None:
         raise TryAgain(f"{target} is open in another program, which has to close it before it can be replaced")
 
 
-def _remove(path: str) -> None:
+def remove_database(path: str) -> None:
+    """Removes a SQLite file and its journal files, if they exist."""
     for ending in (*SQLITE_BESIDE, ""):
         remove(path + ending)
 
 
-def _sync(path: str) -> None:
+def sync(path: str) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -149,7 +115,8 @@ def _sync(path: str) -> None:
 
 
 @contextmanager
-def _trouble(address: Address) -> Iterator[None]:
+def translating_errors(address: Address) -> Iterator[None]:
+    """Raises the errors of SQLite and of the file system as Failed or TryAgain."""
     try:
         yield
     except sqlite3.Error as error:

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace as changed
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,11 +20,13 @@ from lockd.workflows.databases import (
     mysql_places,
     replace,
     restore,
+    restore_all,
     settle,
     side,
     tables,
 )
 from lockd.workflows.databases.mysql_session import Ask, asking
+from lockd.workflows.databases.mysql_tools import querying, run
 from lockd.workflows.steps import Failed, TryAgain
 from tests.eventually import eventually
 from tests.workflows.databases.rich import create, described, rows
@@ -113,25 +116,47 @@ def test_what_an_unknown_user_defined_belongs_to_who_copies(mariadb: Address, so
     assert rows(target, "CALL haunt()") == [(1,)]
 
 
-def test_a_password_with_any_characters_reaches_the_tools_and_no_list_of_processes(
-    mariadb: Address, source: Address, target: Address
+def test_a_password_with_any_characters_reaches_the_client_and_no_list_of_processes(
+    mariadb: Address, source: Address, target: Address, tmp_path: Path
 ) -> None:
-    password = "a\"b'c\\d#e f;ü=%S3cret"
+    password = f'a"b\'c\\d#e f;ü=%S3cret"\r\n[client]\ntee={tmp_path}/written\n\t!include /x\\'
     with asking(mariadb) as ask:
         ask("CREATE USER odd@'127.0.0.1' IDENTIFIED BY %s", password)
         ask("GRANT ALL ON *.* TO odd@'127.0.0.1'")
-    with asking(source) as ask:
-        ask("CREATE TABLE large SELECT REPEAT('x', 1000000) AS what FROM seq_1_to_50")
-    listed: list[str] = []
-
-    def look() -> None:
-        listed.append(subprocess.run(["ps", "axww", "-o", "args"], capture_output=True, text=True, check=True).stdout)
-
     source, target = (changed(address, user="odd", password=password) for address in (source, target))
-    copy(source, target, TOKEN, check=look, every=0)
-    replace(target, TOKEN, look)
-    assert any("--defaults-file=/dev/fd/" in processes for processes in listed)
-    assert not any("S3cret" in processes for processes in listed)
+    with querying(source, "SELECT REPEAT('x', 1000000)") as client:  # It stays alive until its output is read.
+        assert client.read(1) == b"x"
+        processes = subprocess.run(["ps", "axww", "-o", "args"], capture_output=True, text=True, check=True).stdout
+    assert "--defaults-file=/dev/fd/" in processes
+    assert "ü=%S3cret" not in processes
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    assert described(target) == described(source)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("field", ["user", "password"])
+@pytest.mark.parametrize("value", ["x" * 5000, "a\0b"], ids=["long", "NUL"])
+def test_a_value_that_an_option_file_cannot_hold_is_refused(field: str, value: Any) -> None:
+    address = changed(Address.of("mysql://ada@127.0.0.1:1/unused"), **{field: value})
+    with pytest.raises(Failed, match=f"the {field} contains a NUL character or is longer than 4000 bytes"):
+        run(address, b"SELECT 1")
+
+
+def test_a_swap_that_an_earlier_version_began_can_be_undone(mariadb: Address, target: Address) -> None:
+    """Up to version 0.4.5, the notes held the objects as a script for the command-line client."""
+    old = mysql_places.places(target, "0123abcd").old
+    script = "ALTER DATABASE CHARACTER SET latin1;\nDELIMITER ;;\nCREATE PROCEDURE former() BEGIN SELECT 7; END ;;\n"
+    create(
+        mariadb.with_name(old),
+        "CREATE TABLE kept (a INT); CREATE TABLE _lockd_copy (part VARCHAR(16) PRIMARY KEY, script LONGBLOB);",
+    )
+    with asking(mariadb) as ask:
+        ask(f"CREATE DATABASE {mysql_places.places(target, '0123abcd').new}")
+        ask(f"INSERT INTO {old}._lockd_copy VALUES ('before', %s), ('after', '')", script)
+    restore_all(target)
+    assert rows(target, "SHOW TABLES") == [("kept",)]
+    assert rows(target, "CALL former()") == [(7,)]
 
 
 def test_a_target_in_use_is_waited_for_and_keeps_its_triggers(
@@ -158,7 +183,7 @@ def test_a_view_that_is_broken_is_not_copied_and_does_not_keep_its_database(sour
     assert described(target) == described(source)
     restore(target, TOKEN)
     assert rows(target, "SHOW TABLES") == [("gene",)]
-    with pytest.raises(Failed, match="the view z_view refers to what is not there"):
+    with pytest.raises(Failed, match="the view z_view refers to something that does not exist"):
         with asking(source) as ask:
             ask("DROP VIEW a_view_of_z")
             ask("DROP FUNCTION twice")
@@ -172,8 +197,8 @@ def test_foreign_keys_from_elsewhere_are_not_lost(mariadb: Address, source: Addr
         copy(source, target, TOKEN)
 
 
-def test_the_tools_of_a_killed_worker_do_not_disturb_the_next(source: Address, target: Address) -> None:
-    """They are other processes, and go on filling the place of the copy."""
+def test_a_killed_worker_does_not_disturb_the_next(source: Address, target: Address) -> None:
+    """Its last statements may still be running on the server."""
     with asking(source) as ask:
         ask("CREATE TABLE zz_large ENGINE=MyISAM SELECT seq, REPEAT('x', 200) AS what FROM seq_1_to_300000")
     program = (
@@ -203,7 +228,7 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
     def turn(target: Address) -> Iterator[Ask]:
         with real(target) as ask:
 
-            def counting(statement: str, *values: object) -> Sequence[tuple[Any, ...]]:
+            def counting(statement: Any, *values: object) -> Sequence[tuple[Any, ...]]:
                 nonlocal count
                 if not statement.startswith("SELECT"):
                     if count == after:

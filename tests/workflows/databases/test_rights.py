@@ -1,42 +1,211 @@
-"""Copies by users who may not do everything."""
+"""The checks before a copy, and the privileges that copied objects run with."""
 
 from collections.abc import Callable
 from dataclasses import replace as changed
+from pathlib import Path
 
 import pytest
 
-from lockd.workflows.databases import Address, copy, replace, restore_all, settle
-from lockd.workflows.databases.mysql_session import asking
+from lockd.workflows.databases import Address, copy, exists, replace, settle
+from lockd.workflows.databases.mysql_definers import escape_of
+from lockd.workflows.databases.mysql_objects import StoredObject
+from lockd.workflows.databases.mysql_session import asking, names
+from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.steps import Failed
-from tests.workflows.databases.rich import create, described
+from tests.workflows.databases.rich import create, described, rows
 
 TABLES = "CREATE TABLE gene (gene_id INT PRIMARY KEY); INSERT INTO gene VALUES (1);"
 
 
-def user(mariadb: Address, name: str, rights: str) -> str:
-    with asking(mariadb) as ask:
-        ask(f"CREATE OR REPLACE USER {name}@'127.0.0.1' IDENTIFIED BY %s", mariadb.password)
-        ask(f"GRANT {rights} TO {name}@'127.0.0.1'")
-    return name
+def user(database: Address, name: str, *grants: str) -> Address:
+    """Creates a user with these grants, and returns the database's address for that user."""
+    with asking(database.place) as ask:
+        ask(f"CREATE OR REPLACE USER {name}@'127.0.0.1' IDENTIFIED BY %s", database.password)
+        for grant in grants:
+            ask(f"GRANT {grant} TO {name}@'127.0.0.1'")
+    return changed(database, user=name)
 
 
-def test_who_may_read_can_hand_over_tables(mariadb: Address, new_name: Callable[[], str]) -> None:
-    source, target = create(mariadb.with_name(new_name()), TABLES), mariadb.with_name(new_name())
-    reader = user(mariadb, "reader", f"SELECT ON {source.name}.*")
-    writer = user(mariadb, "writer", f"ALL ON `{target.name}%`.*")
-    copy(changed(source, user=reader), changed(target, user=writer), "token")
-    replace(changed(target, user=writer), "token")
-    settle(changed(target, user=writer), "token")
+def hand_over(source: Address, target: Address, definer: str = "") -> None:
+    copy(source, target, "token", options=CopyOptions(definer=definer))
+    replace(target, "token")
+    settle(target, "token")
+
+
+def elsewhere(database: Address) -> Address:
+    """Returns an address that lockd takes for another server."""
+    return changed(database, host="127.1")
+
+
+@pytest.fixture
+def source(mariadb: Address, new_name: Callable[[], str]) -> Address:
+    return mariadb.with_name(new_name())
+
+
+@pytest.fixture
+def target(mariadb: Address, new_name: Callable[[], str]) -> Address:
+    return mariadb.with_name(new_name())
+
+
+@pytest.fixture
+def payroll(mariadb: Address, new_name: Callable[[], str]) -> str:
+    return create(mariadb.with_name(new_name()), "CREATE TABLE pay (amount INT); INSERT INTO pay VALUES (9);").name
+
+
+def test_who_may_read_can_hand_over_tables(source: Address, target: Address) -> None:
+    create(source, TABLES)
+    hand_over(
+        user(source, "reader", f"SELECT ON {source.name}.*"), user(target, "writer", f"ALL ON `{target.name}%`.*")
+    )
     assert described(target) == described(source)
 
 
-def test_what_may_not_be_read_is_named_and_not_tried_again(mariadb: Address, new_name: Callable[[], str]) -> None:
-    source, target = mariadb.with_name(new_name()), mariadb.with_name(new_name())
+def test_objects_that_may_not_be_read_are_left_out_with_a_warning(source: Address, target: Address) -> None:
     create(source, TABLES + "CREATE VIEW genes AS SELECT * FROM gene;")
-    reader = user(mariadb, "reader", f"SELECT ON {source.name}.*")
-    with pytest.raises(Failed, match="may not do this.*SHOW VIEW"):
-        copy(changed(source, user=reader), target, "token")
-    restore_all(target)
-    writer = user(mariadb, "writer", f"ALL ON {target.name}.*")
-    with pytest.raises(Failed, match=f"may not use this database.*{target.name}_lockd_"):
-        copy(source, changed(target, user=writer), "token")
+    reader = user(source, "reader", f"SELECT ON {source.name}.*")
+    [warning] = check_copy(reader, target).warnings
+    assert "may not read them: view genes; any triggers, events, routines." in warning
+    hand_over(reader, target)
+    assert rows(target, "SHOW TABLES") == [("gene",)]
+    with asking(source) as ask:
+        for grant in warning.partition("To copy them, run ")[2].split("; "):
+            ask(grant)
+    assert check_copy(reader, target).warnings == []
+
+
+def test_missing_privileges_are_named_with_the_grants_that_supply_them(source: Address, target: Address) -> None:
+    create(source, TABLES + "CREATE TABLE unseen (id INT);")
+    reader = user(source, "reader", f"SELECT ON {source.name}.gene")
+    writer = user(target, "writer", f"SELECT, CREATE ON {target.name}.*")
+    with pytest.raises(Failed, match=f"GRANT INSERT, DELETE, DROP, ALTER ON `{target.name}`.* TO 'writer'@"):
+        copy(reader, writer, "token")
+    assert not exists(target)
+    problems = check_copy(reader, writer).problems
+    assert len(problems) == 3
+    with asking(source) as ask:
+        for problem in problems:
+            ask(problem.partition(": run ")[2].partition(" on mysql://")[0])
+    hand_over(reader, writer)
+    assert described(target) == described(source)
+
+
+def test_the_privileges_of_a_default_role_count(source: Address, target: Address) -> None:
+    create(source, TABLES)
+    with asking(source) as ask:
+        ask("CREATE OR REPLACE ROLE staging")
+        ask("GRANT ALL ON `x%`.* TO staging")
+        writer = user(target, "writer", "staging")
+        ask("SET DEFAULT ROLE staging FOR writer@'127.0.0.1'")
+    assert check_copy(source, writer).problems == []
+
+
+def test_tables_that_reach_beyond_their_database_are_refused(source: Address, target: Address, payroll: str) -> None:
+    script = f"""
+        CREATE TABLE merged (amount INT) ENGINE=MERGE UNION=({payroll}.pay);
+        CREATE SEQUENCE numbers; CREATE TABLE numbered (id INT DEFAULT NEXTVAL(numbers));
+    """
+    with asking(source.with_name(payroll)) as ask:
+        ask("ALTER TABLE pay ENGINE=MyISAM")
+    merged, numbered = check_copy(create(source, script), target).problems
+    assert merged == "table merged cannot be copied: it merges tables of another database"
+    assert numbered.startswith("table numbered cannot be copied: a column has a sequence as its default")
+
+
+def test_a_missing_or_unsuitable_client_is_found(source: Address, target: Address, tmp_path: Path, monkeypatch) -> None:
+    create(source, TABLES)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    [problem] = check_copy(source, target).problems
+    assert problem.endswith("apt-get install mariadb-client")
+    assert check_copy(source, target, CopyOptions(is_external=True)).problems == []
+    client = tmp_path / "mysql"
+    client.write_text("#!/bin/sh\necho \"ERROR 2059 (HY000): Authentication plugin 'x' cannot be loaded\" >&2; exit 1")
+    client.chmod(0o700)
+    [problem] = check_copy(source, target).problems
+    assert "install the client that comes with the server" in problem
+
+
+def test_views_and_routines_from_another_server_run_as_their_invoker(source, target, payroll) -> None:
+    script = f"""
+        CREATE DEFINER = root@localhost VIEW pay AS SELECT * FROM {payroll}.pay;
+        CREATE FUNCTION total(a ENUM(')\\n')) RETURNS DECIMAL(9,2) READS SQL DATA COMMENT 'x'
+          RETURN (SELECT SUM(amount) FROM {payroll}.pay);
+        CREATE PROCEDURE wipe() DELETE FROM {payroll}.pay;
+    """
+    create(source, script)
+    [warning] = check_copy(elsewhere(source), target).warnings
+    assert "view pay gets SQL SECURITY INVOKER and the definer ada@127.0.0.1" in warning
+    hand_over(elsewhere(source), target)
+    reader = user(target, "reader", f"SELECT, EXECUTE ON {target.name}.*")
+    for statement in ("SELECT * FROM pay", "SELECT total(NULL)", "CALL wipe()"):
+        with pytest.raises(Failed, match="denied|lack rights"):
+            rows(reader, statement)
+    assert rows(target, "SELECT total(NULL)") == [(9,)]
+
+
+def test_triggers_and_events_must_stay_in_their_database_or_have_a_definer(source, target, payroll) -> None:
+    script = f"""
+        CREATE PROCEDURE wipe() DELETE FROM {payroll}.pay;
+        CREATE PROCEDURE tidy() CALL wipe();
+        CREATE TRIGGER indirect AFTER INSERT ON gene FOR EACH ROW CALL tidy();
+        CREATE TRIGGER {source.name}.own BEFORE UPDATE ON {source.name}.gene FOR EACH ROW SET NEW.gene_id = 7;
+        CREATE EVENT direct ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM {payroll}.pay;
+    """
+    create(source, TABLES + script)
+    indirect, direct = check_copy(elsewhere(source), target).problems
+    assert indirect.startswith("trigger indirect would run with the privileges of ada@127.0.0.1, and it uses procedure")
+    assert f"it refers to {payroll}.pay, which may be in another database; remove it, or set copy_definer" in direct
+    [unknown] = check_copy(elsewhere(source), target, CopyOptions(definer="nobody@localhost")).problems
+    assert "nobody@localhost, which copy_definer names, does not exist" in unknown
+    user(target, "confined", f"ALL ON {target.name}.*")
+    hand_over(elsewhere(source), target, "confined@127.0.0.1")
+    with asking(target) as ask:
+        ask("UPDATE gene SET gene_id = 2")
+        assert names(ask, "SELECT gene_id FROM gene") == ["7"]
+    with pytest.raises(Failed, match="DELETE command denied"):
+        rows(target, "INSERT INTO gene VALUES (3)")
+
+
+def trigger(body: str, sql_mode: str = "") -> StoredObject:
+    statement = f"CREATE DEFINER=`a`@`b` TRIGGER t AFTER INSERT ON gene FOR EACH ROW {body}"
+    return StoredObject("TRIGGER", "t", "a@b", "DEFINER", body, statement, sql_mode=sql_mode)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "INSERT INTO log VALUES (NEW.id, 'other.t', 1.5, .5) -- other.t",
+        "BEGIN IF NEW.start > OLD.stop THEN CALL fix(NEW.id); END IF; END",
+        "UPDATE own.gene g JOIN exon e ON e.gene = g.id SET g.n = REPLACE(e.a, 'x', e.b) WHERE g.id IN (e.a, e.b)",
+        "SELECT g.name, g.id INTO @name, @id FROM gene g ORDER BY g.id LIMIT 1",
+    ],
+)
+def test_code_that_stays_in_its_database_is_accepted(body: str) -> None:
+    assert escape_of(trigger(body), "own", {"payroll"}) == ""
+
+
+@pytest.mark.parametrize(
+    ("body", "sql_mode"),
+    [
+        ("DELETE FROM `other` /* */ . `t`", ""),
+        ("DELETE FROM other.1t", ""),
+        ("INSERT INTO new.t VALUES (1)", ""),
+        ("SET @a = other.f()", ""),
+        ("SET @a = (SELECT 1e1FROM other.t)", ""),
+        ("SET @a = (SELECT 1 FROM a JOIN b ON @select, other.t)", ""),
+        ("SET @a = (SELECT 1 FROM a USE INDEX FOR ORDER BY (i), other.t)", ""),
+        ("SET @a = (SELECT 1 FROM (SELECT 1) a, other.t)", ""),
+        ("SET @a = NEXT VALUE FOR other.s > 1", ""),
+        ("SET @a = (SELECT payroll.a FROM gene payroll)", ""),
+        ("SET @a = LOAD_FILE('/x')", ""),
+        ("SET @@global.read_only = 1", ""),
+        ("SELECT 1 INTO OUTFILE '/x'", ""),
+        ("BEGIN SET @a = 1; EXECUTE IMMEDIATE @b; END", ""),
+        ("IF 1 THEN GRANT ALL ON *.* TO ann; END IF", ""),
+        ("DO 1 /*!50000 , other.f() */", ""),
+        (r"SET @a = '\', @b = other.f(), @c = '\'", "NO_BACKSLASH_ESCAPES"),
+        ('DELETE FROM "other"."t"', "ANSI_QUOTES"),
+        ("BEGIN NULL; END", "ORACLE"),
+    ],
+)
+def test_code_that_may_leave_its_database_is_refused(body: str, sql_mode: str) -> None:
+    assert escape_of(trigger(body, sql_mode), "own", {"payroll"})

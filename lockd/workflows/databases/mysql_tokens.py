@@ -1,0 +1,67 @@
+"""Splits MySQL statements into tokens, so that keywords can be told from the same text in strings and comments."""
+
+import re
+from collections.abc import Iterable
+from functools import cache
+from typing import NamedTuple
+
+_LETTER = r"[0-9A-Za-z_$\x80-\U0010ffff]"
+_EXPONENT = r"(?:[eE][-+]?[0-9]+)"
+
+
+class Token(NamedTuple):
+    """One token. Its kind is comment, string, quoted (an identifier), variable, number, word or symbol."""
+
+    kind: str
+    text: str
+    start: int
+
+    @property
+    def end(self) -> int:
+        return self.start + len(self.text)
+
+    @property
+    def key(self) -> str:
+        """The upper-case text of a word or symbol, for comparison with keywords. Empty for other kinds."""
+        return self.text.upper() if self.kind in ("word", "symbol") else ""
+
+    @property
+    def name(self) -> str:
+        """The identifier that a word or quoted token stands for. Empty for other kinds."""
+        if self.kind == "quoted":
+            return self.text[1:-1].replace(self.text[0] * 2, self.text[0])
+        return self.text if self.kind == "word" else ""
+
+
+def tokens(statement: str, sql_mode: str = "") -> list[Token]:
+    """Returns the tokens of a statement without its comments, except for executable ones such as /*!50100 ... */."""
+    pattern = _pattern("NO_BACKSLASH_ESCAPES" not in sql_mode, "ANSI_QUOTES" in sql_mode)
+    found = (Token(match.lastgroup or "", match[0], match.start()) for match in pattern.finditer(statement))
+    return [token for token in found if token.kind != "comment" or token.text.startswith(("/*!", "/*M!"))]
+
+
+def without(statement: str, removed: Iterable[Token]) -> str:
+    """Returns the statement with some of its tokens cut out."""
+    for token in sorted(removed, key=lambda token: -token.start):
+        statement = statement[: token.start] + statement[token.end :]
+    return statement
+
+
+@cache
+def _pattern(backslash_escapes: bool, ansi_quotes: bool) -> re.Pattern[str]:
+    def enclosed(quote: str, escapes: bool) -> str:
+        inside = rf"[^{quote}\\]|\\." if escapes else f"[^{quote}]"
+        return f"{quote}(?:{inside}|{quote}{quote})*+{quote}"
+
+    strings, identifiers = ("'", '`"') if ansi_quotes else ("'\"", "`")
+    kinds = {
+        "comment": r"/\*.*?\*/|#[^\n]*|--(?=[\x00-\x20\x7f])[^\n]*",
+        "string": "|".join(enclosed(quote, backslash_escapes) for quote in strings),
+        "quoted": "|".join(enclosed(quote, escapes=False) for quote in identifiers),
+        "variable": rf"@@?(?:{_LETTER}|\.)*",
+        # As in the server, a keyword may follow such a number without a space.
+        "number": rf"(?<![.`\"])(?<!{_LETTER})(?:(?:[0-9]+\.[0-9]*|\.[0-9]+){_EXPONENT}?|[0-9]+{_EXPONENT})",
+        "word": f"{_LETTER}+",
+        "symbol": r"[^\x00-\x20]",
+    }
+    return re.compile("|".join(f"(?P<{kind}>{form})" for kind, form in kinds.items()), re.DOTALL)

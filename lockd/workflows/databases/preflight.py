@@ -1,0 +1,82 @@
+"""The checks that run before a copy. They take seconds and change nothing, so a dry run can use them too."""
+
+import os
+import shutil
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from lockd.workflows.databases import mysql_places, mysql_preflight, sqlite_copy
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.connections import exists
+from lockd.workflows.databases.fingerprint import listed
+from lockd.workflows.steps import Failed
+
+DEFAULT_THREADS = 4
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopyOptions:
+    """The settings that affect how a MySQL or MariaDB database is copied."""
+
+    threads: int = DEFAULT_THREADS
+    """How many tables are copied or checksummed at once."""
+    definer: str = ""
+    """The account, written as user@host, that copied views, routines, triggers and events run as."""
+    is_external: bool = False
+    """Whether another service copies the rows, so that lockd needs no command-line client."""
+
+
+@dataclass(frozen=True, slots=True)
+class Preflight:
+    """The result of the checks. The texts are meant for people, and contain no passwords."""
+
+    problems: Sequence[str] = ()
+    """The reasons why the copy cannot be made. Where possible, each says what to grant, install or change."""
+    warnings: Sequence[str] = ()
+    """What the copy will leave out or change."""
+    tables: int = 0
+    size: int = 0
+    """An estimate of the source's data size in bytes."""
+
+    def raise_for_problems(self, source: Address, target: Address) -> None:
+        if self.problems:
+            raise Failed(f"{source} cannot be copied to {target}: {listed(self.problems)}")
+
+
+def check_copy(source: Address, target: Address, options: CopyOptions = CopyOptions()) -> Preflight:
+    """Runs all checks for a copy of `source` to `target`, and returns every problem that they find.
+
+    Raises TryAgain if a server does not answer, and Failed if it refuses the login or the source is unreadable.
+    """
+    if problem := pairing_problem(source, target):
+        return Preflight([problem])
+    if source.engine == "sqlite":
+        size = sum(os.path.getsize(path) for path in (source.path, f"{source.path}-wal") if os.path.exists(path))
+        return Preflight(list(_file_problems(target, size)), (), sqlite_copy.count_tables(source), size)
+    side = mysql_places.side(target, "0" * mysql_places.OWNER_LENGTH)
+    found = mysql_preflight.inspect(source, target, side, options.definer, needs_client=not options.is_external)
+    tables = found.schema.tables.values()
+    return Preflight(found.problems, found.warnings, len(tables), sum(table.size for table in tables))
+
+
+def pairing_problem(source: Address, target: Address) -> str:
+    """Says why these two addresses cannot be a source and its target, or returns ""."""
+    if source.resource == target.resource:
+        return "source and target are the same database"
+    if source.engine != target.engine:
+        return "SQLite is copied to SQLite, and MySQL to MySQL"
+    return "" if exists(source) else "there is no such database"
+
+
+def _file_problems(target: Address, size: int) -> Iterator[str]:
+    path = os.path.realpath(target.path)
+    folder = os.path.dirname(path)
+    if not os.path.isdir(folder):
+        yield f"there is no folder {folder} on the machine where the copy runs"
+        return
+    if not os.access(folder, os.W_OK | os.X_OK):
+        yield f"the service's user may not write to {folder}"
+    if os.path.exists(path) and not os.access(path, os.R_OK | os.W_OK):
+        yield f"the service's user may not read and write {path}"
+    if (free := shutil.disk_usage(folder).free) < size:
+        yield f"the copy needs {size} bytes, but {folder} has only {free} bytes free"

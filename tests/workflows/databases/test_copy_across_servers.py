@@ -1,0 +1,162 @@
+"""Copies between MariaDB and MySQL 8, in all four directions."""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace as changed
+
+import pytest
+from hypothesis import HealthCheck, Phase, event, given, settings
+from hypothesis import strategies as st
+
+from lockd.workflows.databases import Address, copy, drop, fingerprint_of, replace, restore, settle
+from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.fingerprint import CopyDiffers
+from lockd.workflows.databases.mysql_session import asking, names
+from lockd.workflows.databases.placing import plan_mysql_copy
+from lockd.workflows.databases.preflight import CopyOptions, check_copy
+from lockd.workflows.databases.pulse import Pulse
+from lockd.workflows.steps import Failed
+from tests.workflows import mysql_server
+from tests.workflows.databases.random_databases import DAMAGES, DATABASES, build, dump
+from tests.workflows.databases.rich import create, rows
+
+TOKEN = "token"
+EXAMPLES = int(os.environ.get("COPY_EXAMPLES", "0"))  # `make copies` sets it. Otherwise a few fixed examples run.
+PORTABLE = "COLLATE utf8mb4_general_ci"
+COMMON = r"""
+SET NAMES utf8mb4 COLLATE utf8mb4_general_ci;
+CREATE TABLE gene (id INT(10) UNSIGNED AUTO_INCREMENT PRIMARY KEY, name VARCHAR(20) NOT NULL DEFAULT '' COMMENT 'é',
+  score FLOAT, evalue DOUBLE, first INT DEFAULT 0, last INT, size INT AS (last - first + 1), CHECK (last > 0),
+  seen TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP,
+  UNIQUE KEY (name(5))) AUTO_INCREMENT=70;
+INSERT INTO gene (name, score, evalue, last) VALUES ('a', 1e0 / 3, -1.2345678901234567e-300, 9);
+CREATE TABLE exon (gene INT UNSIGNED, FOREIGN KEY (gene) REFERENCES gene (id));
+CREATE TABLE part (id INT) ENGINE=MyISAM; INSERT INTO part VALUES (1);
+CREATE TABLE whole (id INT) ENGINE=MERGE UNION=(part) INSERT_METHOD=LAST;
+CREATE TABLE split (id INT) PARTITION BY HASH (id) PARTITIONS 2; INSERT INTO split VALUES (1), (2);
+CREATE FUNCTION twice(n DECIMAL(5,1)) RETURNS INT DETERMINISTIC COMMENT 'doubles' RETURN n * 2;
+CREATE PROCEDURE count_genes() SELECT COUNT(*) FROM gene;
+CREATE VIEW sizes AS SELECT twice(size) AS size, CONCAT(name, 'é') AS name FROM gene WHERE last > 1 AND first < 5;
+CREATE TRIGGER added AFTER INSERT ON gene FOR EACH ROW INSERT INTO exon VALUES (NEW.id);
+CREATE EVENT tidy ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM exon;
+"""
+
+
+@pytest.fixture(params=["mariadb-mariadb", "mariadb-mysql8", "mysql8-mariadb", "mysql8-mysql8"])
+def servers(request: pytest.FixtureRequest) -> list[Address]:
+    return [request.getfixturevalue(name) for name in request.param.split("-")]
+
+
+@settings(
+    max_examples=EXAMPLES or 4,
+    derandomize=not EXAMPLES,
+    phases=[Phase.generate],
+    suppress_health_check=list(HealthCheck),
+)
+@given(tables=DATABASES, damages=st.lists(DAMAGES, min_size=2, max_size=2))
+def test_a_random_database_is_copied_exactly_and_any_damage_is_caught(servers, new_name, tables, damages):
+    source, target = (server.with_name(new_name()) for server in servers)
+    build(source, tables)
+    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Pulse())
+    job.fill()
+    original = dump(source)
+    if dump(job.side) != original:
+        event("refused")
+        assert source.port != target.port
+        assert "-0.0" in repr(original), "MySQL's negative zero is the only value here that MariaDB cannot store"
+        with pytest.raises(CopyDiffers, match="has different values in"):
+            job.verify()
+    else:
+        job.verify()
+        replace(target, TOKEN)
+        assert dump(target) == original
+        restore(target, TOKEN)
+        job.fill()
+        table = quoted(tables[0].name)
+        for damage in damages:
+            with suppress(Failed), asking(job.side) as ask:
+                ask("SET sql_mode = ''")
+                ask(damage.format(table=table, column=quoted(names(ask, f"SHOW COLUMNS FROM {table}")[1])))
+            if dump(job.side) != original:
+                event("damaged")
+                with pytest.raises(CopyDiffers):
+                    job.verify()
+                break
+    restore(target, TOKEN)
+    drop(source)
+
+
+def test_tables_and_objects_work_on_the_target(servers: list[Address], new_name: Callable[[], str]) -> None:
+    source, target = (server.with_name(new_name()) for server in servers)
+    create(source, COMMON, PORTABLE)
+    for _ in range(2):  # The second copy replaces a target that has objects.
+        copy(source, target, TOKEN)
+        replace(target, TOKEN)
+        settle(target, TOKEN)
+    assert dump(target)["gene"] == dump(source)["gene"]
+    assert rows(target, "SELECT * FROM part") == rows(target, "SELECT * FROM whole") == [(1,)]
+    assert rows(target, "SELECT * FROM sizes") == [(20, "aé")]
+    assert rows(target, "CALL count_genes()") == [(1,)]
+    assert [event[1] for event in rows(target, "SHOW EVENTS") if "ENABLED" in event] == ["tidy"]
+    with asking(target) as ask:
+        ask("INSERT INTO gene (name, last) VALUES ('b', 1)")
+    assert rows(target, "SELECT * FROM exon") == [(71,)]
+
+
+def test_mysql_s_own_client_and_types(mysql8: Address, new_name: Callable[[], str], monkeypatch) -> None:
+    monkeypatch.setenv("PATH", str(mysql_server.PROGRAM.parent))
+    source, target = mysql8.with_name(new_name()), mysql8.with_name(new_name())
+    script = r"""
+        CREATE TABLE t (j JSON, b BLOB, z DOUBLE, hidden INT INVISIBLE, e TEXT DEFAULT ('é'), KEY ((z + 1)));
+        INSERT INTO t (j, b, z, hidden) VALUES ('{"é😀": [0.1, "\\n"]}', X'00FF0D0A', -0e0, 7), (NULL, '', 1, NULL);
+    """
+    create(source, script, "")
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    assert dump(target) == dump(source)
+
+
+def test_a_change_is_noticed_despite_cached_statistics(mysql8: Address, new_name: Callable[[], str]) -> None:
+    source = create(mysql8.with_name(new_name()), "CREATE TABLE gene (id INT); INSERT INTO gene VALUES (1);")
+    rows(source, "SHOW TABLE STATUS")
+    before = fingerprint_of(source)
+    with asking(source) as ask:
+        ask("UPDATE gene SET id = -5")
+    assert fingerprint_of(source) != before
+
+
+def test_what_the_other_server_lacks_is_named(mariadb: Address, mysql8: Address, new_name: Callable[[], str]) -> None:
+    script = "CREATE TABLE t (j JSON, name CHAR(1) COLLATE utf8mb4_ja_0900_as_cs);"
+    source = create(mysql8.with_name(new_name()), script, PORTABLE)
+    collation, json = check_copy(source, mariadb.with_name(new_name())).problems
+    assert "lacks the collation utf8mb4_ja_0900_as_cs (column t.name)" in collation
+    assert "lacks the type json of column t.j" in json
+    script = "CREATE TABLE a (id UUID) ENGINE=Aria; CREATE TABLE h (id INT) WITH SYSTEM VERSIONING;"
+    source = create(mariadb.with_name(new_name()), script)
+    engine, uuid, history = check_copy(source, mysql8.with_name(new_name())).problems
+    assert "lacks the engine aria of table a" in engine
+    assert "lacks the type uuid of column a.id" in uuid
+    assert "the history of the system-versioned table h" in history
+
+
+def test_a_value_that_the_target_would_alter_is_refused(mariadb, mysql8, new_name) -> None:
+    script = "CREATE TABLE t (id INT, score DOUBLE); INSERT INTO t VALUES (1, -0e0);"
+    source = create(mysql8.with_name(new_name()), script, PORTABLE)
+    with pytest.raises(CopyDiffers, match="table t has different values in score$"):
+        copy(source, mariadb.with_name(new_name()), TOKEN)
+
+
+def test_binary_log_restrictions_are_found_before_the_copy(mariadb, mysql8, new_name) -> None:
+    script = """
+        CREATE TABLE t (id INT);
+        CREATE FUNCTION undeclared() RETURNS INT RETURN 1;
+        CREATE TRIGGER added BEFORE INSERT ON t FOR EACH ROW SET NEW.id = 1;
+    """
+    source = create(mariadb.with_name(new_name()), script)
+    with asking(mysql8) as ask:
+        ask("CREATE USER staging@localhost")
+        ask("GRANT ALL ON `x%`.* TO staging@localhost")
+    function, trigger = check_copy(source, changed(mysql8.with_name(new_name()), user="staging")).problems
+    assert "function undeclared is not declared DETERMINISTIC" in function
+    assert "may not create trigger added: set log_bin_trust_function_creators = 1" in trigger

@@ -1,0 +1,216 @@
+"""A copy is accepted only if it equals the source as it was checked."""
+
+import sqlite3
+import threading
+from collections.abc import Callable
+from contextlib import closing
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from lockd.workflows.databases import Address, copy, fingerprint_of, mysql_rows, replace, restore, sqlite_copy
+from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
+from lockd.workflows.databases.mysql_session import asking
+from lockd.workflows.databases.mysql_tools import querying
+from lockd.workflows.databases.placing import plan_mysql_copy
+from lockd.workflows.databases.preflight import CopyOptions
+from lockd.workflows.databases.pulse import Pulse
+from lockd.workflows.steps import Failed, Stopped, TryAgain
+from tests.eventually import eventually
+from tests.workflows.databases.rich import create, rows
+
+TOKEN = "token"
+GENES = """
+CREATE TABLE gene (id INT AUTO_INCREMENT PRIMARY KEY, a VARCHAR(9), b VARCHAR(9) DEFAULT 'x', score FLOAT, note TEXT,
+  KEY by_a (a), CHECK (score < 100)) ENGINE=MyISAM AUTO_INCREMENT=50;
+INSERT INTO gene VALUES (1, 'ab', 'c', 1e0 / 3, NULL), (2, 'plumless', NULL, 2, '');
+"""
+
+
+@pytest.fixture
+def target(mariadb: Address, new_name: Callable[[], str]) -> Address:
+    return mariadb.with_name(new_name())
+
+
+@pytest.fixture
+def source(mariadb: Address, new_name: Callable[[], str]) -> Address:
+    return create(mariadb.with_name(new_name()), GENES)
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        ("DELETE FROM gene WHERE id = 2", "table gene has 1 rows instead of 2"),
+        ("UPDATE gene SET score = 0.333333 WHERE id = 1", "different values in score$"),
+        ("UPDATE gene SET a = 'a', b = 'bc' WHERE id = 1", "different values in a, b$"),
+        ("UPDATE gene SET a = 'buckeroo' WHERE id = 2", "different values in a$"),  # It has the CRC-32 of 'plumless'.
+        ("UPDATE gene SET b = 'NULL' WHERE id = 2", "different values in b$"),
+        ("UPDATE gene SET note = IF(id = 1, '', NULL)", "table gene has different values$"),
+        ("ALTER TABLE gene DROP KEY by_a", r"index by_a of table gene: \(none\)"),
+        ("ALTER TABLE gene ALTER b SET DEFAULT 'y'", "column b of table gene"),
+        ("ALTER TABLE gene DROP CONSTRAINT CONSTRAINT_1, ADD CHECK (score < 99)", "a different definition"),
+        ("ALTER TABLE gene AUTO_INCREMENT = 3", "AUTO_INCREMENT=3 instead of 50"),
+        ("CREATE TABLE extra (id INT)", "table extra is not in the source"),
+    ],
+)
+def test_a_damaged_copy_cannot_replace_its_target(source: Address, target: Address, damage: str, message: str) -> None:
+    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Pulse())
+    job.fill()
+    with asking(job.side) as ask:
+        ask(damage)
+    with pytest.raises(CopyDiffers, match=message):
+        job.verify()
+    with pytest.raises(TryAgain, match="has not been verified"):
+        replace(target, TOKEN)
+    restore(target, TOKEN)
+
+
+@pytest.mark.parametrize(
+    "change", ["UPDATE gene SET a = 'AB' WHERE id = 1", "ALTER TABLE gene DROP note", "DROP TABLE gene"]
+)
+def test_a_source_that_changes_during_the_copy_is_noticed(source: Address, target: Address, change: str) -> None:
+    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Pulse())
+    with asking(source) as ask:
+        ask(change)
+    with pytest.raises(SourceChanged):
+        job.fill()
+        job.verify()
+    restore(target, TOKEN)
+
+
+def test_invalid_dates_and_history_are_copied(mariadb: Address, target: Address, new_name: Callable[[], str]) -> None:
+    script = """
+        SET sql_mode = 'ALLOW_INVALID_DATES';
+        CREATE TABLE sample (taken DATE, id UUID, ip INET4);
+        INSERT INTO sample VALUES ('2019-04-31', UUID(), '10.0.0.1');
+        CREATE TABLE score (value FLOAT) WITH SYSTEM VERSIONING;
+        CREATE TABLE named (value INT, since TIMESTAMP(6) AS ROW START, until TIMESTAMP(6) AS ROW END,
+          PERIOD FOR SYSTEM_TIME (since, until)) WITH SYSTEM VERSIONING;
+        INSERT INTO score VALUES (1); UPDATE score SET value = 1e0 / 3;
+        INSERT INTO named (value) VALUES (1); DELETE FROM named;
+    """
+    source = create(mariadb.with_name(new_name()), script)
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    for query, count in (
+        ("SELECT CAST(taken AS CHAR), id, ip FROM sample", 1),
+        ("SELECT value + 0e0, row_start, row_end FROM score FOR SYSTEM_TIME ALL ORDER BY 2", 2),
+        ("SELECT * FROM named FOR SYSTEM_TIME ALL", 1),
+    ):
+        assert rows(target, query) == rows(source, query)
+        assert len(rows(target, query)) == count
+
+
+def test_server_defaults_neither_cut_nor_end_a_copy(mariadb: Address, source: Address, target: Address) -> None:
+    defaults = {"sql_select_limit": "1", "sql_mode": "'ANSI,NO_BACKSLASH_ESCAPES'", "time_zone": "'+05:00'"}
+    defaults |= {"net_write_timeout": "1"}
+    with asking(source) as ask:
+        ask(r"INSERT INTO gene (a) VALUES ('\\''')")
+        ask("SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in defaults.items()))
+        try:
+            with querying(source, "SELECT @@net_write_timeout") as client:
+                assert client.read() == b"3600\n"
+            copy(source, target, TOKEN)
+            replace(target, TOKEN)
+        finally:
+            ask("SET " + ", ".join(f"GLOBAL {name} = DEFAULT" for name in defaults))
+    assert rows(target, "SELECT * FROM gene") == rows(source, "SELECT * FROM gene")
+
+
+def test_a_row_that_no_statement_can_hold_is_refused(source: Address, target: Address) -> None:
+    with asking(source) as ask:
+        ask("CREATE TABLE large (a LONGBLOB) ENGINE=MyISAM SELECT REPEAT(X'00', @@max_allowed_packet - 100) AS a")
+    with pytest.raises(Failed, match="table large has a row too large for max_allowed_packet"):
+        copy(source, target, TOKEN)
+    restore(target, TOKEN)
+
+
+def test_tables_are_copied_in_parallel_and_a_stop_ends_them_all(mariadb, source: Address, target: Address) -> None:
+    with asking(source) as ask:
+        ask("CREATE TABLE other ENGINE=MyISAM SELECT * FROM gene")
+    waiting = f"SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = '{source.name}' AND INFO LIKE 'SELECT IFNULL%%'"
+    with asking(source) as blocker:
+
+        def check() -> None:
+            if len(rows(mariadb, waiting)) == 2:
+                raise Stopped
+
+        job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(threads=2), Pulse(check, every=0))
+        blocker("LOCK TABLES gene WRITE, other WRITE")
+        with pytest.raises(Stopped):
+            job.fill()
+        eventually(lambda: not any(thread.name == "copy" for thread in threading.enumerate()), 60)
+    restore(target, TOKEN)
+
+
+@given(st.lists(st.binary(max_size=30).map(lambda row: row.replace(b"\x1a", b"") + b"\x1a\n")), st.integers(3, 40))
+def test_batches_hold_whole_rows_and_respect_their_size(stream: list[bytes], size: int) -> None:
+    batches = list(mysql_rows._batches(BytesIO(b"".join(stream) + b"(cut off").read, size))
+    assert b"".join(batches) == b"".join(stream)
+    assert all(batch.endswith(b"\x1a\n") and (len(batch) <= size or batch in stream) for batch in batches)
+
+
+def write(path: Path, *statements: str) -> Address:
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.create_collation("own", lambda a, b: (a > b) - (a < b))
+        for statement in statements:
+            connection.execute(statement)
+    return Address.of(f"sqlite:///{path}")
+
+
+SQLITE_VALUES = st.sampled_from(["NULL", "1", "1.0", "'1'", "X'31'", "''", "X''", "0.1", "CAST(X'FF' AS TEXT)"])
+
+
+@settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(st.lists(SQLITE_VALUES, min_size=2, unique=True))
+def test_any_other_value_in_a_sqlite_copy_is_caught(tmp_path_factory, values: list[str]) -> None:
+    folder = tmp_path_factory.mktemp("sqlite")
+    wrong, *right = values
+    source = write(folder / "s.db", "CREATE TABLE t (a)", *(f"INSERT INTO t VALUES ({value})" for value in right))
+    target = Address.of(f"sqlite:///{folder}/t.db")
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    write(folder / "t.db", f"UPDATE t SET a = {wrong} WHERE rowid = 1")
+    with pytest.raises(CopyDiffers, match="table t has different values"):
+        sqlite_copy.verify(source, target, fingerprint_of(source), Pulse())
+
+
+def test_a_sqlite_source_that_changed_is_not_copied(tmp_path: Path) -> None:
+    source = write(tmp_path / "s.db", "CREATE TABLE t (a)")
+    expected = fingerprint_of(source)
+    write(tmp_path / "s.db", "CREATE INDEX i ON t (a)")
+    with pytest.raises(SourceChanged):
+        copy(source, Address.of(f"sqlite:///{tmp_path}/t.db"), TOKEN, expected=expected)
+    assert [path.name for path in tmp_path.iterdir()] == ["s.db"]
+
+
+def test_a_sqlite_file_with_a_corrupt_index_is_refused(tmp_path: Path) -> None:
+    source = write(
+        tmp_path / "s.db",
+        "CREATE TABLE t (a, b)",
+        "INSERT INTO t VALUES (1, 2)",
+        "CREATE INDEX i ON t (a)",
+        "PRAGMA writable_schema = ON",
+        "UPDATE sqlite_master SET sql = 'CREATE INDEX i ON t (b)' WHERE name = 'i'",
+    )
+    with pytest.raises(Failed, match="integrity check: row 1 missing from index i"):
+        copy(source, Address.of(f"sqlite:///{tmp_path}/t.db"), TOKEN)
+
+
+def test_a_sqlite_file_may_use_virtual_tables_and_its_owner_s_collations(tmp_path: Path) -> None:
+    source = write(
+        tmp_path / "s.db",
+        "CREATE TABLE t (a TEXT COLLATE own UNIQUE, b AS (a || 'x'))",
+        "CREATE TABLE w (a TEXT COLLATE own PRIMARY KEY, b) WITHOUT ROWID",
+        "INSERT INTO t VALUES ('a')",
+        "INSERT INTO w VALUES ('a', 1)",
+        "CREATE VIRTUAL TABLE words USING fts5 (text)",
+        "INSERT INTO words VALUES ('a gene')",
+    )
+    target = Address.of(f"sqlite:///{tmp_path}/t.db")
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    assert rows(target, "SELECT * FROM words WHERE words MATCH 'gene'") == [("a gene",)]
