@@ -8,6 +8,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from lockd.workflows.databases import Address, datachecks
+from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions
 from lockd.workflows.handover.names import SPECIES_TYPES, TYPES
 from lockd.workflows.settings import BadSetting, count, seconds, text
 
@@ -19,6 +20,8 @@ NAMES: Final[Mapping[str, str]] = {
     "allowed_divisions": "divisions that are taken in, such as vertebrates,plants; none: all",
     "dc_uri": "datacheck service, http://HOST:PORT/, or a file with datachecks",
     "copy_uri": "database copy service, http://HOST/api/dbcopy/requestjob; none: lockd copies",
+    "copy_threads": "how many tables of a MySQL or MariaDB database are copied and verified at once",
+    "copy_definer": "account on the target server, USER@HOST, that copied views, routines, triggers and events run as",
     "meta_uri": "metadata service, http://HOST:PORT/, or the database that gets the metadata",
     "event_uri": "event service, http://HOST:PORT/; none: no events are sent",
     "dispatch_targets": "further places by type: core=mysql://USER:PASSWORD@HOST:PORT/,variation=...",
@@ -57,6 +60,7 @@ class Settings:
     datachecks: str = ""
     datachecks_file: str = ""
     copies: str = ""
+    copy_options: CopyOptions = field(default_factory=CopyOptions)
     metadata: str = ""
     events: str = ""
     dispatch: Mapping[str, Address] = field(default_factory=dict)
@@ -84,6 +88,7 @@ class Settings:
             datachecks=_url(checks, "dc_uri") if _is_url(checks) else "",
             datachecks_file="" if _is_url(checks) else _datachecks(checks),
             copies=_url(text(values, "copy_uri"), "copy_uri"),
+            copy_options=_copy_options(values),
             metadata=_url(metadata, "meta_uri") if _is_url(metadata) else "",
             metadata_store=_metadata_store("" if _is_url(metadata) else metadata, text(values, "jobs_uri"), folder),
             events=_url(text(values, "event_uri"), "event_uri"),
@@ -95,6 +100,14 @@ class Settings:
             warnings=(ONE_METADATA,) if shares_jobs and not metadata else (),
             service_max_s=seconds(values, "service_max", SERVICE_MAX_S, 60, 10 * 86_400),
         )
+
+
+def _copy_options(values: Mapping[str, Any]) -> CopyOptions:
+    definer = text(values, "copy_definer")
+    if definer and not re.fullmatch(r"[^@'`\"\s]+@[^@'`\"\s]+", definer):
+        raise BadSetting("copy_definer must have the form USER@HOST without quotes, such as handed_over@localhost")
+    threads = count(values, "copy_threads", DEFAULT_THREADS, 1, 64)
+    return CopyOptions(threads=threads, definer=definer, is_external=bool(text(values, "copy_uri")))
 
 
 def _listed(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
