@@ -1,38 +1,39 @@
-"""Whether a source is still what was checked.
+"""Detects whether a source still has the content that passed the datachecks.
 
-Its shared lock says so while it is held. After a crash others may have had the source until the lock was taken again.
+The source's shared lock only keeps out programs that ask lockd, and it lapses during a crash. Timestamps are no help
+either: servers cache them, round them to seconds and forget them on restart. So the content itself is compared.
 """
 
-import os
+from collections.abc import Callable
 
-from sqlalchemy import text
-
-from lockd.workflows.databases import Address, connected
-from lockd.workflows.databases.connections import SQLITE_BESIDE
+from lockd.workflows.databases import Address, fingerprint_of
+from lockd.workflows.databases.fingerprint import Content, Fingerprint
+from lockd.workflows.databases.preflight import DEFAULT_THREADS
 
 State = list[str | None]
+"""A fingerprint in a form that can be stored with a job."""
+
+_FORMAT = "fingerprint 1"
 
 
-def state_of(source: Address) -> State:
-    """What differs once it was written to or replaced. None: nobody knows. Raises TryAgain, Failed."""
-    if source.engine == "sqlite":
-        return [_of_file(source.path + ending) for ending in ("", *SQLITE_BESIDE[:1])]
-    with connected(source) as connection:
-        query = text(
-            "SELECT COUNT(*), MAX(CREATE_TIME), MAX(UPDATE_TIME) FROM information_schema.TABLES"
-            " WHERE TABLE_SCHEMA = DATABASE()"
-        )
-        return [None if value is None else str(value) for value in connection.execute(query).one()]
+def state_of(source: Address, check: Callable[[], None] = lambda: None, threads: int = DEFAULT_THREADS) -> State:
+    """Reads the whole source and returns its state. `check` is called every second, and may raise to stop the scan.
+
+    Raises TryAgain or Failed.
+    """
+    found = fingerprint_of(source, check, threads)
+    tables = (f"{content.rows} {content.checksum} {name}" for name, content in sorted(found.tables.items()))
+    return [_FORMAT, found.definitions, *tables]
 
 
-def has_changed(before: State, now: State) -> bool:
-    """A server forgets when it is started again how long ago a table was written to: that is no change."""
-    return any(new is not None and new != old for old, new in zip(before, now, strict=True))
+def has_changed(before: State | None, now: State) -> bool:
+    """Returns whether two states differ. A state that an earlier version has stored always counts as different."""
+    return before != now
 
 
-def _of_file(path: str) -> str | None:
-    try:
-        found = os.stat(path)
-    except FileNotFoundError:
-        return None
-    return f"{found.st_ino} {found.st_size} {found.st_mtime_ns}"
+def fingerprint_in(state: State) -> Fingerprint:
+    """Returns the fingerprint that state_of() has encoded."""
+    version, definitions, *tables = map(str, state)
+    assert version == _FORMAT
+    fields = (table.split(" ", 2) for table in tables)
+    return Fingerprint(definitions, {name: Content(int(rows), checksum) for rows, checksum, name in fields})

@@ -1,16 +1,19 @@
-"""The second step, and the fourth: the database gets to its target, and to a further place where the site has one.
+"""The copy and dispatch steps, which bring the source to its target and to a further place if the site has one.
 
-What is copied lies beside the target first. The target's former content is kept until the metadata are loaded.
+A copy is made and verified beside the target first. The target's former content is kept until the metadata are loaded.
 """
 
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
-from lockd.workflows.handover.datachecks import check_data, is_as_checked
+from lockd.workflows.databases.fingerprint import SourceChanged, digest
+from lockd.workflows.databases.preflight import check_copy
+from lockd.workflows.handover.changes import fingerprint_in
+from lockd.workflows.handover.copy_progress import CopyProgress
+from lockd.workflows.handover.datachecks import CHECKED, check_data, is_as_checked
 from lockd.workflows.handover.plan import Plan
 from lockd.workflows.handover.services import Bounds, Service, finished, forgotten, words
 from lockd.workflows.handover.settings import Settings
@@ -20,17 +23,26 @@ from lockd.workflows.steps import Failed, Run, TryAgain
 COPY = "copy"
 DISPATCH = "dispatch"
 
-TOLD_EVERY_S = 60.0
-TRIES = 3  # for a copy that lacks something
+TRIES = 3
+"""How often a copy is made if the source keeps changing, or if the copy service keeps leaving tables out."""
 
 
 def copy_to_target(settings: Settings, run: Run) -> None:
+    """Copies the content that passed the datachecks. If the source has changed since, they are run again first."""
     plan = Plan.of(settings, run.spec)
     run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource])
-    if not is_as_checked(run, plan):
-        run.report(f"{plan.source} has changed meanwhile: datachecks are done again", "WARN")
-        check_data(settings, run)
-    _place(settings, run, COPY, plan.source, plan.target)
+    is_checked = is_as_checked(run, plan)
+    for attempt in range(1, TRIES + 1):
+        if not is_checked:
+            run.report(f"{plan.source} has changed meanwhile: datachecks are done again", "WARN")
+            check_data(settings, run)
+        try:
+            _place(settings, run, COPY, plan.source, plan.target)
+            break
+        except SourceChanged as error:
+            if attempt == TRIES:
+                raise Failed(f"{error}, during each of {TRIES} copies: stop the program that writes to it") from None
+            is_checked = False
     if not plan.dispatch:
         run.unlock(plan.source.resource)
     run.progress(2, plan.total)
@@ -44,27 +56,50 @@ def dispatch(settings: Settings, run: Run) -> None:
         return
     run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
     if not is_as_checked(run, plan):
-        raise Failed(
-            f"{plan.target} has the new content, but {plan.source} has changed before its copy to {plan.dispatch}"
-        )
-    _place(settings, run, DISPATCH, plan.source, plan.dispatch)
+        raise _changed_before_dispatch(plan)
+    try:
+        _place(settings, run, DISPATCH, plan.source, plan.dispatch)
+    except SourceChanged:
+        raise _changed_before_dispatch(plan) from None
     keep(run, DISPATCH, plan.dispatch)
     run.unlock(plan.dispatch.resource, plan.source.resource)
     run.progress(4, plan.total)
     run.report(f"Database dispatch complete: {plan.dispatch}")
 
 
+def _changed_before_dispatch(plan: Plan) -> Failed:
+    return Failed(
+        f"{plan.target} has the new content, but {plan.source} has changed before its copy to {plan.dispatch}"
+    )
+
+
 def _place(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
-    """Puts the copy in the target's place, unless an earlier attempt did."""
-    token = run.job_id
-    if databases.is_placed(target, token):
-        return
-    run.remember(**{_begun(key): True})
-    if settings.copies:
-        _ask_service(settings, run, key, source, target)
-    else:
-        databases.copy(source, target, token, check=run.check, progress=_teller(run, target))
+    """Replaces the target with a verified copy of the checked content, unless an earlier attempt has made that copy."""
+    token, state = run.job_id, run.recall(CHECKED)
+    if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
+        _discard(settings, run, key, source, target)
+    if not databases.is_placed(target, token):
+        found = check_copy(source, target, settings.copy_options)
+        found.raise_for_problems(source, target)
+        for warning in found.warnings:
+            run.report(warning, "WARN")
+        run.remember(**{_begun(key): True, _content(key): digest(state)})
+        expected, options = fingerprint_in(state), settings.copy_options
+        if settings.copies:
+            _ask_service(settings, run, key, source, target)
+            databases.verify_external(source, target, token, expected, options, run.check)
+        else:
+            progress = CopyProgress(run, target, found.size)
+            databases.copy(
+                source, target, token, expected=expected, options=options, check=run.check, progress=progress
+            )
     databases.replace(target, token, run.check)
+
+
+def _discard(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+    """Undoes an earlier attempt, which copied content that the source no longer has."""
+    give_back(settings, run, key, source, target)
+    run.remember(**forgotten(key))
 
 
 def give_back(
@@ -102,17 +137,9 @@ def _begun(key: str) -> str:
     return f"{key}_begun"
 
 
-def _teller(run: Run, target: Address) -> Callable[[float], None]:
-    """Tells people now and then how far a long copy is."""
-    told = time.monotonic()
-
-    def tell(share: float) -> None:
-        nonlocal told
-        if time.monotonic() - told >= TOLD_EVERY_S and share < 1:
-            told = time.monotonic()
-            run.report(f"Copying to {target}: {share:.0%} done")
-
-    return tell
+def _content(key: str) -> str:
+    """Returns the key under which a job remembers which state of the source it is copying."""
+    return f"{key}_content"
 
 
 def _ask_service(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:

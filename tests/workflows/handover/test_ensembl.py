@@ -217,6 +217,12 @@ def test_a_copy_that_was_cleared_away_meanwhile_is_made_again(services):
     assert genes(services.target) == 3
 
 
+def test_a_copy_of_the_copy_service_is_verified(services):
+    services.copies.on_post = lambda body: make(services.server.with_name(body["tgt_db_name"]), genes=2)
+    assert services.fails(services.run()).endswith("differs from it: table gene has 2 rows instead of 3")
+    assert genes(services.target) == 1
+
+
 def test_a_copy_that_always_lacks_something_is_none(services):
     run = services.run()
     services.copies.on_post = lambda body: None

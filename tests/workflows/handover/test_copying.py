@@ -1,0 +1,104 @@
+"""The copy step puts only the content that passed the datachecks on the target, and reports its progress."""
+
+from pathlib import Path
+
+import pytest
+
+from lockd.workflows import databases
+from lockd.workflows.databases import Address
+from lockd.workflows.databases.preflight import CopyOptions
+from lockd.workflows.handover import Settings
+from lockd.workflows.handover.changes import fingerprint_in, has_changed, state_of
+from lockd.workflows.handover.copy_progress import CopyProgress
+from lockd.workflows.settings import BadSetting
+from lockd.workflows.steps import Failed
+from tests.workflows.handover import samples
+from tests.workflows.handover.samples import genes
+from tests.workflows.handover.small_run import SmallRun
+from tests.workflows.handover.test_flow import Killed, Site
+
+
+@pytest.fixture
+def site(tmp_path, lockd_client) -> Site:
+    site = Site(tmp_path, lockd_client)
+    checks = tmp_path / "checks.yml"
+    checks.write_text("- {name: Ids, expects: ids are positive, no_rows: SELECT * FROM gene WHERE gene_id < 1}")
+    site.values["dc_uri"] = str(checks)
+    return site
+
+
+def add_genes_before_copies(monkeypatch, *ids: int) -> None:
+    """Adds one of these genes to the source right before each copy, as a program that ignores the lock would."""
+    remaining, copy = list(ids), databases.copy
+
+    def write_and_copy(source: Address, *arguments, **options) -> None:
+        if remaining:
+            samples.execute(Path(source.path), f"INSERT INTO gene VALUES ({remaining.pop(0)}, 'late')")
+        copy(source, *arguments, **options)
+
+    monkeypatch.setattr(databases, "copy", write_and_copy)
+
+
+def test_a_source_that_changes_during_the_copy_is_checked_and_copied_again(site, monkeypatch):
+    add_genes_before_copies(monkeypatch, 10)
+    run = site.run(site.source(3))
+    site.work(run)
+    assert run.messages.count("Datachecks passed, starting copy") == 2
+    assert genes(site.target()) == 4
+
+
+@pytest.mark.parametrize(
+    ("ids", "reason"), [([-5], "datachecks found problems"), ([10, 11, 12], "during each of 3 copies")]
+)
+def test_content_that_no_datacheck_has_passed_never_reaches_the_target(site, monkeypatch, ids, reason):
+    add_genes_before_copies(monkeypatch, *ids)
+    run = site.run(site.source(3))
+    with pytest.raises(Failed, match=reason):
+        site.work(run)
+    run.die()
+    assert site.left() == set()
+
+
+def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site):
+    source = site.source(3)
+    run = site.run(source)
+
+    def die_after_the_swap() -> None:
+        if databases.is_placed(site.target(), run.job_id):
+            raise Killed
+
+    run.moment = die_after_the_swap
+    with pytest.raises(Killed):
+        site.work(run)
+    run.die()
+    samples.execute(Path(source.path), "INSERT INTO gene VALUES (10, 'late')")
+    site.work(run)
+    assert genes(site.target()) == 4
+
+
+def test_a_state_holds_the_fingerprint_and_never_equals_one_of_an_earlier_version(site):
+    source = site.source(3)
+    samples.execute(Path(source.path), 'CREATE TABLE "a b " (c)')
+    assert fingerprint_in(state_of(source)) == databases.fingerprint_of(source)
+    assert has_changed(["12 8192 1700000000", None], state_of(source))
+
+
+def test_progress_has_bytes_and_an_estimate_and_is_reported_ever_less_often(lockd_client):
+    run, now = SmallRun(lockd_client, {}), [0]
+    progress = CopyProgress(run, Address.of("mysql://db/x"), 2 * 2**30, lambda: now[0])
+    for now[0] in range(3, 301, 3):
+        progress(now[0] / 300)
+    assert run.statuses[0] == "Copying to mysql://db:3306/x: 20.5 MiB of 2.0 GiB (1%), about 5 min left"
+    assert run.statuses[-2:] == [
+        "Copying to mysql://db:3306/x: 2.0 GiB of 2.0 GiB (99%), about 3 s left",
+        "Verifying the copy for mysql://db:3306/x",
+    ]
+    assert len(run.messages) == 8
+
+
+def test_the_settings_of_a_copy(tmp_path):
+    options = Settings.of({"copy_threads": "2", "copy_definer": "code@%"}, tmp_path).copy_options
+    assert options == CopyOptions(threads=2, definer="code@%")
+    for name, value in (("copy_threads", "0"), ("copy_definer", "code"), ("copy_definer", "'code'@'%'")):
+        with pytest.raises(BadSetting, match=name):
+            Settings.of({name: value}, tmp_path)
