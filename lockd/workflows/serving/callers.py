@@ -55,6 +55,9 @@ class Everybody:
     def sees(self, _caller: Caller, _names: Iterable[str]) -> bool:
         return True
 
+    def prefixes(self, _caller: Caller) -> tuple[str, ...]:
+        return ()
+
     async def close(self) -> None: ...
 
 
@@ -108,6 +111,10 @@ class Holders:
     def sees(self, caller: Caller, names: Iterable[str]) -> bool:
         """Raises Refused."""
         return all(map(self._grant(caller).covers, names))
+
+    def prefixes(self, caller: Caller) -> tuple[str, ...]:
+        """Returns the prefixes of the caller's token. A token without any may use every name. Raises Refused."""
+        return tuple(self._grant(caller).prefixes)
 
     async def close(self) -> None:
         await self._nodes.close()

@@ -14,10 +14,12 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from lockd import __version__
+from lockd.access.caller import Caller
 from lockd.metrics.calls import Calls
 from lockd.metrics.families import counter, histogram
 from lockd.metrics.health import Checks
 from lockd.workflows.jobs import DatabaseDown, Jobs, State
+from lockd.workflows.serving.callers import Callers
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -35,9 +37,12 @@ class _Seen:
 class Condition:
     """Of a service with jobs of one kind. Its health and its metrics, too."""
 
-    def __init__(self, kind: str, jobs: Jobs, trouble: Callable[[], str], calls: Calls, threads: Executor) -> None:
+    def __init__(
+        self, kind: str, jobs: Jobs, trouble: Callable[[], str], calls: Calls, threads: Executor, callers: Callers
+    ) -> None:
         """trouble: why no job goes on; empty where all is well. It may take long."""
         self._kind, self._jobs, self._trouble, self._threads = kind, jobs, trouble, threads
+        self._callers = callers
         self.calls = calls
         self.is_stopping = False
         self._seen = _Seen({}, "it was not asked yet", "")
@@ -86,10 +91,11 @@ class Condition:
         """Without lockd jobs wait, and can be submitted all the same."""
         return {"running": "the service is stopping" if self.is_stopping else "", "database": self._seen.database}
 
-    def text(self, accepted: str, _credential: str) -> tuple[bytes, str]:
-        """As Monitored has it."""
+    def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
+        """Returns the metrics and their media type. A caller with prefixes gets no totals, which count others' jobs."""
+        has_totals = not self._callers.prefixes(Caller("", None, "", credential))
         registry = CollectorRegistry(auto_describe=False)
-        registry.register(_Families(self._kind, self))
+        registry.register(_Families(self._kind, self, has_totals))
         ProcessCollector(registry=registry)
         GCCollector(registry=registry)
         encode, media_type = choose_encoder(accepted)
@@ -97,8 +103,8 @@ class Condition:
 
 
 class _Families(Collector):
-    def __init__(self, kind: str, condition: Condition) -> None:
-        self._kind, self._condition = kind, condition
+    def __init__(self, kind: str, condition: Condition, has_totals: bool) -> None:
+        self._kind, self._condition, self._has_totals = kind, condition, has_totals
 
     def collect(self) -> Iterator[Metric]:
         condition = self._condition
@@ -108,6 +114,8 @@ class _Families(Collector):
         yield Gauge(
             "lockd_workflow_stuck", "1 while no job goes on, as when lockd does not answer.", bool(condition.trouble)
         )
+        if not self._has_totals:
+            return
         jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by their state.", labels=["state"])
         for state, count in condition.counts.items():
             jobs.add_metric([state], count)

@@ -142,7 +142,7 @@ async def _serve(kind: Kind, work: _Work, place: Place) -> None:
     workers = workers_of_service(work.jobs, work.workflow, work.common, reports)
     desk = Desk(work.jobs)
     callers = Holders(work.common.lockd) if place.asks else Everybody()
-    condition = Condition(kind, work.jobs, lambda: workers.trouble, Calls(), desk.looks)
+    condition = Condition(kind, work.jobs, lambda: workers.trouble, Calls(), desk.looks, callers)
 
     def reject(given: Mapping[str, Any], why: str) -> None:
         reports.reject(kind, given, f"{kind.capitalize()} failed: {why}")

@@ -60,7 +60,7 @@ async def serving(
     rejected: list[str] = []
     jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
     desk, callers = Desk(jobs), callers or Everybody()
-    condition = Condition(kind, jobs, lambda: "", Calls(), desk.looks)
+    condition = Condition(kind, jobs, lambda: "", Calls(), desk.looks, callers)
     offer = make(desk, callers, condition, lambda _given, said: rejected.append(said))
     server = Server(offer, Place.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0), callers, condition)
     await server.start()
