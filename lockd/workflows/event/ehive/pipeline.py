@@ -14,11 +14,14 @@ from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, case, delete, insert, inspect, select, update
 
-from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases import Address
 from lockd.workflows.event.ehive import perl, tree
+from lockd.workflows.event.ehive.dependencies import Dependencies, batches
+from lockd.workflows.event.ehive.encoding import open_hive
 from lockd.workflows.event.ehive.looking import NoSuchJob, look
 from lockd.workflows.event.ehive.tables import (
     EXTENDED,
+    INPUT_MAX,
     NEEDED,
     analysis_base,
     analysis_data,
@@ -32,8 +35,6 @@ from lockd.workflows.event.ehive.tables import (
 )
 from lockd.workflows.event.ehive.tree import Status
 from lockd.workflows.steps import Failed
-
-INPUT_MAX: Final = 254  # characters that eHive keeps in the job itself
 
 _COUNTED: Final = {  # in which column of analysis_stats, beside total_job_count
     tree.SEMAPHORED: "semaphored_job_count",
@@ -50,7 +51,7 @@ class InHand(Failed):
 
 def check(address: Address, analyses: Sequence[str]) -> None:
     """Whether jobs of these analyses can be made."""
-    with connected(address) as connection:
+    with open_hive(address) as connection:
         _pipeline(connection, address, analyses)
 
 
@@ -72,6 +73,26 @@ def start(address: Address, id: int) -> None:
         if opened and found.status == tree.SEMAPHORED:
             connection.execute(update(job).where(job.c.job_id == id).values(status=tree.READY))
             _count(connection, _pipeline(connection, address), found.analysis_id, {tree.SEMAPHORED: -1, tree.READY: 1})
+
+
+def reset_failed(address: Address, id: int) -> int:
+    """Makes the failed jobs among a job and its dependencies ready again, and returns their number.
+
+    Like `beekeeper.pl -reset_failed_jobs`, this sets `retry_count` to 1, so that workers run `pre_cleanup` first.
+    Semaphores need no change, because a failed job has never stopped blocking its funnel.
+    """
+    with open_hive(address) as connection:
+        failed = Dependencies(connection).of(id).failed
+    reset: Counter[int] = Counter()
+    with _changing(address) as connection:
+        for ids in batches(failed):
+            is_failed = job.c.job_id.in_(ids) & (job.c.status == tree.FAILED)
+            reset.update(connection.scalars(select(job.c.analysis_id).where(is_failed).with_for_update()))
+            connection.execute(update(job).where(is_failed).values(status=tree.READY, retry_count=1))
+        pipeline = _pipeline(connection, address)
+        for analysis, count in reset.items():
+            _count(connection, pipeline, analysis, {tree.FAILED: -count, tree.READY: count})
+    return reset.total()
 
 
 def withdraw(address: Address, ids: Iterable[int]) -> None:
@@ -108,7 +129,7 @@ class _Pipeline(NamedTuple):
 @contextmanager
 def _changing(address: Address) -> Iterator[Connection]:
     """Nobody else changes a job that _job() has given."""
-    with connected(address, write=True) as connection:  # of SQLite, which has no locks on rows, the whole file
+    with open_hive(address, write=True) as connection:  # of SQLite, which has no locks on rows, the whole file
         yield connection
 
 
@@ -126,7 +147,8 @@ def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] 
 
 
 def _job(connection: Connection, id: int) -> Any:
-    return connection.execute(select(job).where(job.c.job_id == id).with_for_update()).one_or_none()
+    query = select(job.c.job_id, job.c.analysis_id, job.c.status, job.c.retry_count)
+    return connection.execute(query.where(job.c.job_id == id).with_for_update()).one_or_none()
 
 
 def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapping[str, Any]) -> int:

@@ -34,5 +34,6 @@ result = table("result", *_columns("job_id output"))
 NEEDED: Final = frozenset(
     each.name for each in (analysis_base, analysis_data, analysis_stats, hive_meta, job, log_message, semaphore)
 )
+INPUT_MAX: Final = 254  # characters that eHive keeps in the job itself
 EXTENDED: Final = "_extended_data_id "
 """How job.input_id begins where the input itself stands in analysis_data; the row's id follows."""

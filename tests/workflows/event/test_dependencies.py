@@ -1,0 +1,133 @@
+"""The state of an eHive job covers reused jobs, is read in linear time, and does not depend on text encodings."""
+
+import hashlib
+
+import pytest
+from sqlalchemy import text
+
+from lockd.workflows.databases import connected
+from lockd.workflows.event import ehive
+from lockd.workflows.event.ehive import Status
+from lockd.workflows.event.ehive.dependencies import Dependencies
+from tests.workflows.event.hives import ANALYSES, Hive
+
+
+def log(hive: Hive, id: int, message: str) -> None:
+    hive.say("INSERT INTO log_message (job_id, msg) VALUES (:id, :message)", id=id, message=message)
+
+
+def collide(hive: Hive, emitter: int, existing: int, input: str = "") -> None:
+    """Logs what eHive logs when `emitter` tries to create a duplicate of `existing`."""
+    (row,) = hive.say("SELECT * FROM job WHERE job_id = :id", id=existing)
+    job = f"Job( analysis_id={row.analysis_id}, {input or row.input_id} )"
+    log(hive, emitter, f"JobAdaptor failed to store the local {job}, possibly due to a collision")
+
+
+def test_a_job_that_reuses_a_funnel_is_complete_when_that_funnel_is(either_hive):
+    hive = either_hive
+    first = hive.job("dump_dna", "DONE")
+    funnel, (part,) = hive.fan_out(first, ["FAILED"])
+    second = hive.job("dump_dna", "DONE")
+    log(hive, second, f"Discovered and using an existing funnel Job dbID={funnel} analysis=merge(4), input_id='{{}}'")
+    assert ehive.look(hive.address, second).message == f"job {part} of part failed"
+    assert ehive.reset_failed(hive.address, second) == 1
+    hive.set(part, "DONE")
+    hive.set(funnel, "READY")
+    assert ehive.look(hive.address, second).status is Status.RUNNING
+    hive.set(funnel, "DONE")
+    after = hive.job("part", "RUN", led_by=funnel)
+    assert ehive.look(hive.address, second).status is Status.RUNNING
+    hive.set(after, "DONE")
+    assert ehive.look(hive.address, second).status is Status.COMPLETE
+
+
+def test_a_job_fails_when_another_job_has_added_a_failing_job_to_its_fan(hive):
+    first = hive.job("dump_dna", "DONE")
+    hive.fan_out(first, ["RUN"])
+    hive.job("part", "FAILED", led_by=hive.job("dump_dna", "DONE"), controls=1)
+    assert ehive.look(hive.address, first).status is Status.FAILED
+
+
+@pytest.mark.parametrize("is_long", [False, True])
+def test_a_job_that_reuses_a_plain_job_shares_its_outcome(either_hive, is_long):
+    hive = either_hive
+    part = hive.job("part", "READY", led_by=hive.job("dump_dna", "DONE"))
+    input = f'{{"files" => "{"x" * 300}"}}' if is_long else ""
+    if is_long:
+        digest = hashlib.md5(input.encode()).hexdigest()
+        hive.say("INSERT INTO analysis_data VALUES (7, :digest, :input)", digest=digest, input=input)
+        hive.say("UPDATE job SET input_id = '_extended_data_id 7' WHERE job_id = :id", id=part)
+    second = hive.job("dump_dna", "DONE")
+    collide(hive, second, part, input)
+    for status, expected in (("READY", Status.RUNNING), ("FAILED", Status.FAILED), ("DONE", Status.COMPLETE)):
+        hive.set(part, status)
+        seen = ehive.look(hive.address, second)
+        assert (seen.status, seen.reused) == (expected, 1)
+
+
+def test_a_job_that_collides_with_its_own_child_reuses_nothing(hive):
+    unrelated = hive.job("part", "FAILED")
+    root = hive.job("dump_dna", "DONE")
+    child = hive.job("part", "DONE", led_by=root)
+    hive.say("UPDATE job SET param_id_stack = :stack WHERE job_id = :id", stack=str(root), id=child)
+    hive.say("UPDATE job SET input_id = '{}' WHERE job_id IN (:one, :other)", one=unrelated, other=child)
+    collide(hive, root, child)
+    seen = ehive.look(hive.address, root)
+    assert (seen.status, seen.reused) == (Status.COMPLETE, 0)
+
+
+def test_only_the_failed_dependencies_are_reset(either_hive):
+    hive = either_hive
+    unrelated, root = hive.job("part", "FAILED"), hive.job("dump_dna", "DONE")
+    funnel, (done, failed) = hive.fan_out(root, ["DONE", "FAILED"])
+    hive.say("UPDATE analysis_stats SET failed_job_count = 2, status = 'FAILED'")
+    assert [ehive.reset_failed(hive.address, root) for _ in range(2)] == [1, 0]
+    assert hive.jobs() == {unrelated: "FAILED", root: "DONE", funnel: "SEMAPHORED", done: "DONE", failed: "READY"}
+    (stats,) = hive.say("SELECT * FROM analysis_stats WHERE analysis_id = :id", id=ANALYSES.index("part") + 1)
+    assert (stats.status, stats.failed_job_count, stats.ready_job_count) == ("LOADING", 1, 1)
+
+
+@pytest.mark.parametrize("shape", ["wide", "chain", "tree"])
+def test_the_work_of_the_database_is_linear_in_the_number_of_jobs(hive, shape):
+    hive.say("CREATE INDEX log_message_job_idx ON log_message (job_id)")  # eHive has this one, but none on prev_job_id
+    parent = {"wide": lambda _id: 1, "chain": lambda id: id - 1, "tree": lambda id: id // 2}[shape]
+
+    def instructions(size: int) -> int:
+        rows = [{"id": id, "parent": parent(id) if id > 1 else None} for id in range(1, size + 1)]
+        ticks: list[None] = []
+        with connected(hive.address, write=True) as connection:
+            connection.execute(text("DELETE FROM job"))
+            insert = "INSERT INTO job (job_id, prev_job_id, analysis_id, input_id) VALUES (:id, :parent, 1, :id)"
+            connection.execute(text(insert), rows)
+            driver = connection.connection.driver_connection
+            assert driver
+            driver.set_progress_handler(lambda: ticks.append(None), 100)
+            assert len(Dependencies(connection).of(1).ids) == size
+        return len(ticks)
+
+    assert instructions(20_000) < 5 * instructions(5000)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
+def test_text_is_read_in_either_encoding(either_hive, encoding):
+    hive = either_hive
+
+    def stored(value: str) -> str:
+        literal = f"X'{value.encode(encoding).hex()}'"
+        return f"CAST({literal} AS TEXT)" if hive.address.engine == "sqlite" else literal
+
+    id = hive.job("dump_dna", "RUN")
+    input, output = stored("{'by' => 'José'}"), stored('{"unit": "µl"}')
+    hive.say(f"UPDATE job SET input_id = {input}")
+    hive.say(f"INSERT INTO job_progress (job_id, message) VALUES ({id}, {stored('5 µl')})")
+    hive.say(f"INSERT INTO result VALUES ({id}, {output})")
+    error = stored("größe\0")
+    hive.say(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, {error}, 'WORKER_ERROR')")
+    seen = ehive.look(hive.address, id)
+    assert (seen.input, seen.message) == ({"by": "José"}, "5 µl")
+    hive.set(id, "FAILED")
+    assert ehive.look(hive.address, id).message == f"job {id} of dump_dna failed: größe"
+    hive.set(id, "DONE")
+    assert ehive.look(hive.address, id).output == {"unit": "µl"}
+    ehive.forget(hive.address, id)
+    assert hive.jobs() == {}
