@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import click
@@ -24,6 +25,7 @@ from lockd.escape import escaped
 
 SUBMIT_S = 60.0
 PAGE = 500
+EXACT_MAX = 2**53
 STATES = ("submitted", "running", "waiting", "complete", "failed", "cancelled")
 
 _HEADINGS = ("PROCESS", "ID", "STATE", "EVENT", "GENOME", "AGE", "MESSAGE")
@@ -40,6 +42,7 @@ def event_command() -> None:
     lockd event submit new_assembly homo_sapiens   an event; prints its jobs
     lockd event list                               the jobs of all events
     lockd event get dump_dna 21                    one of them
+    lockd event retry dump_dna 21                  run it again after a failure
     """
 
 
@@ -105,12 +108,10 @@ def submit_command(
       lockd event submit new_assembly homo_sapiens
       lockd event submit new_genebuild mus_musculus --field event_id=17 --follow
     """
-    from google.protobuf import json_format
-
     from lockd_client.proto import event_pb2 as pb
 
     message = pb.SubmitRequest(if_running=if_running.upper(), id=new_id())
-    json_format.ParseDict({**dict(map(_field, fields)), "type": type, "genome": genome}, message.event)
+    message.event.update({**dict(map(_field, fields)), "type": type, "genome": genome})
     with connected(access) as service:
         jobs = service.ask("Submit", message, pb.SubmitResponse).jobs
         if follow and jobs:
@@ -131,9 +132,19 @@ def _field(text: str) -> tuple[str, Any]:
         raise click.UsageError(f"--field takes NAME=VALUE, and not {escaped(text)}")
     refuse_password(f"--field {escaped(name)}", value, "Programs can send it: POST /jobs, see docs/workflows.md")
     try:
-        return name, json.loads(value)
+        return name, json.loads(value, parse_int=partial(_exact_integer, name))
     except ValueError:
         return name, value
+    except RecursionError:
+        raise click.UsageError(f"--field {escaped(name)} is nested too deeply") from None
+
+
+def _exact_integer(name: str, digits: str) -> int:
+    """Parses an integer of a field, unless protobuf's Struct would round it."""
+    if len(digits) > len(str(-EXACT_MAX)) or abs(int(digits)) > EXACT_MAX:
+        hint = f"""send it as a string: --field '{escaped(name)}="{digits[:40]}"'"""
+        raise click.UsageError(f"--field {escaped(name)} has an integer beyond 2^53, which would be rounded; {hint}")
+    return int(digits)
 
 
 def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
@@ -218,6 +229,7 @@ def _described(job: Any) -> Iterator[str]:
         "Done": f"{job.progress_complete} of {job.progress_total}" if job.progress_total else "",
         "Event": as_json(content["event"]) if content["event"] else "",
         "Output": as_json(content["output"]) if content["output"] else "",
+        "Omitted": f"{', '.join(job.omitted)} (too large to send)" if job.omitted else "",
         "Submitted": _time(job.created_ms),
         "Ended": _time(job.completed_ms),
     }
@@ -297,6 +309,33 @@ def _row(job: Any) -> tuple[str, ...]:
         duration(time.time() - job.created_ms / 1000) if job.created_ms else "",
         escaped(f"waits for {', '.join(job.waits_for)}" if job.waits_for else job.message),
     )
+
+
+@event_command.command("retry", short_help="Run a failed job again.")
+@click.argument("process", type=TEXT)
+@click.argument("id", type=TEXT)
+@click.option("-f", "--follow", is_flag=True, help="Show its progress until it has ended.")
+@output_option
+@access_options(EVENT)
+def retry_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
+    """Run the failed job ID of PROCESS again, under the same id. The other jobs of its event are not affected.
+
+    A command runs again from the start. In an eHive pipeline, the jobs that failed are reset, and finished work is
+    kept. If the job has not failed, nothing changes and the exit code is 1.
+
+    \b
+    Example:
+      lockd event retry dump_dna 21 --follow
+    """
+    from lockd_client.proto import event_pb2 as pb
+
+    with connected(access) as service:
+        message = pb.RetryRequest(process=process, id=id, request_id=new_id())
+        job = service.ask("Retry", message, pb.RetryResponse).job
+        if follow:
+            _follow(service, [job], output)
+            return
+    click.echo(as_json(as_content(job)) if output == "json" else f"{escaped(job.process)} {escaped(job.id)}")
 
 
 @event_command.command("delete", short_help="Delete one job; if it has not ended, it is not done any more.")

@@ -30,7 +30,8 @@ def calls(offered: Iterable[Offered], edge: Edge) -> list[BaseRoute]:
     """What answers the routes of such a table."""
     found: list[BaseRoute] = []
     for route in offered:
-        rest = f"{{rest:{REST}}}" if route.field == "name" or len(route.fields) > 1 else "{rest}"  # ids have no slash
+        # Only a name may contain slashes. Other fields match one segment, so that a path may go on after them.
+        rest = f"{{rest:{REST}}}" if route.field == "name" else "/".join(f"{{{field}}}" for field in route.fields)
         path = f"{route.path}/{rest}{route.then}" if route.field else route.path
         method, _ = edge.method(route.service, route.call)
         endpoint = Watch(route, edge) if method.server_streaming else Call(route, edge)

@@ -95,6 +95,15 @@ class EventClient:
         """As retrieve_job(), with that address in it. Raises NotFound."""
         return self._job(process, job_id, format="email", email=email)
 
+    def retry_job(self, process: str, job_id: int | str) -> dict[str, Any]:
+        """Runs a failed job again under the same id, and returns it as retrieve_job() does.
+
+        Raises NotFound, or Conflict if the job has not failed or was not started by an event.
+        """
+        request_id = str(uuid.uuid4())
+        found: dict[str, Any] = self._service.post(_JOBS, process, str(job_id), "retry", body={}, request_id=request_id)
+        return found
+
     def delete_job(self, process: str, job_id: int | str, kill: bool = False) -> bool:
         """Removes this job and nothing else. kill: makes no difference. The result is always True.
 

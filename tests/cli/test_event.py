@@ -6,10 +6,13 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from sqlalchemy import update
 
 from lockd.cli import exits, main
 from lockd.workflows.event import Events
+from lockd.workflows.jobs import tables
 from lockd.workflows.serving import offers
+from lockd_client.event import Conflict, EventClient
 from tests.cli.command import Process
 from tests.client.fake_node import FakeNode
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
@@ -53,6 +56,8 @@ def test_an_event_is_submitted_and_its_jobs_shown_and_deleted(service: Service) 
     [
         (("unheard_of", "x"), exits.DATA, "unheard_of"),
         (("new_assembly", "x", "--field", "event_id"), exits.USAGE, "NAME=VALUE"),
+        (("new_assembly", "x", "--field", "at=[9007199254740993]"), exits.USAGE, "beyond 2^53"),
+        (("new_assembly", "x", "--field", "share=NaN"), exits.DATA, "event.share"),
         (("new_assembly", "x", "--field", "uri=mysql://u:s3cret@h/x"), exits.DATA, "has a password"),
     ],
 )
@@ -87,3 +92,20 @@ def test_jobs_that_others_made_are_listed_with_their_process(service: Service, h
     assert "failed: no\\nspace\n" in run(service, "get", "dump_dna", str(id)).stdout
     assert "no such jobs" in run(service, "list").stderr
     assert "cannot be seen" in run(service, "list", "away").stderr
+
+
+def test_a_failed_job_is_retried_by_the_command_and_by_the_client(service: Service) -> None:
+    def fail() -> None:
+        with service.jobs.database.writing() as connection:
+            connection.execute(update(tables.jobs).values(state="FAILED", ended_ms=1))
+
+    job = run(service, "submit", "broken", "homo_sapiens").stdout.split()
+    refused = run(service, "retry", *job)
+    assert (refused.exit_code, "only a failed job can be retried" in refused.stderr) == (exits.ANSWER_IS_NO, True)
+    fail()
+    assert json.loads(run(service, "retry", *job, "-o", "json").stdout)["state"] == "SUBMITTED"
+    client = EventClient(f"http://127.0.0.1:{service.server.http_port}/")
+    with pytest.raises(Conflict):
+        client.retry_job(*job)
+    fail()
+    assert client.retry_job(*job)["status"] == "submitted"

@@ -4,6 +4,7 @@ service     Events: submitted, looked at, deleted; begin here
 checks      what an event has to be
 starting    all jobs of an event, or none
 following   what becomes of each: its process under its lock, to the end, and the events that follow
+portable    JSON values that protobuf and every database can hold
 lookups     the files that say which processes there are, and which events start them
 ehive/      processes that are jobs of an eHive pipeline
 posting     events that go to another service

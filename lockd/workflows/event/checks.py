@@ -1,23 +1,36 @@
-"""What an event has to be before anybody is asked about it. Pure."""
+"""Validation of submitted events. Nothing here does I/O."""
 
 import json
-from collections.abc import Mapping
+import math
+import re
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from lockd.workflows.event.lookups import Lookups, Process
+from lockd.workflows.event.portable import EXACT_MAX
 from lockd.workflows.event.values import Rejected
 
 EVENT_MAX: Final = 100_000  # bytes as JSON: a command gets it in one variable of its environment
 GENOME_MAX: Final = 255  # bytes
 DEPTH_MAX: Final = 50
-_EXACT: Final = 2**53  # up to here a number that came as a fraction is the whole number that was sent
+
+_NAME_MAX: Final = 100  # characters of a field name or a value in an error message
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+# eHive's Params.pm substitutes #name#, #method:name# and #expr(...)expr#. Each half of an expression is refused too,
+# because a pipeline may join two fields. Which non-ASCII characters are letters depends on the version of Perl.
+_SUBSTITUTION: Final = re.compile(r"#[0-9A-Za-z_:\x80-\U0010ffff]++#|#expr\(|\)expr#")
+
+Path = tuple[str | int, ...]
 
 
-def checked(given: Mapping[str, Any]) -> dict[str, Any]:
-    """The event as JSON has it, the same however it came. Raises Rejected."""
+def checked(given: Mapping[str, Any], depth_max: int = DEPTH_MAX) -> dict[str, Any]:
+    """Validates an event and returns it in a normal form that is the same for every API. Raises Rejected.
+
+    The time that this takes is limited by EVENT_MAX, however large the event is.
+    """
     if not isinstance(given, Mapping):
         raise Rejected("event", "is no object with type and genome")
-    event: dict[str, Any] = _plain(given, "event", 0)
+    event: dict[str, Any] = _Normalizer(depth_max).value(given, ())
     for name in ("type", "genome"):
         value = event.get(name)
         if value is None or value == "":
@@ -31,10 +44,41 @@ def checked(given: Mapping[str, Any]) -> dict[str, Any]:
     return event
 
 
+def check_numbers(event: Mapping[str, Any]) -> None:
+    """Raises Rejected for an integer that would be rounded in a Struct. The event must have passed checked()."""
+    for path, value in _leaves(event, ()):
+        if isinstance(value, int) and abs(value) > EXACT_MAX:
+            raise Rejected(_name(path), "is an integer beyond 2^53, which would be rounded; send it as a string")
+
+
+def check_event_id(event: Mapping[str, Any]) -> None:
+    """Raises Rejected if an event that came as a Struct has an event_id that may have been rounded.
+
+    Two events whose ids were rounded to the same number would be taken for one, and the second would never run.
+    """
+    for path, value in _leaves(event.get("event_id"), ("event_id",)):
+        if isinstance(value, int | float) and abs(value) >= EXACT_MAX:
+            raise Rejected(_name(path), "is 2^53 or more, so it may have been rounded; send it as a string")
+
+
+def check_for_ehive(event: Mapping[str, Any]) -> None:
+    """Raises Rejected if an eHive worker would evaluate a key or a value of the event.
+
+    Escaping is no remedy. eHive substitutes again whenever a value flows into another job, so an escaped expression
+    would be run one job later.
+    """
+    for path, value in _leaves(event, ()):
+        if isinstance(value, str) and (match := _SUBSTITUTION.search(value)):
+            reason = "which eHive would evaluate as a parameter or as Perl code; remove or replace a # sign"
+            raise Rejected(_name(path), f"contains {match[0][:_NAME_MAX]!r}, {reason}")
+
+
 def processes_of(event: Mapping[str, Any], lookups: Lookups) -> tuple[Process, ...]:
     """What it starts. Raises Rejected."""
     if event["type"] not in lookups.types:
-        raise Rejected("type", f"{event['type']!r} is not known; known are {', '.join(lookups.types) or 'none'}")
+        raise Rejected(
+            "type", f"{event['type'][: 2 * _NAME_MAX]!r} is not known; known are {', '.join(lookups.types) or 'none'}"
+        )
     try:
         return lookups.of(event["type"])
     except KeyError as error:
@@ -42,31 +86,51 @@ def processes_of(event: Mapping[str, Any], lookups: Lookups) -> tuple[Process, .
         raise Rejected("type", reason) from None
 
 
-def lock_of(process: str, genome: str) -> str:
-    """Its holder runs the process for the genome, and nobody else does."""
-    return f"event:{process}:{genome}"
+class _Normalizer:
+    """Copies a value that JSON can hold, and stops as soon as it is certain to exceed EVENT_MAX."""
+
+    def __init__(self, depth_max: int) -> None:
+        self._depth_max = depth_max
+        self._size = 0  # a lower bound of the size as JSON
+
+    def value(self, value: Any, path: Path) -> Any:
+        if len(path) > self._depth_max:
+            raise Rejected(_name(path[:1]), f"is nested more than {self._depth_max} times")
+        self._size += 2 + len(value) if isinstance(value, str) else 2
+        if self._size > 2 * EVENT_MAX:  # a smaller event is measured exactly, which gives a better message
+            raise Rejected("event", f"has more than {2 * EVENT_MAX} bytes as JSON; it has at most {EVENT_MAX}")
+        match value:
+            case None | bool() | int():
+                return value
+            case float():
+                if not math.isfinite(value):
+                    raise Rejected(_name(path), f"is no number that JSON has ({json.dumps(value)}); use null")
+                return int(value) if value.is_integer() and abs(value) <= EXACT_MAX else value
+            case str():
+                if _SURROGATE.search(value):
+                    raise Rejected(_name(path), "has half a character (a lone surrogate)")
+                return value
+            case Mapping():
+                return {self.value(str(key), path): self.value(each, (*path, str(key))) for key, each in value.items()}
+            case list() | tuple():
+                return [self.value(each, (*path, index)) for index, each in enumerate(value)]
+        raise Rejected(_name(path), f"is {type(value).__name__}, which JSON does not have")
 
 
-def _plain(value: Any, name: str, depth: int) -> Any:
-    if depth > DEPTH_MAX:
-        raise Rejected(name, f"is nested more than {DEPTH_MAX} times")
-    match value:
-        case None | bool() | int():
-            return value
-        case float():
-            if value != value or value in (float("inf"), float("-inf")):
-                raise Rejected(name, "is no number that JSON has")
-            return int(value) if value.is_integer() and abs(value) <= _EXACT else value
-        case str():
-            try:
-                value.encode()
-            except UnicodeEncodeError:
-                raise Rejected(name, "has half a character (a lone surrogate)") from None
-            return value
-        case Mapping():
-            return {
-                _plain(str(key), name, depth): _plain(each, f"{name}.{key}", depth + 1) for key, each in value.items()
-            }
-        case list() | tuple():
-            return [_plain(each, f"{name}[{place}]", depth + 1) for place, each in enumerate(value)]
-    raise Rejected(name, f"is {type(value).__name__}, which JSON does not have")
+def _leaves(value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
+    """Yields every key and every scalar with its path."""
+    if isinstance(value, Mapping):
+        for key, each in value.items():
+            yield (*path, key), key
+            yield from _leaves(each, (*path, key))
+    elif isinstance(value, list):
+        for index, each in enumerate(value):
+            yield from _leaves(each, (*path, index))
+    else:
+        yield path, value
+
+
+def _name(path: Path) -> str:
+    """Formats a path for an error message, such as `event.files[2].name`."""
+    name = "event" + "".join(f"[{part}]" if isinstance(part, int) else f".{part[:_NAME_MAX]}" for part in path)
+    return name if len(name) <= _NAME_MAX else f"{name[:_NAME_MAX]}…"

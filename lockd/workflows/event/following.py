@@ -13,13 +13,15 @@ from functools import partial
 from typing import Any, Final
 
 from lockd.workflows import commands
+from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive
-from lockd.workflows.event.checks import lock_of
+from lockd.workflows.event.checks import check_for_ehive
 from lockd.workflows.event.lookups import Process
+from lockd.workflows.event.portable import portable
 from lockd.workflows.event.posting import post
-from lockd.workflows.event.service import UNFINISHED, Events
+from lockd.workflows.event.service import RESET_FAILED, UNFINISHED, Events
 from lockd.workflows.event.starting import hive_of
-from lockd.workflows.event.values import KIND, Rejected, State
+from lockd.workflows.event.values import KIND, Rejected, State, lock_of, name_of
 from lockd.workflows.jobs import OtherJob
 from lockd.workflows.steps import Failed, Run, Step, Workflow
 
@@ -43,6 +45,7 @@ def workflow(events: Events) -> Workflow:
 def _process(events: Events, places: threading.Semaphore, run: Run) -> None:
     process = _known(events, run)
     _take_turn(events, run)
+    note = ""
     if process.command:
         while not places.acquire(timeout=PLACE_S):
             run.check()
@@ -50,9 +53,9 @@ def _process(events: Events, places: threading.Semaphore, run: Run) -> None:
             _run_command(process, run)
         finally:
             places.release()
-    else:
-        _run_in_ehive(events, run)
-    run.report(f"{process.name} has succeeded")
+    elif reused := _run_in_ehive(events, run).reused:
+        note = f"; eHive reused {reused} of its jobs from an earlier run with the same input"
+    run.report(f"{process.name} has succeeded{note}")
 
 
 def _known(events: Events, run: Run) -> Process:
@@ -86,7 +89,7 @@ def _under_way(events: Events, run: Run, process: str, genome: str) -> str | Non
         page = events.jobs.list(kind=KIND, labels=labels, states=UNFINISHED, before=before, limit=1000)
         for job in page.jobs:
             if job.id != run.job_id and job.memory.get("under_way"):
-                return str(job.spec["job"])
+                return name_of(job)[1]
         if not page.before:
             return None
         before = page.before
@@ -112,11 +115,12 @@ def _run_command(process: Process, run: Run) -> None:
         raise Failed(f"{process.name} ended with {how}{': ' if said else ''}{said[:1000]}")
 
 
-def _run_in_ehive(events: Events, run: Run) -> None:
+def _run_in_ehive(events: Events, run: Run) -> ehive.Seen:
+    """Starts the eHive job, follows it to its end, and returns its last state. Raises Failed if it has failed."""
     hive, id = hive_of(run.spec, events.settings.lookups), int(run.spec["job"])
     assert hive
     try:
-        ehive.start(hive, id)
+        _start_in_ehive(hive, id, run)
         last, changed, wait = None, time.monotonic(), LOOK_FIRST_S
         while True:
             seen = ehive.look(hive, id)
@@ -133,13 +137,30 @@ def _run_in_ehive(events: Events, run: Run) -> None:
     except ehive.NoSuchJob:
         run.pause(TURN_S)  # who deletes a job deletes it there first
         raise
-    output, size = seen.output, len(json.dumps(seen.output))
+    output = portable(seen.output, events.depth_max)
+    size = len(json.dumps(output))
     if size > OUTPUT_MAX:
         output = None
         run.report(f"its output has {size} bytes and is kept in eHive alone, in the table result", "WARN")
     run.remember(under_way=False, output=output)
     if seen.status is ehive.Status.FAILED:
         raise Failed(seen.message)
+    return seen
+
+
+def _start_in_ehive(hive: Address, id: int, run: Run) -> None:
+    try:
+        check_for_ehive(run.spec["event"])
+    except Rejected as error:  # an earlier release accepted the event
+        if run.recall(RESET_FAILED) or ehive.look(hive, id).status is ehive.Status.SUBMITTED:
+            ehive.withdraw(hive, [id])
+            raise Failed(str(error)) from None
+    if run.recall(RESET_FAILED):
+        run.check()
+        if count := ehive.reset_failed(hive, id):
+            run.report(f"failed jobs reset in eHive: {count}")
+        run.remember(**{RESET_FAILED: False})
+    ehive.start(hive, id)
 
 
 def _tell(run: Run, seen: ehive.Seen, last: ehive.Seen | None) -> None:

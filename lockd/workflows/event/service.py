@@ -6,16 +6,17 @@ import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
+from functools import cached_property, partial
 from itertools import count, islice
 from typing import Any, Final, Literal
 
 from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive, starting
-from lockd.workflows.event.checks import checked, lock_of, processes_of
+from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, checked, processes_of
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
 from lockd.workflows.event.settings import Settings
-from lockd.workflows.event.values import KIND, EventJob, Rejected, Runs, of_others, shown
-from lockd.workflows.jobs import Job, Jobs, UnknownJob
+from lockd.workflows.event.values import KIND, EventJob, Rejected, Runs, State, lock_of, name_of, of_others, shown
+from lockd.workflows.jobs import Job, Jobs, UnknownJob, WrongState
 from lockd.workflows.jobs.tables import ID_MAX as TASK_MAX
 from lockd.workflows.jobs.values import FINAL
 from lockd.workflows.jobs.values import State as Stage
@@ -25,10 +26,13 @@ from lockd_client import LockdClient, LockdError
 IfRunning = Literal["wait", "refuse"]
 ID_MAX: Final = TASK_MAX - PROCESS_MAX - 1
 OTHERS_MAX: Final = 100
+MARIADB_DEPTH_MAX: Final = 29  # its JSON columns refuse 32 levels, and an event is stored inside another object
+RESET_FAILED: Final = "reset_failed"  # the key in a job's memory by which a retry asks its worker to reset eHive jobs
 UNFINISHED: Final = frozenset(Stage) - FINAL
 
 _ID: Final = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,17}")  # what the databases of eHive can count to
+_RETRY_REQUEST: Final = "retry_request"  # the key in a job's memory for the request_id of its latest retry
 _IN_VAIN: Final = (Stage.FAILED, Stage.CANCELLED)
 _NAMESPACE: Final = uuid.UUID("5d0e6a38-2f0c-4f4d-9f37-6d1b1c0f7a52")  # of ids that are made from events
 
@@ -41,6 +45,12 @@ class Events:
         self.settings = settings
         self.jobs = jobs
         self._lockd = lockd
+
+    @cached_property
+    def depth_max(self) -> int:
+        """The deepest nesting of JSON that can be stored with a job."""
+        with self.jobs.database.reading() as connection:
+            return MARIADB_DEPTH_MAX if getattr(connection.dialect, "is_mariadb", False) else DEPTH_MAX
 
     def submit(
         self, given: Mapping[str, Any], *, if_running: IfRunning = "wait", id: str | None = None
@@ -55,10 +65,12 @@ class Events:
 
         Raises Rejected, Runs, and OtherJob where the id is another event's.
         """
-        event = checked(given)
+        event = checked(given, self.depth_max)
         processes = processes_of(event, self.settings.lookups)
+        if any(process.hive for process in processes):
+            check_for_ehive(event)
         if id is not None and not _ID.fullmatch(id):
-            raise Rejected("id", f"is {id!r}; it is 1 to {ID_MAX} letters, digits and ._@:+-")
+            raise Rejected("id", f"is {id[: 2 * ID_MAX]!r}; it is 1 to {ID_MAX} letters, digits and ._@:+-")
         if if_running not in ("wait", "refuse"):
             raise Rejected("if_running", f"is {if_running!r}; it is wait or refuse")
         present = starting.of_request(self.jobs, id, event) if id else ()
@@ -83,7 +95,7 @@ class Events:
         if hive is None or not _NUMBER.fullmatch(id):
             raise _unknown(process, id)
         try:
-            return of_others(process, id, ehive.look(hive, int(id)))
+            return self._foreign(process, int(id), ehive.look(hive, int(id)))
         except ehive.NoSuchJob:
             raise _unknown(process, id) from None
 
@@ -103,7 +115,28 @@ class Events:
         numbers = (id for id in ehive.newest(hive, analysis, OTHERS_MAX) if not before or id < before)
         wanted = list(islice((id for id in numbers if self._newest(process, str(id)) is None), limit))
         found = ehive.look_at(hive, wanted)
-        return tuple(of_others(process, str(id), seen) for id, seen in found.items())
+        return tuple(self._foreign(process, id, seen) for id, seen in found.items())
+
+    def retry(self, process: str, id: str, *, by: str = "", request_id: str = "") -> EventJob:
+        """Queues a failed job again. Its worker takes the lock first, and then resets the jobs that failed in eHive.
+
+        `by` names the caller in the job's reports. Repeating the latest retry with the same `request_id` changes
+        nothing. Raises Rejected, UnknownJob, or WrongState if the job cannot be retried.
+        """
+        if len(request_id) > TASK_MAX:
+            raise Rejected("request_id", f"is too long; the limit is {TASK_MAX} characters")
+        job = self._newest(process, id)
+        if job is None:
+            self.get(process, id)
+            raise WrongState(f"{process} {id} was not started by an event; reset it with eHive's beekeeper.pl")
+        if request_id and job.memory.get(_RETRY_REQUEST) == request_id:
+            return self.shown(job)
+        state = shown(job).state
+        if state is not State.FAILED:
+            raise WrongState(f"{process} {id} is {state.lower()}; only a failed job can be retried")
+        if not job.state.is_final:
+            raise WrongState(f"{process} {id} still has jobs in eHive that may run; retry it when they have ended")
+        return self.shown(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, request_id)))
 
     def delete(self, process: str, id: str) -> None:
         """Removes this job and nothing else. Raises UnknownJob, and Runs where a worker of eHive has it."""
@@ -132,15 +165,24 @@ class Events:
         except ehive.NoSuchJob:
             raise _unknown(process, id) from None
 
+    def _foreign(self, process: str, id: int, seen: ehive.Seen) -> EventJob:
+        """Several processes may share a pipeline. A job belongs to those that run its analysis, whichever was asked."""
+        hive = self._process(process).hive
+        owners = [
+            each.name
+            for each in self.settings.lookups.processes.values()
+            if hive and each.hive and each.hive.resource == hive.resource and each.analysis == seen.analysis
+        ]
+        return of_others(process, str(id), seen, owners)
+
     def _named(self, owner: str) -> str:
         kind, _, task = owner.partition(":")
         if kind != KIND:
             return owner
         try:
-            spec = self.jobs.get(KIND, task).spec
+            return " ".join(name_of(self.jobs.get(KIND, task)))
         except UnknownJob:
             return owner
-        return f"{spec['process']} {spec['job']}"
 
     def _process(self, name: str) -> Process:
         if name not in self.settings.lookups.processes:
@@ -148,7 +190,7 @@ class Events:
         return self.settings.lookups.processes[name]
 
     def _newest(self, process: str, id: str) -> Job | None:
-        if not 0 < len(process) <= PROCESS_MAX or not 0 < len(id) <= ID_MAX:
+        if not 0 < len(process) <= PROCESS_MAX or not 0 < len(id) <= ID_MAX or not f"{process}{id}".isprintable():
             return None
         page = self.jobs.list(kind=KIND, labels={"process": process, "job": id}, limit=1)
         return page.jobs[0] if page.jobs else None
@@ -181,7 +223,7 @@ class Events:
             for process in processes:
                 labels = {"process": process.name, "genome": event["genome"]}
                 if others := self.jobs.list(kind=KIND, labels=labels, states=UNFINISHED, limit=1).jobs:
-                    raise Runs(f"{process.name} runs for {event['genome']}: job {others[0].spec['job']}")
+                    raise Runs(f"{process.name} runs for {event['genome']}: job {name_of(others[0])[1]}")
             if not is_free:
                 held = [f"{each.name} is held by {self._named(each.owner)}" for each in holders]
                 raise Runs("; ".join(held) or "another event began at the same moment")
@@ -190,6 +232,13 @@ class Events:
             if is_free:
                 with suppress(LockdError):  # then its lease ends
                     lock.release()
+
+
+def _rewind(request_id: str, job: Job) -> Job:
+    """Forgets the outcome of a process that did not succeed. After one that did, only its follow-up events are left."""
+    if not job.done:
+        job = replace(job, memory={RESET_FAILED: True}, progress_complete=0)
+    return replace(job, memory={**job.memory, _RETRY_REQUEST: request_id})
 
 
 def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, ...]:

@@ -73,7 +73,7 @@ def of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iterable[
     for process in processes:
         with suppress(UnknownJob):
             found.append(jobs.get(KIND, _task(id, process)))
-    if any(job.spec["event"] != event for job in found):
+    if any(job.spec.get("event") != event for job in found):
         raise OtherJob(f"there is another event {id}")
     return tuple(found)
 
@@ -81,14 +81,14 @@ def of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iterable[
 def of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple[Job, ...]:
     """The jobs that were started with this id of the caller's own. Raises OtherJob where they are another event's."""
     found = jobs.list(kind=KIND, labels={"request": request}).jobs[::-1]
-    if any(job.spec["event"] != event for job in found):
+    if any(job.spec.get("event") != event for job in found):
         raise OtherJob(f"there is another event {request}")
     return found
 
 
 def hive_of(spec: Mapping[str, Any], lookups: Lookups) -> Address | None:
     """Where the eHive job of a job is; None: it has none. Raises Failed if the look-up file says otherwise by now."""
-    if spec["hive"] is None:
+    if spec.get("hive") is None:
         return None
     process = lookups.processes.get(spec["process"])
     if process is None or process.hive is None or process.hive.resource != spec["hive"]:
@@ -111,7 +111,7 @@ def _submission(
 ) -> Submission:
     labels = {"process": process.name, "genome": event["genome"], "job": job, **found_by}
     contact = event.get("contact")
-    if isinstance(contact, str) and _MAIL.fullmatch(contact):  # who is told of a failure
+    if isinstance(contact, str) and _MAIL.fullmatch(contact) and contact.isprintable():  # who is told of a failure
         labels["contact"] = contact
     return Submission(
         id=_task(id, process),

@@ -1,17 +1,19 @@
 """What the event service tells of a job, and how it refuses."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
 
 from lockd.workflows.event.ehive import Seen
+from lockd.workflows.event.portable import portable
 from lockd.workflows.jobs import Job
 from lockd.workflows.jobs import State as Stage
 from lockd.workflows.passwords import hidden
 
 KIND: Final = "event"
+ALL_LOCKS: Final = "event:"  # the prefix of the locks of all processes
 LATEST: Final = 1e11  # seconds since 1970, in the year 5138; a greater number counts something else
 
 
@@ -45,6 +47,8 @@ class Runs(ValueError):
 class EventJob:
     """One process of one event. id: unique in its process; digits where it is the id of an eHive job. task: of the job
     that follows it, empty where nobody does. Times are seconds since 1970. Passwords in URIs are left out.
+
+    `locks` are the names that a caller's prefixes must cover to see the job.
     """
 
     process: str
@@ -59,40 +63,58 @@ class EventJob:
     output: Mapping[str, Any] | None = None
     created: float | None = None
     completed: float | None = None
+    locks: tuple[str, ...] = (ALL_LOCKS,)
 
 
 def shown(job: Job) -> EventJob:
-    """job: one of this service."""
-    return EventJob(
-        process=job.spec["process"],
-        id=job.spec["job"],
-        task=job.id,
-        event=hidden(job.spec["event"]),
-        state=_state(job),
-        message=hidden(job.message),
-        waits_for=job.waits_for,
-        progress_complete=job.progress_complete,
-        progress_total=job.progress_total,
-        output=hidden(_as_object(job.memory.get("output"), "output")),
-        created=job.created,
-        completed=job.ended,
-    )
-
-
-def of_others(process: str, id: str, seen: Seen) -> EventJob:
-    """A job in eHive that no job of this service follows."""
-    input = _as_object(seen.input, "input") or {}
+    """Returns a job of this service as callers see it. A damaged job is named by its labels."""
+    process, id = name_of(job)
+    genome = job.labels.get("genome")
     return EventJob(
         process=process,
         id=id,
-        event=hidden(_as_object(input.get("event", input), "event")),
+        task=job.id,
+        event=_displayable(job.spec.get("event"), "event"),
+        state=_state(job),
+        message=hidden(job.damage or job.message),
+        waits_for=job.waits_for,
+        progress_complete=job.progress_complete,
+        progress_total=job.progress_total,
+        output=_displayable(job.memory.get("output"), "output"),
+        created=job.created,
+        completed=job.ended,
+        locks=(lock_of(process, genome) if genome else ALL_LOCKS,),
+    )
+
+
+def name_of(job: Job) -> tuple[str, str]:
+    """Returns the process and the id by which callers know a job."""
+    event_id, _, process = job.id.rpartition(":")
+    return process, str(job.spec.get("job") or job.labels.get("job") or event_id)
+
+
+def lock_of(process: str, genome: str) -> str:
+    """Returns the name of the lock whose holder alone may run a process for a genome."""
+    return f"{ALL_LOCKS}{process}:{genome}"
+
+
+def of_others(process: str, id: str, seen: Seen, owners: Sequence[str]) -> EventJob:
+    """Returns a job in eHive that `process` did not start. `owners` are the processes that run its analysis."""
+    input = _as_object(seen.input, "input") or {}
+    event = _as_object(input.get("event", input), "event") or {}
+    genome = event.get("genome")
+    return EventJob(
+        process=process,
+        id=id,
+        event=_displayable(event, "event"),
         state=State[seen.status.name],
         message=hidden(seen.message),
         progress_complete=seen.complete,
         progress_total=seen.total,
-        output=hidden(_as_object(seen.output, "output")),
+        output=_displayable(seen.output, "output"),
         created=_moment(input.get("timestamp")),
         completed=_moment(seen.completed),
+        locks=tuple(lock_of(owner, genome if isinstance(genome, str) else "") for owner in owners) or (ALL_LOCKS,),
     )
 
 
@@ -104,7 +126,11 @@ def _moment(value: Any) -> float | None:
         found = datetime.fromisoformat(value)
     except (TypeError, ValueError):
         return None
-    return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
+    return _moment((found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp())
+
+
+def _displayable(value: Any, name: str) -> Any:
+    return hidden(portable(_as_object(value, name)))
 
 
 def _as_object(value: Any, name: str) -> Any:

@@ -1,13 +1,14 @@
 """lockd.event.v1: the calls."""
 
 import asyncio
+import json
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, TypeVar
 
 import structlog
-from google.protobuf import json_format
 
 from lockd import __version__
 from lockd.access.caller import Caller
@@ -15,16 +16,20 @@ from lockd.access.refusal import Reason, Refused
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import event
+from lockd.workflows.event import checks
+from lockd.workflows.event.portable import portable
+from lockd.workflows.event.values import ALL_LOCKS, lock_of
 from lockd.workflows.jobs import State
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.condition import Condition
-from lockd.workflows.serving.desk import Desk, Reject, milliseconds, page_size, place
+from lockd.workflows.serving.desk import Desk, Reject, page_size, place
+from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
+from lockd.workflows.serving.paging import PageBuilder
 from lockd_client.proto import event_pb2 as pb
 
-KIND = "event"
+T = TypeVar("T")
 
-WHOLE_MAX = 2**53
-"""Numbers of JSON that are greater are not exact."""
+KIND = "event"
 
 OF_OTHERS = "others"
 """How the page_token begins of a page with jobs that others have made."""
@@ -45,15 +50,12 @@ _STAGES: Mapping[str, tuple[State, ...]] = {
 _COUNTED = {State.QUEUED: "SUBMITTED", State.RETRYING: "RUNNING", State.SUCCEEDED: "COMPLETE"}
 """As what those are counted that have no such state."""
 
+_STATE_NAMES = {number: name for name, number in pb.State.items()}
+
+_REPORTED_DEPTH_MAX = 20
+_REPORTED_TEXT_MAX = 300
+
 log = structlog.get_logger("lockd.workflows")
-
-
-class _Page(NamedTuple):
-    """next: where the next one begins; empty: there is none. missing: why there are no jobs of others."""
-
-    jobs: tuple[event.EventJob, ...] = ()
-    next: str = ""
-    missing: str = ""
 
 
 class EventCalls:
@@ -65,47 +67,75 @@ class EventCalls:
         self._desk, self._events, self._callers = desk, events, callers
         self._condition, self._reject = condition, reject
 
+    async def parse(self, given: Any, caller: Caller, build: Callable[[], T]) -> T:
+        """Validates an event that came as JSON, and then builds its request. A refusal is reported like one of Submit.
+
+        This has to happen before the event becomes a Struct. That conversion rounds large integers, and protobuf's
+        JSON parser takes quadratic time for a long array under a long key.
+        """
+        self._callers.check(caller, Role.LOCK)
+
+        def parse() -> T:
+            with self._reporting(given):
+                checks.check_numbers(checks.checked(given))
+                return build()
+
+        return await self._do(parse)
+
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
-        given = plain(json_format.MessageToDict(message.event))
         refuses = message.if_running == pb.REFUSE
 
-        def submit() -> tuple[event.EventJob, ...]:
-            if self._callers.asks:
+        def submit() -> list[pb.Job]:
+            given = from_struct(message.event)
+            with self._reporting(given):
                 self._callers.check(caller, Role.LOCK, self._events.locks(given))
-            return self._events.submit(given, if_running="refuse" if refuses else "wait", id=message.id or None)
+                checks.check_event_id(given)
+                jobs = self._events.submit(given, if_running="refuse" if refuses else "wait", id=message.id or None)
+            return job_messages(jobs)
 
-        found = await self._do(lambda: self._reporting(given, submit))
+        found = await self._do(submit)
         ids = [f"{job.process}/{job.id}" for job in found]
         log.info("event submitted", jobs=ids, identity=caller.identity, peer=caller.peer)
-        return pb.SubmitResponse(jobs=map(shown, found))
+        return pb.SubmitResponse(jobs=found)
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
-        return pb.GetResponse(job=shown(await self._get(message.process, message.id, caller, Role.READ)))
+        job = await self._get(message.process, message.id, caller, Role.READ)
+        return pb.GetResponse(job=await self._desk.look(partial(job_message, job)))
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
         if message.process and message.process not in self._events.settings.lookups.processes:
-            raise Refused(Reason.NOT_FOUND, f"there is no process {message.process}")
-        names = {pb.State.Name(number) for number in message.states}
+            raise Refused(Reason.NOT_FOUND, f"there is no process {message.process[:200]}")
+        names = {_STATE_NAMES.get(number, str(number)) for number in message.states}
         if strange := names - set(_STAGES):
             raise Refused(Reason.INVALID_ARGUMENT, f"states: {', '.join(strange)} is no state of a job")
-        size, before = page_size(message.page_size), place(message.page_token.removeprefix(OF_OTHERS))
-        if message.page_token.startswith(OF_OTHERS):
-            page = await self._others(message.process, before, size)
-        else:
-            page = await self._own(message, {stage for name in names for stage in _STAGES[name]}, before, size)
-            if not page.next:
-                others = await self._others(message.process, 0, size - len(page.jobs))
-                page = others._replace(jobs=page.jobs + others.jobs)
-        found = [
-            job
-            for job in page.jobs
-            if (not names or job.state.name in names)
-            and message.genome in ("", _genome(job))
-            and self._callers.sees(caller, self._locks(job))
-        ]
-        return pb.ListResponse(jobs=map(shown, found), next_page_token=page.next, missing=page.missing)
+        page: PageBuilder[pb.Job] = PageBuilder(page_size(message.page_size))
+        before = place(message.page_token.removeprefix(OF_OTHERS))
+        if not message.genome.isprintable() or (message.process and not self._may_ask(caller, message.process)):
+            return pb.ListResponse()
+
+        def convert(job: event.EventJob) -> pb.Job | None:
+            is_wanted = (not names or job.state.name in names) and message.genome in ("", _genome(job))
+            return job_message(job) if is_wanted and self._callers.sees(caller, job.locks) else None
+
+        if not message.page_token.startswith(OF_OTHERS):
+            labels = {name: value for name in ("process", "genome") if (value := getattr(message, name))}
+            states = {stage for name in names for stage in _STAGES[name]}
+            load = partial(self._desk.jobs.list, kind=KIND, states=states, labels=labels)
+            before = await self._desk.look(
+                partial(page.fill, load, before, lambda job: convert(self._events.shown(job)))
+            )
+            if before:
+                return pb.ListResponse(jobs=page.messages, next_page_token=str(before))
+        return await self._with_others(page, message.process, before, convert)
+
+    async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
+        job = await self._get(message.process, message.id, caller, Role.LOCK)
+        retry = partial(self._events.retry, job.process, job.id, by=caller.identity, request_id=message.request_id)
+        retried = await self._do(lambda: job_message(retry()))
+        log.info("event's job retried", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
+        return pb.RetryResponse(job=retried)
 
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
@@ -120,7 +150,8 @@ class EventCalls:
             raise Refused(Reason.NOT_FOUND, what)
         async for seen, _ in self._desk.watch(caller, KIND, job.task):
             job = await self._desk.look(partial(self._events.shown, seen))
-            await send(pb.WatchResponse(job=shown(job)).SerializeToString())
+            converted = await self._desk.look(partial(job_message, job))
+            await send(pb.WatchResponse(job=converted).SerializeToString())
             if job.state.is_final:  # its other parts may still run, and are followed on
                 return
 
@@ -136,52 +167,62 @@ class EventCalls:
             identity=caller.identity,
             caller_role=self._callers.role(caller).name,
             trouble=self._condition.trouble,
-            jobs=counts(self._condition.counts),
+            jobs=counts(self._condition.counts) if self._callers.sees(caller, [ALL_LOCKS]) else {},
         )
 
     # ----
 
-    async def _own(self, message: pb.ListRequest, states: Collection[State], before: int, size: int) -> _Page:
-        """Raises Refused."""
-        labels = {"process": message.process, "genome": message.genome}
-        wanted = {name: value for name, value in labels.items() if value}
-
-        def look() -> _Page:
-            page = self._desk.jobs.list(kind=KIND, states=states, labels=wanted, before=before, limit=size)
-            return _Page(tuple(map(self._events.shown, page.jobs)), str(page.before or ""))
-
-        return await self._desk.look(look)
-
-    async def _others(self, process: str, before: int, size: int) -> _Page:
-        """Jobs that others have made in the process's eHive pipeline."""
+    async def _with_others(
+        self, page: PageBuilder[pb.Job], process: str, before: int, convert: Callable[[event.EventJob], pb.Job | None]
+    ) -> pb.ListResponse:
+        """Fills the rest of a page with jobs that others have made in the process's eHive pipeline."""
         known = self._events.settings.lookups.processes.get(process)
         if known is None or known.hive is None:
-            return _Page()
-        if not size:
-            return _Page(next=OF_OTHERS)
-        asked = self._desk.check(lambda: self._events.others(process, before=before, limit=size))
+            return pb.ListResponse(jobs=page.messages)
+        if not page.slots:
+            return pb.ListResponse(jobs=page.messages, next_page_token=OF_OTHERS)
+        asked = self._desk.check(lambda: self._events.others(process, before=before, limit=page.slots))
         try:
             found = await asyncio.wait_for(asked, OTHERS_S)
         except TimeoutError:
-            return _Page(missing=f"the eHive pipeline of {process} does not say in time which jobs others have made")
+            missing = f"the eHive pipeline of {process} does not say in time which jobs others have made"
+            return pb.ListResponse(jobs=page.messages, missing=missing)
         except Refused as refused:
-            return _Page(missing=f"jobs of {process} that others have made cannot be seen: {refused}")
-        return _Page(found, f"{OF_OTHERS}{found[-1].id}" if len(found) == size else "")
+            missing = f"jobs of {process} that others have made cannot be seen: {refused}"
+            return pb.ListResponse(jobs=page.messages, missing=missing)
+
+        def fill() -> str:
+            for job in found:
+                if not page.add(convert(job)):
+                    return f"{OF_OTHERS}{int(job.id) + 1}"
+            return "" if page.slots else f"{OF_OTHERS}{found[-1].id}"
+
+        token = await self._desk.look(fill)
+        return pb.ListResponse(jobs=page.messages, next_page_token=token)
 
     async def _get(self, process: str, id: str, caller: Caller, role: Role) -> event.EventJob:
-        """Raises Refused."""
+        """Returns a job that the caller may see. A refusal does not name the job's lock, which contains its genome."""
         self._callers.check(caller, role)
         for name, value in (("process", process), ("id", id)):
             if not value:
                 raise Refused(Reason.INVALID_ARGUMENT, f"{name} is missing")
-        job: event.EventJob = await self._do(lambda: self._events.get(process, id))
-        self._callers.check(caller, role, self._locks(job))
-        return job
+        if self._may_ask(caller, process):
+            job = await self._do(lambda: self._events.get(process, id))
+            if self._callers.sees(caller, job.locks):
+                return job
+        prefixes = ", ".join(self._callers.prefixes(caller))
+        what = f"{process[:200]} {id[:200]} is outside of the prefixes of {caller.identity}: {prefixes}"
+        raise Refused(Reason.PERMISSION_DENIED, what)
 
-    async def _do(self, work: Callable[[], Any]) -> Any:
+    def _may_ask(self, caller: Caller, process: str) -> bool:
+        """Returns whether the caller's prefixes cover any genome of a process. If not, its pipeline is not opened."""
+        locks, prefixes = lock_of(process, ""), self._callers.prefixes(caller)
+        return not prefixes or any(locks.startswith(each) or each.startswith(locks) for each in prefixes)
+
+    async def _do(self, work: Callable[[], T]) -> T:
         """Raises Refused."""
 
-        def done() -> Any:
+        def done() -> T:
             try:
                 return work()
             except event.Runs as error:
@@ -189,15 +230,24 @@ class EventCalls:
 
         return await self._desk.check(done)
 
-    def _reporting(self, given: Mapping[str, Any], submit: Callable[[], Any]) -> Any:
+    @contextmanager
+    def _reporting(self, given: Any) -> Iterator[None]:
+        """Reports a submission that is refused as invalid."""
         try:
-            return submit()
-        except event.Rejected as error:
-            self._reject(given, str(error))
+            yield
+        except (event.Rejected, Refused) as error:
+            if isinstance(error, event.Rejected) or error.reason is Reason.INVALID_ARGUMENT:
+                self._reject(_reportable(given), str(error))
             raise
 
-    def _locks(self, job: event.EventJob) -> tuple[str, ...]:
-        return (f"event:{job.process}:{_genome(job)}",) if self._callers.asks else ()
+
+def _reportable(given: Any) -> Mapping[str, Any]:
+    """Returns a refused event in a form that can be stored. An oversized one is reduced to its type and genome."""
+    fields: dict[str, Any] = portable(given, _REPORTED_DEPTH_MAX) if isinstance(given, dict) else {}
+    if len(json.dumps(fields)) <= checks.EVENT_MAX:
+        return fields
+    names = (name for name in ("type", "genome") if isinstance(fields.get(name), str))
+    return {name: fields[name] for name in names if len(fields[name]) <= _REPORTED_TEXT_MAX}
 
 
 def counts(jobs: Mapping[State, int]) -> Mapping[str, int]:
@@ -210,34 +260,3 @@ def counts(jobs: Mapping[State, int]) -> Mapping[str, int]:
 
 def _genome(job: event.EventJob) -> str:
     return str((job.event or {}).get("genome") or "")
-
-
-def plain(value: Any) -> Any:
-    """What came through a Struct, where all numbers are floats: whole ones are integers again."""
-    match value:
-        case float() if value.is_integer() and abs(value) <= WHOLE_MAX:
-            return int(value)
-        case dict():
-            return {name: plain(each) for name, each in value.items()}
-        case list():
-            return [plain(each) for each in value]
-    return value
-
-
-def shown(job: event.EventJob) -> pb.Job:
-    found = pb.Job(
-        process=job.process,
-        id=job.id,
-        task=job.task,
-        state=job.state.name,
-        message=job.message,
-        waits_for=job.waits_for,
-        progress_complete=job.progress_complete,
-        progress_total=job.progress_total,
-        created_ms=milliseconds(job.created),
-        completed_ms=milliseconds(job.completed),
-    )
-    for field, value in (("event", job.event), ("output", job.output)):
-        if isinstance(value, Mapping):
-            json_format.ParseDict(dict(value), getattr(found, field))
-    return found

@@ -1,6 +1,7 @@
 """What each of the two services offers."""
 
 from collections.abc import Callable
+from functools import partial
 
 from lockd.workflows import event, handover
 from lockd.workflows.serving import rest_events, rest_handovers
@@ -29,10 +30,12 @@ def handovers(settings: handover.Settings) -> Make:
 
 def events(of: event.Events) -> Make:
     def make(desk: Desk, callers: Callers, condition: Condition, reject: Reject) -> Offer:
+        calls = EventCalls(desk, of, callers, condition, reject)
         return Offer(
             api=rest_events.API,
-            implementation=EventCalls(desk, of, callers, condition, reject),
-            older=rest_events.routes,
+            implementation=calls,
+            older=partial(rest_events.routes, calls),
+            overrides=partial(rest_events.overrides, calls),
             console=EVENTS,
         )
 

@@ -2,12 +2,16 @@
 
 from datetime import UTC, datetime
 from email.utils import format_datetime
+from functools import partial
 from typing import Any
+from urllib.parse import urlencode
 
-from google.protobuf import json_format
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
+from starlette.types import Receive, Scope, Send
 
+from lockd.access.caller import Caller
+from lockd.gateway import messages, requests
 from lockd.gateway.calls import Edge
 from lockd.gateway.describing import OLDER, Part, answer, errors, older_operation, parameter, schema
 from lockd.gateway.older import root
@@ -15,7 +19,8 @@ from lockd.gateway.older.form import Asked, Form, invalid
 from lockd.gateway.openapi import Api, Older
 from lockd.gateway.routes import Route as Offered
 from lockd.workflows.passwords import hidden
-from lockd.workflows.serving.events import WHOLE_MAX, plain
+from lockd.workflows.serving.event_messages import from_struct
+from lockd.workflows.serving.events import EventCalls
 from lockd_client.proto import event_pb2 as pb
 
 SERVICE = "EventService"
@@ -23,7 +28,8 @@ TITLE = "Event REST endpoints"
 JOBS = "/jobs"
 
 LISTED_MAX = 10_000
-"""Jobs in one answer."""
+LISTED_BYTES_MAX = 16 * 1024 * 1024
+"""The limits of one answer to GET /jobs/PROCESS, which has no pages. A Link header leads to the remaining jobs."""
 
 ROUTES = (
     Offered("POST", "/v1/jobs", SERVICE, "Submit"),
@@ -31,6 +37,7 @@ ROUTES = (
     Offered("GET", "/v1/jobs", SERVICE, "Watch", "process/id", "/watch"),
     Offered("GET", "/v1/jobs", SERVICE, "Get", "process/id"),
     Offered("DELETE", "/v1/jobs", SERVICE, "Delete", "process/id"),
+    Offered("POST", "/v1/jobs", SERVICE, "Retry", "process/id", "/retry"),
     Offered("GET", "/v1/types", SERVICE, "ListTypes"),
     Offered("GET", "/v1/status", SERVICE, "Status"),
 )
@@ -45,12 +52,40 @@ _STATUS = {
 }
 
 
-def routes(edge: Edge) -> list[BaseRoute]:
+def overrides(calls: EventCalls, edge: Edge) -> list[BaseRoute]:
+    return [Route("/v1/jobs", _Submit(calls, edge), methods=["POST"])]
+
+
+class _Submit:
+    """Answers POST /v1/jobs. Unlike the generated route, it validates the event before protobuf parses it."""
+
+    def __init__(self, calls: EventCalls, edge: Edge) -> None:
+        self._calls, self._edge = calls, edge
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        edge = self._edge
+        method, _ = edge.method(SERVICE, "Submit")
+
+        async def answer(caller: Caller) -> Response:
+            with edge.calls.refusals("Submit"):
+                body = await requests.json_body(scope, receive, edge.message_bytes)
+                given = Asked(edge, caller, scope, body.strip() or b"{}").json().get("event", {})
+                message = await self._calls.parse(
+                    given, caller, partial(messages.from_json, method.input_type, body, {})
+                )
+            found = await requests.while_there(edge.ask(SERVICE, "Submit", message, caller), receive)
+            return Response(messages.to_json(found), media_type="application/json")
+
+        await edge.serve(answer, scope, receive, send)
+
+
+def routes(calls: EventCalls, edge: Edge) -> list[BaseRoute]:
     forms = {
         "/ping": Form(edge, GET=_ping),
-        JOBS: Form(edge, POST=_submit),
+        JOBS: Form(edge, POST=partial(_submit, calls)),
         f"{JOBS}/{{process}}": Form(edge, GET=_list),
         f"{JOBS}/{{process}}/{{id}}": Form(edge, GET=_get, DELETE=_delete),
+        f"{JOBS}/{{process}}/{{id}}/retry": Form(edge, POST=_retry),
         "/events": Form(edge, GET=_events),
         "/processes": Form(edge, GET=_processes),
     }
@@ -62,18 +97,19 @@ async def _ping(_asked: Asked) -> Response:
     return JSONResponse({"status": "ok"})
 
 
-async def _submit(asked: Asked) -> Response:
+async def _submit(calls: EventCalls, asked: Asked) -> Response:
     """`job_id`, which some clients read, is the id of the first process's job."""
     given, wanted = asked.json(), asked.query("id", "if_running")
     if_running = wanted.get("if_running", "wait").upper()
     if if_running not in ("WAIT", "REFUSE"):
         raise invalid(f"if_running is {if_running.lower()[:40]!r}; it is wait or refuse")
-    message = pb.SubmitRequest(if_running=if_running, id=wanted.get("id", ""))
-    _check_numbers(given)
-    try:
-        json_format.ParseDict(given, message.event)
-    except json_format.ParseError as error:
-        raise invalid(f"the event cannot be taken: {error}") from None
+
+    def build() -> pb.SubmitRequest:
+        message = pb.SubmitRequest(if_running=if_running, id=wanted.get("id", ""))
+        message.event.update(given)
+        return message
+
+    message = await calls.parse(given, asked.caller, build)
     found: pb.SubmitResponse = await asked.ask(SERVICE, "Submit", message)
     processes = [{"process": job.process, "job": _id(job.id), "task": job.task} for job in found.jobs]
     return JSONResponse(
@@ -83,16 +119,18 @@ async def _submit(asked: Asked) -> Response:
 
 async def _list(asked: Asked) -> Response:
     asked.query()
-    found: list[pb.Job] = []
-    page = ""
-    while len(found) < LISTED_MAX:
-        message = pb.ListRequest(process=asked.rest_of_path(JOBS), page_size=1000, page_token=page)
+    process = asked.rest_of_path(JOBS)
+    found: list[Any] = []
+    page, size = "", 0
+    while len(found) < LISTED_MAX and size < LISTED_BYTES_MAX:
+        message = pb.ListRequest(process=process, page_size=1000, page_token=page)
         listed: pb.ListResponse = await asked.ask(SERVICE, "List", message)
-        found += listed.jobs
-        page = listed.next_page_token
+        found += map(_shown, listed.jobs)
+        page, size = listed.next_page_token, size + listed.ByteSize()
         if not page:
-            break
-    return JSONResponse([_shown(job) for job in found])
+            return JSONResponse(found)
+    rest = urlencode({"process": process, "pageToken": page})
+    return JSONResponse(found, headers={"Link": f'<../v1/jobs?{rest}>; rel="next"'})
 
 
 async def _get(asked: Asked) -> Response:
@@ -116,6 +154,14 @@ async def _delete(asked: Asked) -> Response:
     return JSONResponse({"id": _id(id), "process": process})
 
 
+async def _retry(asked: Asked) -> Response:
+    request_id = asked.query("request_id").get("request_id", "")
+    process, id = _process_and_id(asked)
+    message = pb.RetryRequest(process=process, id=id.removesuffix("/retry"), request_id=request_id)
+    found: pb.RetryResponse = await asked.ask(SERVICE, "Retry", message)
+    return JSONResponse(_shown(found.job))
+
+
 async def _events(asked: Asked) -> Response:
     found: pb.ListTypesResponse = await asked.ask(SERVICE, "ListTypes", pb.ListTypesRequest())
     return JSONResponse([each.type for each in found.types])
@@ -136,17 +182,8 @@ def _id(text: str) -> int | str:
     return int(text) if text.isascii() and text.isdecimal() else text
 
 
-def _check_numbers(value: Any) -> None:
-    """Raises Refused for whole numbers that would not arrive as they are."""
-    if isinstance(value, dict | list):
-        for each in value.values() if isinstance(value, dict) else value:
-            _check_numbers(each)
-    elif isinstance(value, int) and abs(value) > WHOLE_MAX:
-        raise invalid(f"the event has the number {str(value)[:40]}; greater ones than 2^53 have to be text")
-
-
 def _shown(job: pb.Job) -> Any:
-    input: dict[str, Any] = {"event": plain(json_format.MessageToDict(job.event))}
+    input: dict[str, Any] = {"event": from_struct(job.event)}
     if job.created_ms:
         input["timestamp"] = job.created_ms / 1000
     found: dict[str, Any] = {
@@ -157,7 +194,9 @@ def _shown(job: pb.Job) -> Any:
     if job.completed_ms:
         found["when_completed"] = format_datetime(datetime.fromtimestamp(job.completed_ms / 1000, UTC), usegmt=True)
     if job.HasField("output"):
-        found["output"] = plain(json_format.MessageToDict(job.output))
+        found["output"] = from_struct(job.output)
+    if job.omitted:
+        found["omitted"] = list(job.omitted)
     if job.progress_total:
         progress = {"complete": job.progress_complete, "total": job.progress_total}
         found["progress"] = {**progress, "message": job.message} if job.message else progress
@@ -197,6 +236,7 @@ def _older() -> Older:
                 "when_completed": {"type": "string", "examples": ["Tue, 17 Apr 2018 13:39:57 GMT"]},
                 "output": _OBJECT,
                 "progress": _OBJECT,
+                "omitted": {"type": "array", "items": _TEXT},
             },
         },
     }
@@ -239,6 +279,16 @@ def _older() -> Older:
                 _TAG, "Delete a job", {"200": answer("It is gone.", _OBJECT), **missing}, process, id
             ),
         },
+        f"{JOBS}/{{process}}/{{id}}/retry": {
+            "post": older_operation(
+                _TAG,
+                "Retry a failed job",
+                {"200": answer("The job is queued again.", job), **errors((404, 409), OLDER)},
+                process,
+                id,
+                parameter("request_id", "query", _TEXT, "Repeating the latest retry with the same id changes nothing."),
+            )
+        },
     }
     tag = {"name": _TAG, "description": "The same in the form of older clients."}
     return Older(tags=[tag], paths=paths, schemas=schemas)
@@ -250,6 +300,6 @@ API = Api(
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
     older=_older(),
-    also={"Submit": (409,), "Get": (404,), "Delete": (404, 409), "Watch": (404,), "List": (404,)},
-    examples={"Submit": {"event": {"type": "new_assembly", "genome": "homo_sapiens"}}},
+    also={"Submit": (409,), "Get": (404,), "Delete": (404, 409), "Retry": (404, 409), "Watch": (404,), "List": (404,)},
+    examples={"Submit": {"event": {"type": "new_assembly", "genome": "homo_sapiens"}}, "Retry": {}},
 )

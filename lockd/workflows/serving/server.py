@@ -45,12 +45,16 @@ LOOK_S = 1.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Offer:
-    """What a service offers. implementation: has a method for each call. older: further routes."""
+    """The API and pages of a service.
+
+    `implementation` has a method for each call. `older` adds routes, and `overrides` replaces generated ones.
+    """
 
     api: Api
     implementation: object
     older: Callable[[HttpEdge], list[BaseRoute]]
     console: console.Console
+    overrides: Callable[[HttpEdge], list[BaseRoute]] | None = None
 
 
 class CannotListen(Exception):
@@ -68,6 +72,7 @@ class Server:
         refusals, room = Refusals(), Room(Unsent(UNSENT_BYTES))
         http = HttpEdge(services, callers, refusals, room, MESSAGE_BYTES, condition.calls, condition)
         routes = [
+            *(offer.overrides(http) if offer.overrides else ()),
             *calls(offer.api.routes, http),
             *console.routes(offer.console),
             *offer.older(http),

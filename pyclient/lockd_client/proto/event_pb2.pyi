@@ -33,7 +33,7 @@ WAIT: IfRunning
 REFUSE: IfRunning
 
 class Job(_message.Message):
-    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms")
+    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -46,6 +46,7 @@ class Job(_message.Message):
     OUTPUT_FIELD_NUMBER: _ClassVar[int]
     CREATED_MS_FIELD_NUMBER: _ClassVar[int]
     COMPLETED_MS_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
     process: str
     id: str
     task: str
@@ -58,7 +59,8 @@ class Job(_message.Message):
     output: _struct_pb2.Struct
     created_ms: int
     completed_ms: int
-    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ...) -> None: ...
+    omitted: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SubmitRequest(_message.Message):
     __slots__ = ("event", "if_running", "id")
@@ -125,6 +127,22 @@ class DeleteRequest(_message.Message):
 class DeleteResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class RetryRequest(_message.Message):
+    __slots__ = ("process", "id", "request_id")
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    process: str
+    id: str
+    request_id: str
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class RetryResponse(_message.Message):
+    __slots__ = ("job",)
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    job: Job
+    def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("process", "id")

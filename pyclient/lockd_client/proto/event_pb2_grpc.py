@@ -54,6 +54,11 @@ class EventServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.DeleteRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_event__pb2.DeleteResponse.FromString,
                 _registered_method=True)
+        self.Retry = channel.unary_unary(
+                '/lockd.event.v1.EventService/Retry',
+                request_serializer=lockd__client_dot_proto_dot_event__pb2.RetryRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_event__pb2.RetryResponse.FromString,
+                _registered_method=True)
         self.Watch = channel.unary_stream(
                 '/lockd.event.v1.EventService/Watch',
                 request_serializer=lockd__client_dot_proto_dot_event__pb2.WatchRequest.SerializeToString,
@@ -89,7 +94,7 @@ class EventServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """The newest first, a page at a time.
+        """Lists jobs, newest first. A page ends early rather than exceed 1 MiB, so follow next_page_token until it is empty.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -97,6 +102,13 @@ class EventServiceServicer(object):
 
     def Delete(self, request, context):
         """Removes this job and nothing else.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Retry(self, request, context):
+        """Runs a failed job again under the same id. In eHive, only the jobs that failed are reset.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -145,6 +157,11 @@ def add_EventServiceServicer_to_server(servicer, server):
                     servicer.Delete,
                     request_deserializer=lockd__client_dot_proto_dot_event__pb2.DeleteRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_event__pb2.DeleteResponse.SerializeToString,
+            ),
+            'Retry': grpc.unary_unary_rpc_method_handler(
+                    servicer.Retry,
+                    request_deserializer=lockd__client_dot_proto_dot_event__pb2.RetryRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_event__pb2.RetryResponse.SerializeToString,
             ),
             'Watch': grpc.unary_stream_rpc_method_handler(
                     servicer.Watch,
@@ -270,6 +287,33 @@ class EventService(object):
             '/lockd.event.v1.EventService/Delete',
             lockd__client_dot_proto_dot_event__pb2.DeleteRequest.SerializeToString,
             lockd__client_dot_proto_dot_event__pb2.DeleteResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Retry(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.event.v1.EventService/Retry',
+            lockd__client_dot_proto_dot_event__pb2.RetryRequest.SerializeToString,
+            lockd__client_dot_proto_dot_event__pb2.RetryResponse.FromString,
             options,
             channel_credentials,
             insecure,

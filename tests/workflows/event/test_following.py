@@ -13,8 +13,8 @@ import psutil
 import pytest
 
 from lockd.workflows import event
-from lockd.workflows.event import EventJob, Events, Settings, State, following
-from lockd.workflows.jobs import Jobs, Workers
+from lockd.workflows.event import EventJob, Events, Settings, State, following, starting
+from lockd.workflows.jobs import Jobs, Workers, WrongState
 from lockd.workflows.settings import Common, Lockd
 from lockd_client import LockdClient
 from tests.eventually import eventually
@@ -308,3 +308,58 @@ def test_a_large_output_stays_in_ehive(events, hive, serve, jobs, monkeypatch):
     hive.set(1, "DONE")
     assert is_now(events, job, State.COMPLETE).output is None
     assert messages(jobs, job)[-2] == "its output has 9 bytes and is kept in eHive alone, in the table result"
+
+
+def has_ended(jobs: Jobs, job: EventJob) -> None:
+    eventually(lambda: jobs.get("event", job.task).state.is_final, SOON_S)
+
+
+def test_a_retry_resets_what_failed_in_ehive_once_it_has_the_lock(events, hive, serve, jobs, lockd_client):
+    serve(events)
+    (job,) = events.submit(EVENT)
+    eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
+    with pytest.raises(WrongState, match="dump_dna 1 is submitted; only a failed job"):
+        events.retry("dump_dna", "1")
+    funnel, (failed, running) = hive.fan_out(1, ["FAILED", "RUN"])
+    hive.set(1, "DONE")
+    is_now(events, job, State.FAILED)
+    with pytest.raises(WrongState, match="still has jobs in eHive that may run"):
+        events.retry("dump_dna", "1")
+    with pytest.raises(WrongState, match="was not started by an event"):
+        events.retry("dump_dna", str(failed))
+    hive.set(running, "DONE")
+    has_ended(jobs, job)
+    with lockd_client.lock(DNA):
+        assert events.retry("dump_dna", "1").state is State.SUBMITTED
+        is_now(events, job, State.WAITING)
+        assert hive.jobs()[failed] == "FAILED"
+    eventually(lambda: hive.jobs() == {1: "DONE", funnel: "SEMAPHORED", failed: "READY", running: "DONE"}, SOON_S)
+    for id in (failed, funnel):
+        hive.set(id, "DONE")
+    is_now(events, job, State.COMPLETE)
+
+
+def test_a_retry_runs_a_failed_command_again(events, serve, jobs):
+    serve(events)
+    (job,) = events.submit(EVENT | {"type": "broken"})
+    has_ended(jobs, job)
+    assert events.retry(job.process, job.id, by="ann", request_id="r1").output is None
+    has_ended(jobs, job)
+    assert events.retry(job.process, job.id, request_id="r1").state is State.FAILED
+    assert messages(jobs, job).count("fail runs") == 2
+    assert "Retry requested by ann" in messages(jobs, job)
+
+
+def test_an_output_that_json_cannot_hold_does_not_fail_the_job(events, hive, serve):
+    serve(events)
+    (job,) = events.submit(EVENT)
+    hive.say("INSERT INTO result VALUES (1, :output)", output='{"mean": NaN}')
+    hive.set(1, "DONE")
+    assert is_now(events, job, State.COMPLETE).output == {"mean": "NaN"}
+
+
+def test_a_stored_event_that_ehive_would_evaluate_is_not_started(events, hive, serve, jobs):
+    (stored,) = starting.start(jobs, "old", EVENT | {"a": "#expr(1)expr#"}, events.settings.lookups.of("assembled"))
+    serve(events)
+    assert "eHive would evaluate" in is_now(events, events.shown(stored), State.FAILED).message
+    assert hive.jobs() == {}

@@ -1,12 +1,16 @@
 """Submitting events, looking at their jobs, and deleting these."""
 
+import json
 import threading
+from contextlib import closing
 
 import pytest
+from sqlalchemy import text
 
 from lockd.workflows import event
+from lockd.workflows.databases import connected
 from lockd.workflows.event import State
-from lockd.workflows.jobs import DatabaseDown, OtherJob, UnknownJob
+from lockd.workflows.jobs import Database, DatabaseDown, Jobs, OtherJob, UnknownJob
 from lockd.workflows.steps import TryAgain
 
 EVENT = {"type": "new_assembly", "genome": "homo_sapiens", "size": 3.0}
@@ -193,3 +197,38 @@ def test_passwords_are_not_shown(events):
     )
     assert job.event["database_uri"] == "mysql://ada:***@db1:3306/x"
     assert job.event["l"] == ["a://b:***@d"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "field"),
+    [
+        ({"note": "#expr(6*7)expr#"}, "event.note"),
+        ({"note": "is #db_password#"}, "event.note"),
+        ({"note": [{"a": "#mysql_conn:db#"}]}, "event.note[0].a"),
+        ({"note": "#e\u0301#"}, "event.note"),
+        ({"#expr(1)expr#": 1}, "event.#expr(1)expr#"),
+        ({"a": "#expr(", "b": "6*7)expr#"}, "event.a"),
+        ({"genome": "#genome#"}, "event.genome"),
+    ],
+)
+def test_text_that_ehive_would_evaluate_is_refused_unless_only_commands_get_it(events, hive, fields, field):
+    with pytest.raises(event.Rejected, match="eHive would evaluate") as refusal:
+        events.submit(EVENT | fields)
+    assert (refusal.value.field, hive.jobs()) == (field, {})
+    assert events.submit(EVENT | fields | {"type": "listed"})
+
+
+def test_other_hash_signs_reach_ehive(events):
+    assert events.submit(EVENT | {"note": "fixes #12 and #13, see https://example.org/a#b ## done"})
+
+
+def test_an_event_that_mariadb_cannot_store_is_refused(settings, lockd_client, mariadb, new_name):
+    address = mariadb.with_name(new_name())
+    with connected(address.place, write=True) as connection:
+        connection.execute(text(f"CREATE DATABASE {address.name}"))
+    with closing(Database(address.uri)) as database:
+        events = event.Events(settings, Jobs(database), lockd_client)
+        deepest = json.loads("[" * events.depth_max + "]" * events.depth_max)
+        assert events.submit(EVENT | {"x": deepest})
+        with pytest.raises(event.Rejected, match="event.x: is nested more than 29 times"):
+            events.submit(EVENT | {"x": [deepest]})

@@ -95,3 +95,8 @@ def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Pa
         expect(page.get_by_text('"event_id": 17')).to_be_visible()
         expect(page.get_by_text("U+000A")).to_have_count(0)
         check(page)
+        with service.jobs.database.writing() as connection:
+            connection.execute(update(tables.jobs).values(state="FAILED", ended_ms=1))
+        page.get_by_role("button", name="Retry…").click()
+        page.get_by_role("button", name="Retry it").click()
+        expect(page.get_by_text("Retry requested")).to_be_visible()

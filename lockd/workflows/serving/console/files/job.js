@@ -14,9 +14,10 @@ const load = () => ask("GET", path);
 function show({ job }) {
   const waits = job.waitsFor.length ? [" Waits for ", waitsFor(job.waitsFor), "."] : "";
   put(byId("answer"), h("p", {}, badge(job.state), waits), progress(job), h("p", {}, said(job.message)));
-  put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, button(job)));
+  put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, canRetry(job) && retryButton(), button(job)));
   const ended = job.completedMs !== "0" && ago(job.completedMs);
-  put(byId("facts"), facts([["Submitted", job.createdMs !== "0" && ago(job.createdMs)], ["Ended", ended]]));
+  const omitted = job.omitted.length > 0 && job.omitted.join(", ");
+  put(byId("facts"), facts([["Submitted", job.createdMs !== "0" && ago(job.createdMs)], ["Ended", ended], ["Too large to show", omitted]]));
   for (const [part, value] of Object.entries({ event: job.event, output: job.output })) {
     byId(`${part}-part`).hidden = !value;
     put(byId(part), value ? lines(JSON.stringify(value, null, 2)) : []);
@@ -27,6 +28,20 @@ function show({ job }) {
 const lines = (text) => text.split("\n").map((line, index) => [index ? "\n" : "", said(line)]);
 
 const button = (job) => h("button", { type: "button", class: "danger", onclick: () => remove(job) }, "Delete…");
+
+const canRetry = (job) => job.state === "FAILED" && job.task !== "";
+
+const retryButton = () => h("button", { type: "button", onclick: retry }, "Retry…");
+
+function retry() {
+  const what = "A command runs again from the start. In eHive, the jobs that failed are reset.";
+  const act = async () => {
+    await ask("POST", `${path}/retry`, { body: {} });
+    tell([said(`${process} ${id}`), " is queued again."]);
+    look();
+  };
+  dialog(["Retry ", said(`${process} ${id}`), "?"], h("p", {}, what), "Retry it", act);
+}
 
 function remove(job) {
   const what = hasEnded(job.state) ? "Other jobs stay." : "It is not done any more. Other jobs stay.";

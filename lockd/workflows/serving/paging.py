@@ -1,0 +1,53 @@
+"""Fills the pages of List calls. A page ends at the requested number of jobs, or before it exceeds a size limit."""
+
+from collections.abc import Callable
+from typing import Final, Generic, TypeVar
+
+from google.protobuf.message import Message
+
+from lockd.workflows.jobs import Job, Page
+
+M = TypeVar("M", bound=Message)
+
+PAGE_BYTES: Final = 1024 * 1024  # as for a node; gRPC clients accept 4 MiB by default
+BATCH: Final = 50  # jobs that are loaded at a time; one job can exceed a megabyte
+
+_FRAMING_BYTES: Final = 5  # the tag and length of one element of a repeated field
+
+
+class PageBuilder(Generic[M]):
+    """Collects the messages of one page. `slots` is the number of jobs that it may still examine."""
+
+    def __init__(self, size: int) -> None:
+        self.messages: list[M] = []
+        self.slots = size
+        self._bytes = 0
+
+    def add(self, message: M | None) -> bool:
+        """Adds a message, or returns False if it does not fit. The first one always fits.
+
+        None stands for a job that was filtered out. It uses up a slot, so the work for one page is limited.
+        """
+        if message is not None:
+            size = message.ByteSize() + _FRAMING_BYTES
+            if self.messages and self._bytes + size > PAGE_BYTES:
+                return False
+            self.messages.append(message)
+            self._bytes += size
+        self.slots -= 1
+        return True
+
+    def fill(self, load: Callable[..., Page], before: int, convert: Callable[[Job], M | None]) -> int:
+        """Adds stored jobs, and returns the `before` of the next page, or 0 if no job is left.
+
+        `load` is Jobs.list with its filters bound. This method blocks, so call it in a thread.
+        """
+        while self.slots:
+            batch = load(before=before, limit=min(self.slots, BATCH))
+            for job in batch.jobs:
+                if not self.add(convert(job)):
+                    return job.number + 1
+            before = batch.before
+            if not before:
+                break
+        return before

@@ -1,0 +1,173 @@
+"""No event that is submitted or stored breaks a list, overflows a page, or is changed on its way."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import grpc
+import httpx
+import pytest
+from sqlalchemy import text, update
+
+from lockd.workflows.event import Events
+from lockd.workflows.jobs import Submission, tables
+from lockd.workflows.serving import event_messages, offers, paging, rest_events
+from lockd_client.proto import event_pb2 as pb
+from lockd_client.proto.event_pb2_grpc import EventServiceStub
+from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
+from tests.workflows.event.hives import Hive
+from tests.workflows.serving.service import Service, started
+
+EVENT = {"type": "listed", "genome": "homo_sapiens"}
+JSON = {"content-type": "application/json"}
+
+
+@pytest.fixture
+def service(tmp_path: Path, events: Events) -> Iterator[Service]:  # noqa: F811
+    with started(tmp_path, kind="event", make=offers.events(events)) as service:
+        yield service
+
+
+@pytest.fixture
+def http(service: Service) -> Iterator[httpx.Client]:
+    with httpx.Client(base_url=f"http://127.0.0.1:{service.server.http_port}", timeout=60, trust_env=False) as client:
+        yield client
+
+
+@pytest.fixture
+def stub(service: Service) -> Iterator[Any]:
+    """A gRPC client with the default limits."""
+    with grpc.insecure_channel(f"127.0.0.1:{service.server.grpc_port}") as channel:
+        yield EventServiceStub(channel)
+
+
+def nested(depth: int, form: str = '{"a":%s}') -> str:
+    head, tail = form.split("%s")
+    return f"{head * depth}1{tail * depth}"
+
+
+def store(service: Service, id: str, output: Any = None, **fields: Any) -> None:
+    """Stores a job without validating its event."""
+    spec = {"event": EVENT | fields, "process": "list", "job": id, "hive": None}
+    labels = {"process": "list", "genome": EVENT["genome"], "job": id}
+    job = service.jobs.submit("event", Submission(spec, labels, id=f"{id}:list"))
+    with service.jobs.database.writing() as connection:
+        connection.execute(
+            update(tables.jobs).where(tables.jobs.c.number == job.number).values(memory={"output": output})
+        )
+
+
+def pages(stub: Any, **request: Any) -> list[pb.ListResponse]:
+    found = [stub.List(pb.ListRequest(**request))]
+    while found[-1].next_page_token:
+        found.append(stub.List(pb.ListRequest(**request, page_token=found[-1].next_page_token)))
+    return found
+
+
+def test_a_bad_event_is_refused_by_field_and_reported(service, http):
+    cases = {
+        '"share": NaN': "event.share: is no number that JSON has (NaN)",
+        '"share": [1e999]': "event.share[0]: is no number",
+        '"at": {"ns": 1769795531000000001}': "event.at.ns: is an integer beyond 2^53",
+        f'"at": {10**400}': "event.at: is an integer beyond 2^53",
+        '"\\ud800": 1': "lone surrogate",
+        f'"deep": {nested(600)}': "event.deep: is nested more than 50 times",
+        f'"{"k" * 500_000}": [{"0," * 200_000}0]': "it has at most 100000",
+        '"genome": 9606': "genome: is no text",
+        '"type": ["listed"]': "type: is no text",
+    }
+    for field, reason in cases.items():
+        event = f'{{"type": "listed", "genome": "g", {field}}}'
+        for path, body in (("/jobs", event), ("/v1/jobs", f'{{"event": {event}}}')):
+            response = http.post(path, content=body, headers=JSON)
+            assert (response.status_code, reason in response.text) == (400, True), (path, response.text)
+            assert reason in service.rejected.pop()
+    for request in ({"event": "listed"}, {"event": EVENT, "id": 5}):
+        assert http.post("/v1/jobs", json=request).status_code == 400
+    assert (len(service.rejected), service.jobs.list().jobs) == (2, ())
+
+
+def test_a_struct_with_nan_or_a_rounded_id_is_refused(service, stub):
+    for name, value in (("share", float("nan")), ("event_id", 2**53 + 1)):
+        request = pb.SubmitRequest()
+        request.event.update(EVENT | {name: value})
+        with pytest.raises(grpc.RpcError, match=f"(?s)INVALID_ARGUMENT.*event.{name}: is"):
+            stub.Submit(request)
+    assert len(service.rejected) == 2
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_with_a_byte_order_mark_is_accepted(http, encoding):
+    event = EVENT | {"by": "José", "avogadro": 6.02e23}
+    for path, body in (("/jobs", event), ("/v1/jobs", {"event": event})):
+        content = json.dumps(body, ensure_ascii=False, indent=1).replace("\n", "\r\n").encode(encoding)
+        assert http.post(path, content=content, headers=JSON).status_code == 200
+    assert [job["input"]["event"] for job in http.get("/jobs/list").json()] == [event, event]
+
+
+@pytest.mark.parametrize(("form", "depth_max"), [('{"a":%s}', 32), ("[%s]", 48)])
+def test_what_is_too_deep_for_protobuf_is_shown_as_json_text(service, stub, form, depth_max):
+    store(service, "fits", x=json.loads(nested(depth_max, form)))
+    store(service, "deep", output={"x": json.loads(nested(700, form))}, x=json.loads(nested(depth_max + 1, form)))
+    deep, fits = stub.List(pb.ListRequest()).jobs
+    assert event_messages.from_struct(fits.event)["x"] == json.loads(nested(depth_max, form))
+    innermost = json.dumps(json.dumps(json.loads(nested(1, form))))
+    assert event_messages.from_struct(deep.event)["x"] == json.loads(nested(depth_max, form).replace("1", innermost))
+    assert deep.HasField("output")
+
+
+def test_whatever_other_programs_left_in_ehive_can_be_listed(http, stub, hive: Hive):  # noqa: F811
+    outputs = ['{"p": NaN}', f'{{"p": {10**400}}}', '{"p": "\\ud800"}', nested(100_000, "[%s]"), nested(200)]
+    for output in outputs:
+        hive.say("INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=output)
+    hive.say("""UPDATE job SET input_id = '{"timestamp" => "1900-01-01"}' WHERE job_id = 1""")
+    hive.say("UPDATE job SET input_id = :input WHERE job_id = 2", input=nested(90, "{a => %s}"))
+    assert len(stub.List(pb.ListRequest(process="dump_dna")).jobs) == len(outputs)
+    listed = http.get("/jobs/dump_dna").json()[::-1]
+    assert [job["output"]["p"] for job in listed[:3]] == ["NaN", str(10**400), "\\ud800"]
+
+
+def test_a_damaged_job_is_listed_and_can_be_deleted(service, stub):
+    store(service, "one")
+    with service.jobs.database.writing() as connection:
+        connection.execute(text("UPDATE lockd_jobs SET spec = '{'"))
+    (job,) = stub.List(pb.ListRequest()).jobs
+    assert (job.process, job.id, "spec" in job.message) == ("list", "one", True)
+    stub.Delete(pb.DeleteRequest(process="list", id="one"))
+    assert service.jobs.list().jobs == ()
+
+
+def test_pages_end_before_they_exceed_the_size_limit(service, http, stub, hive: Hive, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(paging, "BATCH", 7)
+    event = {"type": "assembled", "genome": "g", "genes": "x" * 99_000}
+    for _ in range(12):
+        hive.say("INSERT INTO result VALUES (:id, :output)", id=hive.job("dump_dna", "DONE"), output=json.dumps(event))
+    for _ in range(12):
+        http.post("/jobs", json=event).raise_for_status()
+    found = pages(stub, process="dump_dna")
+    assert [int(job.id) for page in found for job in page.jobs] == list(range(24, 0, -1))
+    assert [len(page.jobs) for page in found] == [10, 10, 4]
+    assert max(page.ByteSize() for page in found) <= 1024 * 1024
+
+    assert len(http.get("/jobs/dump_dna").json()) == 24
+    monkeypatch.setattr(rest_events, "LISTED_BYTES_MAX", 1)
+    first = http.get("/jobs/dump_dna")
+    rest = http.get(first.url.join(first.links["next"]["url"])).json()["jobs"]
+    assert (first.json()[-1]["id"], rest[0]["id"]) == (15, "14")
+
+
+def test_an_output_that_no_response_can_hold_is_omitted(service, http, stub, monkeypatch):
+    store(service, "small", output={"n": 1})
+    store(service, "large", output={"text": "x" * 5_000_000})
+    large, small = (job for page in pages(stub) for job in page.jobs)
+    assert (list(large.omitted), large.HasField("output"), large.event["type"]) == (["output"], False, "listed")
+    assert (list(small.omitted), small.output["n"]) == ([], 1)
+    assert http.get("/jobs/list/large").json()["omitted"] == ["output"]
+
+
+def test_the_response_to_a_submission_repeats_the_event_only_while_it_fits(http, monkeypatch):
+    monkeypatch.setattr(event_messages, "RESPONSE_BYTES", 1500)
+    event = {"type": "new_assembly", "genome": "g", "genes": "x" * 1000}
+    found = http.post("/v1/jobs", json={"event": event}).json()["jobs"]
+    assert [(job.get("event"), job["omitted"]) for job in found] == [(event, []), (None, ["event"])]

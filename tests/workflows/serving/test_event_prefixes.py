@@ -1,0 +1,60 @@
+"""A caller with prefixes learns nothing about other jobs, however it asks."""
+
+import asyncio
+from pathlib import Path
+
+from lockd.config import Auth
+from lockd.workflows.event import Events
+from lockd.workflows.serving import offers
+from lockd.workflows.serving.callers import Holders
+from lockd.workflows.settings import Lockd
+from tests.gateway.monitored import whole
+from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
+from tests.workflows.event.hives import Hive
+from tests.workflows.serving.service import serving
+from tests.workflows.serving.test_callers import call, token
+
+TOKENS = (
+    token("boss", "admin"),
+    token("ann", "lock", "event:dump_dna:"),
+    token("bob", "lock", "event:dump_dna:mus", "event:dump_peptide:mus"),
+)
+
+
+def test_no_route_shows_a_job_outside_of_the_prefixes(tmp_path: Path, events: Events, hive: Hive) -> None:  # noqa: F811
+    dna, peptide = (job.id for job in events.submit({"type": "new_assembly", "genome": "secret_fish"}))
+    part = hive.job("part", "FAILED", led_by=int(peptide))
+    hive.say("""UPDATE job SET input_id = '{"genome" => "secret_fish"}' WHERE job_id = :id""", id=part)
+    forbidden = [
+        *(("ann", process, id) for process in ("dump_dna", "dump_peptide") for id in (peptide, part)),
+        *(("bob", process, id) for process in ("dump_dna", "dump_peptide") for id in (dna, peptide, part)),
+        ("ann", "away", 1),  # its pipeline is unreachable, which would give 503 if it were opened
+    ]
+    routes = [("GET", ""), ("DELETE", ""), ("POST", "/retry")]
+
+    async def go() -> None:
+        async with whole(auth=Auth(tokens=TOKENS)) as (node, _):
+            callers = Holders(Lockd(endpoints=(f"127.0.0.1:{node.port}",)))
+            async with serving(tmp_path, kind="event", make=offers.events(events), callers=callers) as service:
+                for name, process, id in forbidden:
+                    requests = [
+                        (verb, f"{base}/{process}/{id}{end}") for base in ("/jobs", "/v1/jobs") for verb, end in routes
+                    ]
+                    for verb, path in (*requests, ("GET", f"/v1/jobs/{process}/{id}/watch")):
+                        response = await call(service, verb, path, name)
+                        assert (response.status_code, "secret" in response.text) == (403, False), (name, verb, path)
+                for name, path, visible in (
+                    ("ann", f"/v1/jobs/dump_dna/{dna}", True),
+                    ("ann", "/jobs/dump_peptide", False),
+                    ("bob", "/jobs/dump_dna", False),
+                    ("bob", "/v1/jobs", False),
+                    ("boss", f"/jobs/dump_dna/{part}", True),
+                ):
+                    response = await call(service, "GET", path, name)
+                    assert (response.status_code, "secret" in response.text) == (200, visible), (name, path)
+                assert (await call(service, "GET", "/v1/jobs?process=away", "ann")).json()["missing"] == ""
+                for name, has_totals in (("boss", True), ("ann", False)):
+                    assert bool((await call(service, "GET", "/v1/status", name)).json()["jobs"]) is has_totals
+                    assert ("lockd_workflow_jobs" in (await call(service, "GET", "/metrics", name)).text) is has_totals
+
+    asyncio.run(go())
