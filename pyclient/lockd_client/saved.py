@@ -55,6 +55,18 @@ def pasted(text: str) -> str:
     return "; there are typographic quotes: type \" or '" if re.search("[\u2018-\u201f]", text) else ""
 
 
+def json_hint(text: str, position: int) -> str:
+    """Returns the likely cause of a JSON syntax error at `position`, to append to a message, or an empty string."""
+    if text[:position].rstrip().endswith(",") and text.startswith(("]", "}"), position):
+        return "; there is a comma too many before it"
+    if text.startswith(("#", "/"), position):
+        return "; JSON has no comments"
+    if text.startswith("'", position):
+        return "; JSON strings need double quotes"
+    line = text.count("\n", 0, position)
+    return pasted("\n".join(text.split("\n", line + 1)[max(0, line - 1) : line + 1]))
+
+
 def secret(content: bytes) -> bytes:
     """Without blanks and quotes around it. It may be any bytes: what is no text stays as it is."""
     if _marked(content):

@@ -35,7 +35,9 @@ def checked(given: Mapping[str, Any], depth_max: int = DEPTH_MAX) -> dict[str, A
         value = event.get(name)
         if value is None or value == "":
             raise Rejected(name, "is missing")
-        if not isinstance(value, str) or value != value.strip() or not value.isprintable():
+        if not isinstance(value, str):
+            raise Rejected(name, "is no text; it must be a JSON string")
+        if value != value.strip() or not value.isprintable():
             raise Rejected(name, "is no text without blanks around it")
     if (size := len(event["genome"].encode())) > GENOME_MAX:
         raise Rejected("genome", f"has {size} bytes; it has 1 to {GENOME_MAX}")

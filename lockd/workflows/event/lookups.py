@@ -70,7 +70,7 @@ def _read(path: Path, what: str) -> Mapping[str, Any]:
     except OSError as error:
         raise ConfigError("the file", f"cannot be read: {error.strerror}", str(path)) from None
     except json.JSONDecodeError as error:
-        what = f"is not JSON: line {error.lineno}, column {error.colno}: {error.msg}{_hint(text, error)}"
+        what = f"is not JSON: line {error.lineno}, column {error.colno}: {error.msg}{saved.json_hint(text, error.pos)}"
         raise ConfigError("the file", what if text.strip() else "is empty", str(path)) from None
     except RecursionError:
         raise ConfigError("the file", "is nested too deeply", str(path)) from None
@@ -79,14 +79,6 @@ def _read(path: Path, what: str) -> Mapping[str, Any]:
     if not isinstance(content, dict):
         raise ConfigError("the file", f"has no object with {what}; it has the form {{NAME: …}}", str(path))
     return content
-
-
-def _hint(text: str, error: json.JSONDecodeError) -> str:
-    if text[: error.pos].rstrip().endswith(","):
-        return "; there is a comma too many before it"
-    if text.startswith(("#", "/"), error.pos):
-        return "; JSON has no comments"
-    return saved.pasted("\n".join(text.split("\n")[max(0, error.lineno - 2) : error.lineno]))
 
 
 def _object(pairs: list[tuple[str, object]]) -> dict[str, object]:

@@ -88,6 +88,19 @@ def test_a_bad_event_is_refused_by_field_and_reported(service, http):
     assert (len(service.rejected), service.jobs.list().jobs) == (2, ())
 
 
+def test_a_json_syntax_error_is_explained(http):
+    for body, cause in (
+        ('{"type": "listed",\n}', "a comma too many"),
+        ('{"type": "listed",\n// why\n"genome": "g"}', "JSON has no comments"),
+        ("{'type': 'listed'}", "need double quotes"),
+        ("```json\n{}\n```", "remove the ```"),
+        ("{\u201ctype\u201d: 1}", "typographic quotes"),
+    ):
+        for path in ("/jobs", "/v1/jobs"):
+            response = http.post(path, content=body, headers=JSON)
+            assert (response.status_code, cause in response.text) == (400, True), response.text
+
+
 def test_a_struct_with_nan_or_a_rounded_id_is_refused(service, stub):
     for name, value in (("share", float("nan")), ("event_id", 2**53 + 1)):
         request = pb.SubmitRequest()
@@ -157,7 +170,7 @@ def test_pages_end_before_they_exceed_the_size_limit(service, http, stub, hive: 
     assert (first.json()[-1]["id"], rest[0]["id"]) == (15, "14")
 
 
-def test_an_output_that_no_response_can_hold_is_omitted(service, http, stub, monkeypatch):
+def test_an_output_that_no_response_can_hold_is_omitted(service, http, stub):
     store(service, "small", output={"n": 1})
     store(service, "large", output={"text": "x" * 5_000_000})
     large, small = (job for page in pages(stub) for job in page.jobs)
