@@ -71,8 +71,9 @@ def check_for_ehive(event: Mapping[str, Any]) -> None:
     """
     for path, value in _leaves(event, ()):
         if isinstance(value, str) and (match := _SUBSTITUTION.search(value)):
-            reason = "which eHive would evaluate as a parameter or as Perl code; remove or replace a # sign"
-            raise Rejected(_name(path), f"contains {match[0][:_NAME_MAX]!r}, {reason}")
+            # The match is not quoted, because it may be part of a password.
+            found = f"has #name# or part of #expr(...)expr# at character {match.start() + 1}"
+            raise Rejected(_name(path), f"{found}, which eHive would evaluate; remove or replace a # sign")
 
 
 def processes_of(event: Mapping[str, Any], lookups: Lookups) -> tuple[Process, ...]:

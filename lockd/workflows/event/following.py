@@ -23,6 +23,7 @@ from lockd.workflows.event.service import RESET_FAILED, UNFINISHED, Events
 from lockd.workflows.event.starting import hive_of
 from lockd.workflows.event.values import KIND, Rejected, State, lock_of, name_of
 from lockd.workflows.jobs import OtherJob
+from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, Step, Workflow
 
 AT_ONCE: Final = 1000  # jobs in a service or worker: nearly all of them wait for eHive, or for others
@@ -112,7 +113,7 @@ def _run_command(process: Process, run: Run) -> None:
     if ended.status:
         said = (ended.stderr.strip() or ended.stdout.strip()).rpartition("\n")[2]
         how = f"signal {-ended.status}" if ended.status < 0 else f"exit status {ended.status}"
-        raise Failed(f"{process.name} ended with {how}{': ' if said else ''}{said[:1000]}")
+        raise Failed(f"{process.name} ended with {how}{': ' if said else ''}{hidden(said)[:1000]}")
 
 
 def _run_in_ehive(events: Events, run: Run) -> ehive.Seen:

@@ -132,6 +132,13 @@ def test_a_job_says_how_far_it_is(hive):
     assert ehive.look(hive.address, root).message == "chromosome 2"
 
 
+def test_a_password_at_the_length_limit_of_a_message_stays_hidden(hive):
+    root = hive.job("dump_dna", "RUN")
+    message = f"{'x' * 980} mysql://ada:S3cret-pa55@db/x"
+    hive.say("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
+    assert "S3cret" not in ehive.look(hive.address, root).message
+
+
 def test_one_job_is_deleted_and_nothing_else(either_hive):
     root = either_hive.job("dump_dna", "DONE")
     factory = either_hive.job("dump_dna", "DONE", led_by=root)

@@ -208,6 +208,7 @@ def test_passwords_are_not_shown(events):
         ({"note": "#e\u0301#"}, "event.note"),
         ({"#expr(1)expr#": 1}, "event.#expr(1)expr#"),
         ({"a": "#expr(", "b": "6*7)expr#"}, "event.a"),
+        ({"uri": "mysql://ada:a#S3cret#b@db/x"}, "event.uri"),
         ({"genome": "#genome#"}, "event.genome"),
     ],
 )
@@ -215,6 +216,7 @@ def test_text_that_ehive_would_evaluate_is_refused_unless_only_commands_get_it(e
     with pytest.raises(event.Rejected, match="eHive would evaluate") as refusal:
         events.submit(EVENT | fields)
     assert (refusal.value.field, hive.jobs()) == (field, {})
+    assert "S3cret" not in str(refusal.value)
     assert events.submit(EVENT | fields | {"type": "listed"})
 
 

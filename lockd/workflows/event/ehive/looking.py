@@ -24,9 +24,11 @@ from lockd.workflows.event.ehive.tables import (
     result,
 )
 from lockd.workflows.event.ehive.tree import Status
+from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed
 
 MESSAGE_MAX: Final = 1000  # characters of what a job said
+_MESSAGE_READ_MAX: Final = 64 * 1024
 _FAILURES_TOLD: Final = 3
 
 
@@ -130,7 +132,8 @@ def _last(
     connection: Connection, message: ColumnElement[str], order: ColumnElement[int], where: ColumnElement[bool]
 ) -> str:
     found = connection.scalar(select(undecoded(connection, message)).where(where).order_by(order.desc()).limit(1))
-    return decode(found).replace("\0", "").strip()[:MESSAGE_MAX]
+    # Passwords are hidden first, because one that has been cut short is no longer recognized.
+    return str(hidden(decode(found).replace("\0", "").strip()[:_MESSAGE_READ_MAX]))[:MESSAGE_MAX]
 
 
 def _input(connection: Connection, stored: str) -> Any:
