@@ -1,6 +1,5 @@
 """What both drivers know of gRPC: how channels are set up and replaced, and what became of a call that failed."""
 
-import ipaddress
 import os
 from collections import deque
 from collections.abc import Callable
@@ -13,6 +12,7 @@ import grpc as grpc  # reads that when it is loaded; others take it from here
 from lockd_client.attempts import RECONNECT, Failure
 from lockd_client.clock import now
 from lockd_client.credentials import Credentials, Pem
+from lockd_client.endpoints import has_name
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 LOOK_UP_S = 1.0  # between two look-ups of the name of a node that cannot be reached
@@ -151,7 +151,7 @@ class Way:
         30 s, and may wait for two minutes after it found none. Another channel looks the name up again.
         """
         is_unreachable = failure.code == "UNAVAILABLE" and not failure.sent
-        return is_unreachable and now() - self.made >= LOOK_UP_S and _has_name(self.endpoint)
+        return is_unreachable and now() - self.made >= LOOK_UP_S and has_name(self.endpoint)
 
 
 class Channels:
@@ -229,15 +229,6 @@ class Channels:
         self._ways.clear()
         self._retired.clear()
         return [way.channel for way in every]
-
-
-def _has_name(endpoint: str) -> bool:
-    """Whether its host is a name, and not an address."""
-    try:
-        ipaddress.ip_address(endpoint.rpartition(":")[0].strip("[]"))
-    except ValueError:
-        return True
-    return False
 
 
 def make(api: Any, endpoint: str, pem: Pem | None) -> Any:

@@ -61,6 +61,15 @@ def is_loopback(endpoint: str) -> bool:
         return False
 
 
+def has_name(endpoint: str) -> bool:
+    """Return whether the endpoint's host is a name, which has to be resolved, rather than an IP address."""
+    try:
+        ipaddress.ip_address(endpoint.rpartition(":")[0].strip("[]"))
+    except ValueError:
+        return True
+    return False
+
+
 def choose_endpoints(
     host: str | None,
     port: int | None,

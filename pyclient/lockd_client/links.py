@@ -17,6 +17,7 @@ from typing import Any
 from lockd_client import methods
 from lockd_client.attempts import ATTEMPT_S, CODES, RECONNECT, Failure, Route
 from lockd_client.credentials import LOOK_S, Credentials
+from lockd_client.endpoints import has_name
 from lockd_client.methods import Method
 from lockd_client.operations import Operation
 from lockd_client.outlook import Outlook
@@ -25,6 +26,7 @@ from lockd_client.proto import lockd_pb2
 CONNECT_S = 2.0  # what a host that is off costs of the timeout
 PING_S = 1.0  # a link on which calls wait in a queue, silent for so long, is asked whether it lives
 REFRESH_PAUSE_S = 5.0  # after a link with newer credentials failed, while the one with older ones goes on
+WARM_UP_PAUSE_S = 30.0  # at least this long passes before all endpoints are warmed up again
 LEADERLESS_MAX = 2  # answers in a row that name no leader, after which another node is asked
 
 
@@ -139,6 +141,7 @@ class Links:
         self._back_to = ""  # the endpoint of the next link, where it is not its turn
         self._look_at = 0.0
         self._refresh_at = 0.0
+        self._warm_up_at = 0.0
 
     @property
     def ready(self) -> Link | None:
@@ -223,7 +226,23 @@ class Links:
                 self.route.unfit(link.endpoint, time)
         elif link is self.current:
             self.route.failed(link.endpoint, time, failure.patience)
+            if failure.is_silence and link.state is LinkState.OPENING and has_name(link.endpoint):
+                self._warm_up(time, but=(link.endpoint, self.route.endpoint))
         return self.drop(link)
+
+    def _warm_up(self, time: float, but: tuple[str, ...]) -> None:
+        """Start connecting to the other endpoints, with Status calls whose answers are ignored.
+
+        A link may have timed out because DNS is slow. Then each endpoint in turn would time out in its own lookup, and
+        five of them would use up the default timeout. This lets the lookups run in parallel.
+        """
+        if time < self._warm_up_at:
+            return
+        self._warm_up_at = time + WARM_UP_PAUSE_S
+        for endpoint in self.route.endpoints:
+            if endpoint not in but and has_name(endpoint):
+                request = lockd_pb2.StatusRequest()
+                self.actions.append(Ask(next(self.keys), endpoint, methods.STATUS, request, CONNECT_S))
 
     def come_back(self, link: Link, time: float) -> None:
         """Has the next link go to the same node, if this is the link that takes new calls."""

@@ -1,0 +1,29 @@
+"""A client whose first connection times out resolves the names of the other endpoints in parallel."""
+
+from lockd_client.attempts import Failure
+from lockd_client.links import CONNECT_S, Ask
+from tests.client.test_engine import Bench
+
+
+def time_out(bench: Bench) -> list[Ask]:
+    """Let the current link time out, and return the unary calls that this causes."""
+    bench.engine.take_actions()
+    bench.pass_time(CONNECT_S)
+    return [action for action in bench.engine.take_actions() if isinstance(action, Ask)]
+
+
+def test_the_other_names_are_looked_up_once_and_their_failures_are_ignored() -> None:
+    bench = Bench("a:1", "b:1", "c:1", "127.0.0.1:1", "d:1")
+    operation = bench.lock()
+    asks = time_out(bench)
+    assert [ask.endpoint for ask in asks] == ["c:1", "d:1"]
+    for ask in asks:
+        bench.engine.returned(ask.key, Failure(endpoint=ask.endpoint, code="DEADLINE_EXCEEDED"), bench.time)
+    assert (bench.link.endpoint, operation.result) == ("b:1", None)
+    assert time_out(bench) == []
+
+
+def test_a_silent_ip_address_says_nothing_about_dns() -> None:
+    bench = Bench("127.0.0.1:1", "b:1", "c:1")
+    bench.lock()
+    assert time_out(bench) == []
