@@ -25,7 +25,8 @@ _DEFINER = re.compile(rf"DEFINER={_ACCOUNT_PART}(?:@{_ACCOUNT_PART})?")
 _BEFORE_SECURITY = re.compile(r"\n(?:    (?:NO SQL|READS SQL DATA|MODIFIES SQL DATA|DETERMINISTIC)\n)*")
 _LISTS = (  # In the order of creation: views may call routines, and the order of triggers is the order of their firing.
     (
-        "SELECT ROUTINE_TYPE, ROUTINE_NAME, DEFINER, SECURITY_TYPE, ROUTINE_DEFINITION FROM information_schema.ROUTINES"
+        "SELECT ROUTINE_TYPE, ROUTINE_NAME, DEFINER, SECURITY_TYPE,"
+        " CONCAT_WS(' ', ROUTINE_COMMENT, ROUTINE_DEFINITION) FROM information_schema.ROUTINES"
         " WHERE ROUTINE_SCHEMA = %s ORDER BY CONCAT(ROUTINE_TYPE), ROUTINE_NAME"
     ),
     (
@@ -39,7 +40,7 @@ _LISTS = (  # In the order of creation: views may call routines, and the order o
     ),
     (
         "SELECT 'EVENT', EVENT_NAME, DEFINER, 'DEFINER',"
-        " CONCAT_WS(' ', INTERVAL_VALUE, INTERVAL_FIELD, EXECUTE_AT, STARTS, ENDS, EVENT_DEFINITION)"
+        " CONCAT_WS(' ', INTERVAL_VALUE, INTERVAL_FIELD, EXECUTE_AT, STARTS, ENDS, EVENT_COMMENT, EVENT_DEFINITION)"
         " FROM information_schema.EVENTS WHERE EVENT_SCHEMA = %s ORDER BY EVENT_NAME"
     ),
 )
@@ -142,8 +143,9 @@ def object_differences(
     for name in sorted(old.keys() ^ new.keys()):
         yield f"{name} is missing" if name in old else f"{name} is not in the source"
     for name in sorted(old.keys() & new.keys()):
-        if _compared(old[name], same_version) != _compared(new[name], same_version):
-            yield f"{name} has a different definition"
+        before, after = _compared(old[name], same_version), _compared(new[name], same_version)
+        if aspects := [aspect for aspect in before if before[aspect] != after[aspect]]:
+            yield f"{name} has a different {' and '.join(aspects)}"
 
 
 def portable_mode(sql_mode: str, is_mariadb: bool) -> str:
@@ -225,11 +227,16 @@ def _set_collation(ask: Ask, collation: str) -> None:
         ask(f"ALTER DATABASE COLLATE {quoted(collation)}")
 
 
-def _compared(item: StoredObject, same_version: bool) -> tuple[object, ...]:
+def _compared(item: StoredObject, same_version: bool) -> dict[str, object]:
     """Returns what must be equal in an object and its copy.
 
     A server rewrites a view each time it is created, adding parentheses and character set introducers.
     """
     words = [token.text for token in item.tokens if token.key not in ("(", ")") and not token.key.startswith("_")]
-    settings = (portable_mode(item.sql_mode, is_mariadb=False), portable_name(item.collation), item.time_zone)
-    return item.definer, item.security, item.body, settings, words if same_version else None
+    return {
+        "definer": (item.definer, item.security),
+        "definition": (item.body, words if same_version else None),
+        "sql_mode": portable_mode(item.sql_mode, is_mariadb=False),
+        "collation": portable_name(item.collation),
+        "time zone": item.time_zone,
+    }

@@ -215,23 +215,29 @@ def _complete(ask: Ask, target: Address, database: str, part: str) -> None:
     noted = _noted(ask, database)
     if "pending" not in noted:
         return
-    _install(ask, target, noted[part])
+    objects = _install(ask, target, noted[part])
+    if part == "after" and objects:
+        _check_objects(target, objects)
     _remove_note(ask, database, "pending")
 
 
-def _install(ask: Ask, target: Address, note: bytes) -> None:
-    """Replaces the target's objects with those of a note, and checks the result."""
+def _install(ask: Ask, target: Address, note: bytes) -> list[StoredObject]:
+    """Replaces the target's objects with those of a note, and returns them if the note lists them."""
     drop_objects(ask, target.name)
     if not note.startswith(b"{"):  # Up to version 0.4.5, the note was an SQL script.
         mysql_tools.run(target, note)
-        return
+        return []
     content = json.loads(note)
     objects = [StoredObject(**fields) for fields in content["objects"]]
     create_objects(target, content["collation"], objects)
-    with copy_session(target) as reader:
-        found = read_objects(reader, target.name)
-    # An event may have run and removed itself by now.
-    expected, found = ([item for item in items if item.kind != "EVENT"] for items in (objects, found))
+    return objects
+
+
+def _check_objects(target: Address, expected: Sequence[StoredObject]) -> None:
+    """Compares the target's objects with the expected ones, except for events, which may have run and expired."""
+    with copy_session(target) as ask:
+        found = read_objects(ask, target.name)
+    expected, found = ([item for item in items if item.kind != "EVENT"] for items in (expected, found))
     if differences := list(object_differences(expected, found, same_version=False)):
         raise Failed(f"{target}: {listed(differences)}")
 

@@ -12,6 +12,7 @@ from lockd.workflows.databases.connections import exists, quoted
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.mysql_definers import SET_DEFINER, Adoption, adopt, known_accounts
 from lockd.workflows.databases.mysql_grants import Grants
+from lockd.workflows.databases.mysql_literals import doubtful_columns
 from lockd.workflows.databases.mysql_objects import StoredObject, portable_mode
 from lockd.workflows.databases.mysql_schema import Schema, read_schema
 from lockd.workflows.databases.mysql_session import Ask, asking, copy_session, names, version_of
@@ -59,6 +60,8 @@ def inspect(source: Address, target: Address, side: Address, definer: str, needs
         grants = Grants(ask)
         problems = list(_source_problems(source, schema, grants))
         warnings = list(_omissions(ask, source, schema, grants))
+    if not schema.version.is_mariadb:
+        warnings += _doubtful_labels(schema)
     if needs_client:
         problems += _client_problems(source)
     with copy_session(target.place) as ask:
@@ -139,6 +142,15 @@ def _omissions(ask: Ask, source: Address, schema: Schema, grants: Grants) -> Ite
             f"Not copied, because the source's user may not read them: {listed(left_out)}."
             f" To copy them, run {'; '.join(advice)}"
         )
+
+
+def _doubtful_labels(schema: Schema) -> Iterator[str]:
+    for table in schema.tables.values():
+        for column in doubtful_columns(table.statement, [column.collation for column in table.columns]):
+            yield (
+                f"A label of {table.name}.{column} contains a question mark, which MySQL also prints for characters"
+                " such as emoji. Labels that no row uses are copied as printed"
+            )
 
 
 def _client_problems(source: Address) -> Iterator[str]:

@@ -8,8 +8,9 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql_session import Ask, names
-from lockd.workflows.databases.mysql_tokens import Token, tokens
+from lockd.workflows.databases.mysql_literals import exact_statement
+from lockd.workflows.databases.mysql_session import Ask, names, version_of
+from lockd.workflows.databases.mysql_tokens import Token, column_clauses, tokens
 
 MERGE_ENGINE = "mrg_myisam"
 LOCAL_ENGINES = frozenset({"innodb", "myisam", "aria", "memory", "csv", "archive", "blackhole", "rocksdb", "tokudb"})
@@ -44,7 +45,7 @@ class Table:
     size: int
     """The server's estimate of the data size in bytes."""
     statement: str
-    """The result of SHOW CREATE TABLE."""
+    """The CREATE TABLE statement."""
     columns: Sequence[Column]
     parts: Mapping[str, str]
     """A description of each column, index and constraint that reads the same on every server version."""
@@ -84,12 +85,14 @@ def read_tables(ask: Ask) -> dict[str, Table]:
         "ORDINAL_POSITION",
     )
     keys = _keys(ask)
+    is_mariadb = version_of(ask).is_mariadb
     tables = {}
     rows = _by_table(ask, "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_COMMENT", "TABLES", "TABLE_NAME")
     for name, [(kind, engine, collation, size, comment)] in rows.items():
         if kind in ("VIEW", "TEMPORARY"):
             continue
-        statement = ask(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
+        printed = ask(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
+        statement = exact_statement(ask, name, printed, [row[3] or "" for row in columns[name]], is_mariadb)
         engine, collation = (engine or "").lower(), portable_name(collation or "")
         words = tokens(statement)
         parts = {
@@ -98,7 +101,7 @@ def read_tables(ask: Ask) -> dict[str, Table]:
             **keys[name],
         }
         own = []
-        for position, (row, clause) in enumerate(zip(columns[name], _clauses(words), strict=False), 1):
+        for position, (row, clause) in enumerate(zip(columns[name], column_clauses(words), strict=False), 1):
             column, description = _column(row, clause)
             own.append(column)
             parts[f"column {column.name}"] = f"{description}, position {position}"
@@ -180,20 +183,6 @@ def _keys(ask: Ask) -> defaultdict[str, dict[str, str]]:
             if partition:
                 add(table, "the partitions", f"{partition} by {method}")
     return parts
-
-
-def _clauses(statement: Sequence[Token]) -> Iterator[list[Token]]:
-    """Splits the body of CREATE TABLE at its commas. The columns come first, in order."""
-    depth = 0
-    clause: list[Token] = []
-    for token in statement:
-        depth -= token.key == ")"
-        if (depth == 1 and token.key == ",") or (depth == 0 and token.key == ")"):
-            yield clause
-            clause = []
-        elif depth:
-            clause.append(token)
-        depth += token.key == "("
 
 
 def _column(row: tuple[Any, ...], clause: Sequence[Token]) -> tuple[Column, str]:

@@ -1,7 +1,7 @@
 """Splits MySQL statements into tokens, so that keywords can be told from the same text in strings and comments."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import NamedTuple
 
@@ -45,6 +45,20 @@ def without(statement: str, removed: Iterable[Token]) -> str:
     for token in sorted(removed, key=lambda token: -token.start):
         statement = statement[: token.start] + statement[token.end :]
     return statement
+
+
+def column_clauses(statement: Sequence[Token]) -> Iterator[list[Token]]:
+    """Splits the body of CREATE TABLE at its commas. The columns come first, in order."""
+    depth = 0
+    clause: list[Token] = []
+    for token in statement:
+        depth -= token.key == ")"
+        if (depth == 1 and token.key == ",") or (depth == 0 and token.key == ")"):
+            yield clause
+            clause = []
+        elif depth:
+            clause.append(token)
+        depth += token.key == "("
 
 
 @cache

@@ -104,6 +104,33 @@ def test_tables_and_objects_work_on_the_target(servers: list[Address], new_name:
     assert rows(target, "SELECT * FROM exon") == [(71,)]
 
 
+def test_defaults_that_the_server_prints_inexactly_are_kept(servers: list[Address], new_name) -> None:
+    source, target = (server.with_name(new_name()) for server in servers)
+    script = """CREATE TABLE t (a VARCHAR(9) NOT NULL DEFAULT '😀''?', b CHAR(1) DEFAULT '?',
+        c FLOAT NOT NULL DEFAULT -0.123456789, d FLOAT DEFAULT 1.2345678e30, e FLOAT DEFAULT 1.5);
+        CREATE TABLE empty_myisam (a FLOAT NOT NULL DEFAULT 0, b CHAR(1) NOT NULL DEFAULT '?') ENGINE=MyISAM;
+        CREATE TABLE filled LIKE empty_myisam; INSERT INTO filled () VALUES ();"""
+    create(source, script, PORTABLE)
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    for database in (source, target):
+        with asking(database) as ask:
+            ask("INSERT INTO t () VALUES ()")
+    assert dump(target) == dump(source)
+
+
+def test_labels_that_the_server_prints_inexactly_are_kept_or_reported(mariadb, mysql8, new_name) -> None:
+    script = "CREATE TABLE t (e ENUM('?', 'a😀'), s SET('b', '😀')); INSERT INTO t VALUES (2, 3);"
+    source, target = create(mariadb.with_name(new_name()), script, PORTABLE), mariadb.with_name(new_name())
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    assert rows(target, "SELECT * FROM t") == [("a😀", "b,😀")]
+    source = create(mysql8.with_name(new_name()), script, PORTABLE)
+    assert check_copy(source, target).warnings[0].startswith("A label of t.e contains a question mark")
+    with pytest.raises(CopyDiffers, match="different values in e, s"):
+        copy(source, target, TOKEN)
+
+
 def test_mysql_s_own_client_and_types(mysql8: Address, new_name: Callable[[], str], monkeypatch) -> None:
     monkeypatch.setenv("PATH", str(mysql_server.PROGRAM.parent))
     source, target = mysql8.with_name(new_name()), mysql8.with_name(new_name())
