@@ -64,7 +64,8 @@ class Copy:
 
         Objects cannot move between databases, so the real ones are created after the swap. This shows that it works.
         """
-        harmless = [item.disabled() for item in self.objects]
+        # A view's definer may have privileges on the target only, which would make the view unreadable here.
+        harmless = [item.as_invoker() if item.kind == "VIEW" else item.disabled() for item in self.objects]
         with copy_session(self.side) as ask:
             drop_objects(ask, self.side.name)
             create_objects(self.side, self.schema.collation, harmless)

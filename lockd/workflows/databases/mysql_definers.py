@@ -6,6 +6,7 @@ that code must gain neither the privileges of the service's user nor those of an
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 
 from lockd.workflows.databases.mysql_grants import Grants
 from lockd.workflows.databases.mysql_objects import StoredObject
@@ -16,18 +17,29 @@ SET_DEFINER = ("SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER")
 """Each of these privileges lets a user name another account as a definer. Which ones exist depends on the server."""
 
 
+_NEEDED_BY_DEFINER = {"VIEW": "SELECT", "TRIGGER": "TRIGGER", "EVENT": "EVENT"}
+
+
+class Origin(Enum):
+    """Where the objects that are to be created on the target come from."""
+
+    OTHER_SERVER = auto()
+    SAME_SERVER = auto()
+    TARGET = auto()
+
+
 def _words(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-_PRIVILEGED_WORDS = _words("DUMPFILE GLOBAL LOAD_FILE OUTFILE PASSWORD PERSIST PERSIST_ONLY ROLE")
+_PRIVILEGED_WORDS = _words("DUMPFILE GLOBAL LOAD_FILE OUTFILE PASSWORD PERSIST PERSIST_ONLY ROLE SQL_LOG_BIN")
 _PRIVILEGED_STATEMENTS = _words(
     "ALTER BACKUP BINLOG CACHE CHANGE CLONE CREATE DESCRIBE DROP EXECUTE EXPLAIN FLUSH GRANT GROUP_REPLICATION IMPORT"
     " INSTALL KILL LOAD LOCK PREPARE PURGE RENAME REPLICA REPLICAS RESET RESTART REVOKE SHOW SHUTDOWN SLAVE SLAVES"
     " UNINSTALL XA"
 )
 # After one of the first words, a.b is a column. After one of the second, it may be a table in the database a.
-_BEFORE_COLUMNS = _words("BY HAVING SELECT SET VALUES WHERE")
+_BEFORE_COLUMNS = _words("BY HAVING SELECT SET WHERE")
 _BEFORE_TABLES = _words(
     "; CALL DELETE DO ELSE FOR FROM INSERT INTO JOIN LASTVAL NEXTVAL REPLACE SETVAL STRAIGHT_JOIN TABLE THEN TRUNCATE"
     " UPDATE USING"
@@ -47,17 +59,21 @@ class Adoption:
 
 
 def adopt(
-    ask: Ask, grants: Grants, objects: Sequence[StoredObject], database: str, same_server: bool, definer: str = ""
+    ask: Ask, grants: Grants, objects: Sequence[StoredObject], database: str, origin: Origin, definer: str = ""
 ) -> Adoption:
     """Prepares objects for creation in `database`, on the server that `ask` is connected to.
 
-    An object that stays on its server keeps its definer if possible, since it gains nothing that way. Any other object
+    An object that stays on its server keeps its definer if it works that way, since it gains nothing. Any other object
     gets the account `definer`, if the operator has named one. Otherwise it gets the connected user, without its
     privileges: a view or routine runs as its invoker, and a trigger or event must be confined to its own database.
     """
-    kept = {grants.account} if same_server else set()
-    if same_server and grants.has_global(*SET_DEFINER):
+    kept = {grants.account} if origin is not Origin.OTHER_SERVER else set()
+    if kept and grants.has_global(*SET_DEFINER):
         kept |= known_accounts(ask)
+    if origin is Origin.SAME_SERVER:
+        for account in {item.definer for item in objects} & kept - {grants.account}:
+            if Grants(ask, account).missing(database, definer_privileges(objects, account)):
+                kept.remove(account)
     others = {name.lower() for name in names(ask, "SHOW DATABASES") if name != database}
     escapes = _escapes(objects, database, others)
     result = Adoption()
@@ -78,6 +94,12 @@ def adopt(
         elif adopted.definer != item.definer:
             result.changes.append(f"{item} gets the definer {adopted.definer}")
     return result
+
+
+def definer_privileges(objects: Sequence[StoredObject], account: str) -> list[str]:
+    """Returns the privileges that an account needs on a database so that the objects which it defines can run."""
+    kinds = {item.kind for item in objects if item.definer == account and item.security == "DEFINER"}
+    return sorted({_NEEDED_BY_DEFINER.get(kind, "EXECUTE") for kind in kinds})
 
 
 def known_accounts(ask: Ask) -> set[str]:
@@ -121,7 +143,7 @@ def escape_of(item: StoredObject, database: str, others: Collection[str]) -> str
             return f"it contains {token.text[:20]}, which cannot be analysed"
         if key in _PRIVILEGED_WORDS or (starts_statement and key in _PRIVILEGED_STATEMENTS):
             return f"it uses {key}"
-        if token.text.upper().startswith(("@@GLOBAL", "@@PERSIST")):
+        if token.text.startswith("@@") and _PRIVILEGED_WORDS & set(token.text[2:].upper().split(".")):
             return f"it uses {token.text}"
         if token.name and after.key == "." and token.name != database:
             following = words[index + 3].key
@@ -136,6 +158,8 @@ def escape_of(item: StoredObject, database: str, others: Collection[str]) -> str
             in_expression.pop()
         elif key in _BEFORE_TABLES and not (key == "REPLACE" and after.key == "("):
             in_expression[-1] = False
-        elif key in _BEFORE_COLUMNS and words[index - 2].key != "FOR":  # USE INDEX FOR ORDER BY is part of FROM.
-            in_expression[-1] = True
+        elif key in _BEFORE_COLUMNS:
+            is_index_hint = words[index - 2].key == "FOR"  # USE INDEX FOR ORDER BY is followed by more tables.
+            is_type = key == "SET" and (after.key == "(" or before.key in ("CHAR", "CHARACTER"))
+            in_expression[-1] |= not (is_index_hint or is_type)
     return ""

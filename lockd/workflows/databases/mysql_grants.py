@@ -1,4 +1,4 @@
-"""Finds out which privileges the current user has on a MySQL or MariaDB server."""
+"""Finds out which privileges an account has on a MySQL or MariaDB server."""
 
 import re
 from collections.abc import Iterable
@@ -10,14 +10,18 @@ _ALL = "ALL PRIVILEGES"
 
 
 class Grants:
-    """The global and database-level privileges of the current user, including those of its active roles."""
+    """The global and database-level privileges of an account, by default the current one with its active roles.
 
-    def __init__(self, ask: Ask) -> None:
-        self.account = names(ask, "SELECT CURRENT_USER()")[0]
+    Reading those of another account needs SELECT on the database mysql.
+    """
+
+    def __init__(self, ask: Ask, account: str = "") -> None:
+        self.account = account or names(ask, "SELECT CURRENT_USER()")[0]
+        lines = names(ask, "SHOW GRANTS FOR %s@%s", *account.rsplit("@", 1)) if account else names(ask, "SHOW GRANTS")
         self._global: set[str] = set()
         self._granted: list[tuple[re.Pattern[str], set[str]]] = []
         self._revoked: dict[str, set[str]] = {}
-        for line in names(ask, "SHOW GRANTS"):
+        for line in lines:
             if found := _GRANT.match(line):
                 verb, privileges, database = found[1], {word.strip() for word in found[2].split(",")}, found[3]
                 if database is None:

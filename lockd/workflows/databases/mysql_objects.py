@@ -143,6 +143,9 @@ def object_differences(
     for name in sorted(old.keys() ^ new.keys()):
         yield f"{name} is missing" if name in old else f"{name} is not in the source"
     for name in sorted(old.keys() & new.keys()):
+        if new[name].is_broken:
+            yield f"{name} does not work, perhaps because its definer {new[name].definer} may not read its tables"
+            continue
         before, after = _compared(old[name], same_version), _compared(new[name], same_version)
         if aspects := [aspect for aspect in before if before[aspect] != after[aspect]]:
             yield f"{name} has a different {' and '.join(aspects)}"

@@ -29,7 +29,7 @@ from lockd.workflows.databases import mysql_tools
 from lockd.workflows.databases.address import MYSQL_NAME_MAX, Address
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.fingerprint import listed
-from lockd.workflows.databases.mysql_definers import Adoption, adopt
+from lockd.workflows.databases.mysql_definers import Adoption, Origin, adopt
 from lockd.workflows.databases.mysql_grants import Grants
 from lockd.workflows.databases.mysql_objects import (
     StoredObject,
@@ -142,7 +142,7 @@ def former_objects(target: Address) -> Adoption:
     """Returns the objects of an existing database as restore() would create them again. Broken views are left out."""
     with copy_session(target) as ask:
         objects = [item for item in read_objects(ask, target.name) if not item.is_broken]
-        result = adopt(ask, Grants(ask), [item for item in objects if item.statement], target.name, same_server=True)
+        result = adopt(ask, Grants(ask), [item for item in objects if item.statement], target.name, Origin.TARGET)
     result.problems += [f"its user may not read {item}" for item in objects if not item.statement]
     result.problems = [
         f"the target could not be restored after a failure, because {problem}: drop that object first"

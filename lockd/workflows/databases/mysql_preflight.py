@@ -10,7 +10,14 @@ from lockd.workflows.databases import mysql_places, mysql_tools
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists, quoted
 from lockd.workflows.databases.fingerprint import listed
-from lockd.workflows.databases.mysql_definers import SET_DEFINER, Adoption, adopt, known_accounts
+from lockd.workflows.databases.mysql_definers import (
+    SET_DEFINER,
+    Adoption,
+    Origin,
+    adopt,
+    definer_privileges,
+    known_accounts,
+)
 from lockd.workflows.databases.mysql_grants import Grants
 from lockd.workflows.databases.mysql_literals import doubtful_columns
 from lockd.workflows.databases.mysql_objects import StoredObject, portable_mode
@@ -66,8 +73,8 @@ def inspect(source: Address, target: Address, side: Address, definer: str, needs
         problems += _client_problems(source)
     with copy_session(target.place) as ask:
         grants = Grants(ask)
-        same_server = source.place.resource == target.place.resource
-        adoption = adopt(ask, grants, readable, target.name, same_server, definer)
+        origin = Origin.SAME_SERVER if source.place.resource == target.place.resource else Origin.OTHER_SERVER
+        adoption = adopt(ask, grants, readable, target.name, origin, definer)
         former = Adoption()
         if not grants.missing(target.name, ["SELECT"]) and exists(target):
             former = mysql_places.former_objects(target)
@@ -75,7 +82,7 @@ def inspect(source: Address, target: Address, side: Address, definer: str, needs
         created = [*adoption.objects, *former.objects]
         variables = {name: str(value) for name, value in ask("SHOW VARIABLES WHERE Variable_name IN %s", _VARIABLES)}
         problems += _missing_privileges(grants, target, side, created)
-        problems += _definer_problems(ask, grants, definer if readable else "")
+        problems += _definer_problems(ask, grants, target, adoption.objects, definer)
         problems += [f"{problem}; remove it, or set copy_definer" for problem in adoption.problems]
         problems += former.problems
         problems += _unsupported(ask, schema, adoption.objects, variables)
@@ -83,6 +90,8 @@ def inspect(source: Address, target: Address, side: Address, definer: str, needs
         problems += _incoming_foreign_keys(ask, target)
     if adoption.changes:
         warnings.append(f"On the target, {listed(adoption.changes)}")
+    if former.changes:
+        warnings.append(f"If the target has to be restored, its {listed(former.changes)}")
     return Inspection(schema, adoption.objects, problems, warnings)
 
 
@@ -124,24 +133,27 @@ def _omissions(ask: Ask, source: Address, schema: Schema, grants: Grants) -> Ite
     if "VIEW" in kinds:
         needed.append("SHOW VIEW")
     advice = [grants.statement(needed, f"{quoted(source.name)}.*")] if needed else []
-    has_proc_table = schema.version.is_mariadb or schema.version.series < (8, 0)
     listing = ("EXECUTE", *_ROUTINE_PRIVILEGES)
-    lists_routines = len(grants.missing(source.name, listing)) < len(listing) or (
-        _succeeds(ask, "SELECT 1 FROM mysql.proc LIMIT 0")
-        if has_proc_table
-        else grants.has_global("SELECT", "SHOW_ROUTINE")
-    )
+    grant = _grant_to_read_routines(ask, grants)
+    lists_routines = not grant or len(grants.missing(source.name, listing)) < len(listing)
     if not lists_routines:
         hidden.append("routines")
-    if not lists_routines or kinds - set(_OBJECT_PRIVILEGES):
-        privilege, on = ("SELECT", "mysql.proc") if has_proc_table else ("SHOW_ROUTINE", "*.*")
-        advice.append(grants.statement([privilege], on))
+    if grant and (not lists_routines or kinds - set(_OBJECT_PRIVILEGES)):
+        advice.append(grant)
     left_out = [*map(str, unreadable), *([f"any {', '.join(hidden)}"] if hidden else [])]
     if left_out:
         yield (
             f"Not copied, because the source's user may not read them: {listed(left_out)}."
             f" To copy them, run {'; '.join(advice)}"
         )
+
+
+def _grant_to_read_routines(ask: Ask, grants: Grants) -> str:
+    """Returns the statement that lets the user read routines that others define, or "" if it already can."""
+    version = version_of(ask)
+    if version.is_mariadb or version.series < (8, 0):
+        return "" if _succeeds(ask, "SELECT 1 FROM mysql.proc LIMIT 0") else grants.statement(["SELECT"], "mysql.proc")
+    return "" if grants.has_global("SELECT", "SHOW_ROUTINE") else grants.statement(["SHOW_ROUTINE"], "*.*")
 
 
 def _doubtful_labels(schema: Schema) -> Iterator[str]:
@@ -179,15 +191,24 @@ def _missing_privileges(
             yield f"the target's user lacks privileges: run {grant} on {target.place}"
 
 
-def _definer_problems(ask: Ask, grants: Grants, definer: str) -> Iterator[str]:
-    if definer in ("", grants.account):
+def _definer_problems(
+    ask: Ask, grants: Grants, target: Address, objects: Sequence[StoredObject], definer: str
+) -> Iterator[str]:
+    foreign = [item for item in objects if item.definer != grants.account]
+    if any(item.kind not in _OBJECT_PRIVILEGES for item in foreign) and (grant := _grant_to_read_routines(ask, grants)):
+        yield f"the target's user may not read back the routines of other definers: run {grant}"
+    if not any(item.definer == definer for item in foreign):
         return
     if not grants.has_global(*SET_DEFINER):
         version = version_of(ask)
         needed = "SET USER" if version.is_mariadb else "SET_ANY_DEFINER" if version.series >= (8, 2) else "SET_USER_ID"
         yield f"the target's user may not create objects for copy_definer: run {grants.statement([needed], '*.*')}"
-    if not grants.missing("mysql", ["SELECT"]) and definer not in known_accounts(ask):
+    if grants.missing("mysql", ["SELECT"]):
+        return  # The user cannot look at other accounts.
+    if definer not in known_accounts(ask):
         yield f"the account {definer}, which copy_definer names, does not exist on the target server"
+    elif missing := (account := Grants(ask, definer)).missing(target.name, definer_privileges(objects, definer)):
+        yield f"copy_definer lacks privileges: run {account.statement(missing, f'{quoted(target.name)}.*')}"
 
 
 def _unsupported(

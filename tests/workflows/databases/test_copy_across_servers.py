@@ -174,6 +174,25 @@ def test_a_value_that_the_target_would_alter_is_refused(mariadb, mysql8, new_nam
         copy(source, mariadb.with_name(new_name()), TOKEN)
 
 
+def test_users_with_passwords_and_the_documented_privileges(mysql8: Address, new_name) -> None:
+    source, target = create(mysql8.with_name(new_name()), COMMON, PORTABLE), mysql8.with_name(new_name())
+    with asking(mysql8) as ask:
+        ask("CREATE USER ro@localhost IDENTIFIED BY 'a\\nb#', rw@localhost IDENTIFIED BY 'c'")
+        ask(f"GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON {source.name}.* TO ro@localhost")
+        ask("GRANT SHOW_ROUTINE ON *.* TO ro@localhost")
+        ask(f"GRANT ALL ON `{target.name}%`.* TO rw@localhost")
+        ask("SET GLOBAL log_bin_trust_function_creators = 1")
+        try:
+            source, target = changed(source, user="ro", password="a\nb#"), changed(target, user="rw", password="c")
+            [warning] = check_copy(source, target).warnings
+            assert warning.startswith("On the target, ")
+            copy(source, target, TOKEN)
+            replace(target, TOKEN)
+        finally:
+            ask("SET GLOBAL log_bin_trust_function_creators = 0")
+    assert rows(target, "SELECT * FROM sizes") == [(20, "aé")]
+
+
 def test_binary_log_restrictions_are_found_before_the_copy(mariadb, mysql8, new_name) -> None:
     script = """
         CREATE TABLE t (id INT);

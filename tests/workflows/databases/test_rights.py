@@ -146,6 +146,7 @@ def test_triggers_and_events_must_stay_in_their_database_or_have_a_definer(sourc
     script = f"""
         CREATE PROCEDURE wipe() DELETE FROM {payroll}.pay;
         CREATE PROCEDURE tidy() CALL wipe();
+        CREATE VIEW genes AS SELECT * FROM gene;
         CREATE TRIGGER indirect AFTER INSERT ON gene FOR EACH ROW CALL tidy();
         CREATE TRIGGER {source.name}.own BEFORE UPDATE ON {source.name}.gene FOR EACH ROW SET NEW.gene_id = 7;
         CREATE EVENT direct ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM {payroll}.pay;
@@ -156,13 +157,29 @@ def test_triggers_and_events_must_stay_in_their_database_or_have_a_definer(sourc
     assert f"it refers to {payroll}.pay, which may be in another database; remove it, or set copy_definer" in direct
     [unknown] = check_copy(elsewhere(source), target, CopyOptions(definer="nobody@localhost")).problems
     assert "nobody@localhost, which copy_definer names, does not exist" in unknown
+    user(target, "confined")
+    [lacking] = check_copy(elsewhere(source), target, CopyOptions(definer="confined@127.0.0.1")).problems
+    assert f"GRANT EVENT, EXECUTE, SELECT, TRIGGER ON `{target.name}`.* TO 'confined'@" in lacking
     user(target, "confined", f"ALL ON {target.name}.*")
     hand_over(elsewhere(source), target, "confined@127.0.0.1")
     with asking(target) as ask:
         ask("UPDATE gene SET gene_id = 2")
-        assert names(ask, "SELECT gene_id FROM gene") == ["7"]
+        assert names(ask, "SELECT gene_id FROM genes") == ["7"]
     with pytest.raises(Failed, match="DELETE command denied"):
         rows(target, "INSERT INTO gene VALUES (3)")
+
+
+def test_a_definer_on_the_same_server_is_kept_if_it_may_use_the_target(source: Address, target: Address) -> None:
+    create(source, TABLES)
+    user(source, "either", f"SELECT ON {source.name}.*", f"SELECT ON {target.name}.*")
+    user(source, "one", f"SELECT ON {source.name}.*")
+    with asking(source) as ask:
+        for name in ("either", "one"):
+            ask(f"CREATE DEFINER = '{name}'@'127.0.0.1' VIEW of_{name} AS SELECT * FROM gene")
+    hand_over(source, target)
+    assert rows(target, "SELECT * FROM of_either, of_one") == [(1, 1)]
+    query = "SELECT DEFINER, SECURITY_TYPE FROM information_schema.VIEWS WHERE TABLE_SCHEMA = DATABASE() ORDER BY 1"
+    assert rows(target, query) == [("ada@127.0.0.1", "INVOKER"), ("either@127.0.0.1", "DEFINER")]
 
 
 def trigger(body: str, sql_mode: str = "") -> StoredObject:
@@ -196,6 +213,8 @@ def test_code_that_stays_in_its_database_is_accepted(body: str) -> None:
         ("SET @a = (SELECT 1 FROM (SELECT 1) a, other.t)", ""),
         ("SET @a = NEXT VALUE FOR other.s > 1", ""),
         ("SET @a = (SELECT payroll.a FROM gene payroll)", ""),
+        ("SET @a = (SELECT 1 FROM a JOIN b ON VALUES(c), other.t)", ""),
+        ("SET @@session.sql_log_bin = 0", ""),
         ("SET @a = LOAD_FILE('/x')", ""),
         ("SET @@global.read_only = 1", ""),
         ("SELECT 1 INTO OUTFILE '/x'", ""),
