@@ -26,8 +26,20 @@ _QUIETER = {"asyncio": logging.INFO, "grpc": logging.INFO, "httpx": logging.WARN
 """Loggers that would fill the log at level debug, with the lowest level that they get."""
 
 
-def configure(level: Level = "info", format: Format = "auto", stream: TextIO | None = None) -> None:
-    """Sets up logging, in place of what was set up before. stream: where the log goes; by default stderr."""
+def configure(
+    level: Level = "info",
+    format: Format = "auto",
+    stream: TextIO | None = None,
+    *,
+    redact: Callable[[EventDict], EventDict] | None = None,
+) -> None:
+    """Sets up logging, replacing any earlier setup. The log goes to `stream`, or to stderr by default.
+
+    `redact` removes secrets from the fields of every log line, including tracebacks and the lines of libraries.
+    """
+    redaction: list[Processor] = []
+    if redact is not None:
+        redaction = [structlog.processors.format_exc_info, lambda _logger, _method, event: redact(event)]
     stream = sys.stderr if stream is None else stream
     shared: list[Processor] = [
         structlog.contextvars.merge_contextvars,
@@ -39,7 +51,11 @@ def configure(level: Level = "info", format: Format = "auto", stream: TextIO | N
     ]
     formatter = structlog.stdlib.ProcessorFormatter(
         foreign_pre_chain=[*shared, structlog.stdlib.ExtraAdder()],
-        processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *_rendering(format, stream)],
+        processors=[
+            structlog.stdlib.ProcessorFormatter.remove_processors_meta,
+            *redaction,
+            *_rendering(format, stream),
+        ],
     )
     handler = logging.StreamHandler(stream)
     handler.setFormatter(formatter)

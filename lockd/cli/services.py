@@ -18,6 +18,7 @@ from lockd.cli.connect import Command
 from lockd.cli.health import plainly
 from lockd.cli.text import shell_word
 from lockd.escape import escaped
+from lockd.workflows.passwords import has_password
 
 TRY_AGAIN_S = 0.5
 """Before a service is asked again that did not answer."""
@@ -200,6 +201,8 @@ class Connection:
             case "PERMISSION_DENIED":
                 remedy = "use the token of one that may (LOCKD_TOKEN, --token-file)"
                 exits.fail(f"refused, and nothing was changed: {said}; {remedy}", exits.NOPERM)
+            case "UNIMPLEMENTED":
+                exits.fail(f"the {name} service at {self.endpoint} is too old for this; upgrade it", exits.UNAVAILABLE)
             case "RESOURCE_EXHAUSTED":
                 exits.fail(f"refused, and nothing was changed: {said}", exits.UNAVAILABLE)
             case "DEADLINE_EXCEEDED":
@@ -248,7 +251,7 @@ def connected(access: Access) -> Iterator[Connection]:
 
 def refuse_password(name: str, text: str, instead: str) -> None:
     """Ends the command where an argument has a password in a URI. instead: what to do."""
-    if ":" in text.partition("://")[2].rpartition("@")[0]:
+    if has_password(text):
         exits.fail(
             f"{name} has a password, which everybody on this machine could read in the list of processes, and which "
             f"your shell would keep. {instead}",

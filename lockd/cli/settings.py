@@ -13,6 +13,7 @@ from lockd.cli import exits
 from lockd.cli.connect import Command
 from lockd.cli.serve import FORMATS, LEVELS
 from lockd.escape import escaped
+from lockd.workflows.passwords import has_password, hidden
 
 if TYPE_CHECKING:
     from lockd.logs import Format, Level
@@ -89,15 +90,15 @@ def run(
 def _set_up(level: "Level", format: "Format") -> None:
     from lockd import logs
 
-    logs.configure(level, format)
+    logs.configure(level, format, redact=hidden)
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 
 def _pair(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     if not equals or not name:
-        raise click.UsageError(f"--set takes NAME=VALUE, and not {escaped(text)}")
-    if ":" in value.partition("://")[2].rpartition("@")[0]:
+        raise click.UsageError(f"--set takes NAME=VALUE, and not {escaped(hidden(text))}")
+    if has_password(value):
         exits.fail(
             f"--set {escaped(name)} has a password, which everybody on this machine could read in the list of "
             f"processes. Put it into the environment ({escaped(name.upper())}) or into --config FILE",

@@ -1,19 +1,100 @@
-"""Passwords in addresses, which nobody is to read: in reports, logs, pages and errors."""
+"""Finds and masks passwords before text reaches a log, a report, a response or another service.
+
+People do not always percent-encode a password, so it may contain @, /, ? or spaces, and a user name may contain @.
+Where text is ambiguous, too much is masked rather than too little.
+"""
 
 import re
+from collections.abc import Mapping
 from typing import Any
+from urllib.parse import quote, unquote
 
-# As far as the last @ before the next address: people do not always write %40 for an @ in a password.
-_IN_ADDRESS = re.compile(r"(://[^\s:/@]*):(?:(?!://)\S)*@")
-_IN_QUERY = re.compile(r"([?&;](?:password|passwd|pwd)=)[^&;\s]*", re.IGNORECASE)
+MASK = "***"
+
+_SEARCH_MAX = 512  # characters to search for the end of a password that itself contains "://"
+_NAME = r"(?:password|passwd|pwd)"
+_HOST = r"(?:[\w.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])"
+
+_USER = re.compile(r"://([^:/\[\n]{0,256}):")
+_NO_PASSWORD = re.compile(r"\d{0,5}(?:[/\s,;)'\"]|[.:](?:\s|$)|$)")  # a port, or a colon that ends a clause
+_BEFORE_SERVER = re.compile(rf"@(?={_HOST}(?:[/?]|:\d))")
+_WORD = re.compile(r"\S*")
+_QUERY = re.compile(r"/[^/@?]*(\?)\w+=")
+_SECRET_KEY = re.compile(rf"(?:{_NAME}|^-{{1,2}}pass|db_?pass)$", re.IGNORECASE)
+_QUOTED = r"""(?:"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*')"""
+_ASSIGNMENTS = [
+    re.compile(pattern, re.IGNORECASE)
+    for pattern in (
+        rf"([?&]\w{{0,20}}{_NAME}=)[^&\n]*",  # a URL query
+        rf"(;\w{{0,20}}{_NAME}=)[^;\n]*",  # an ODBC or DBI connection string
+        rf"({_NAME}=)(?:{_QUOTED}|[^\s&;]+)",  # libpq, a command line, an environment variable
+        rf"""((?:{_NAME}|-pass)["']?[ ]?(?::|=>)[ ]?(["']))(?:(?!\2)[^\\\n]|\\.)*""",  # JSON, YAML, Perl
+        rf"((?<![^\s'\"])[\w.-]{{1,64}}:)(?!//)\S{{1,128}}(?=@{_HOST}(?:/|:\d))",  # an address without a scheme
+    )
+]
 
 
 def hidden(value: Any) -> Any:
-    """A text, or what JSON can hold, with *** in the place of each password."""
+    """Returns a copy of a string, or of JSON-like data, with *** in place of each password."""
     if isinstance(value, str):
-        return _IN_QUERY.sub(r"\1***", _IN_ADDRESS.sub(r"\1:***@", value))
-    if isinstance(value, dict):
-        return {hidden(key): hidden(each) for key, each in value.items()}
+        text = _mask_urls(value)
+        for pattern in _ASSIGNMENTS:
+            text = pattern.sub(rf"\1{MASK}", text)
+        return text
+    if isinstance(value, Mapping):
+        return {hidden(key): MASK if _is_secret(key, each) else hidden(each) for key, each in value.items()}
     if isinstance(value, list | tuple):
         return [hidden(each) for each in value]
     return value
+
+
+def has_password(value: Any) -> bool:
+    """Returns True if hidden() would mask something in a string or in JSON-like data."""
+    return bool(hidden(value) != value)
+
+
+def encoded(url: str) -> str:
+    """Returns a URL with its user name and password percent-encoded, whether or not they were before.
+
+    Libraries cut a URL at the first @, /, ? or #, and then quote the rest of the password in errors as the host name.
+    """
+    scheme, separator, rest = url.partition("://")
+    query = _QUERY.search(rest)
+    end = query.start(1) if query else len(rest)
+    credentials, at, server = rest[:end].rpartition("@")
+    if scheme.startswith("sqlite"):
+        return url
+    credentials = ":".join(quote(unquote(part), safe="") for part in credentials.split(":", 1))
+    return f"{scheme}{separator}{credentials}{at}{server}" + rest[end:].replace("@", "%40")
+
+
+def _is_secret(key: object, value: object) -> bool:
+    is_scalar = isinstance(value, str | int | float) and not isinstance(value, bool) and value != ""
+    return is_scalar and isinstance(key, str) and _SECRET_KEY.search(key[-20:]) is not None
+
+
+def _mask_urls(text: str) -> str:
+    parts, position = [], 0
+    for user in _USER.finditer(text):
+        if user.start() >= position and (length := _password_length(text, user)):
+            parts += [text[position : user.end()], MASK]
+            position = user.end() + length
+    return "".join([*parts, text[position:]])
+
+
+def _password_length(text: str, user: re.Match[str]) -> int:
+    """Returns the length of the password that follows `://USER:`, or 0 if what follows is not one."""
+    start = user.end()
+    next_url = text.find("://", start)
+    rest = text[start:] if next_url < 0 else text[start:next_url]
+    has_space = " " in user[1]
+    looks_harmless = has_space or _NO_PASSWORD.match(rest) is not None
+    if "@" not in rest and not looks_harmless:
+        rest = text[start : start + _SEARCH_MAX]
+    # The clearest end is an @ before HOST/ or HOST:PORT. The password ends at the last @ of that word.
+    servers = [found.start() for found in _BEFORE_SERVER.finditer(rest)]
+    if servers or looks_harmless:
+        word = _WORD.match(rest, servers[-1] if servers else 0)
+        assert word is not None
+        return max(rest.rfind("@", 0, word.end()), 0)
+    return max(rest.partition("\n")[0].rfind("@"), 0)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from lockd.workflows.passwords import encoded, has_password
 from lockd_client import LockdClient, saved
 from lockd_client.plain_yaml import load, number, truth, whole
 
@@ -37,7 +38,8 @@ NAMES: Final[Mapping[str, str]] = {
 }
 """The settings that both services have, each with its help."""
 
-_PASSWORD = re.compile(r"://[^/\s]*:[^/\s]*@")
+_PASSWORD = re.compile(r"://(?!USER:PASSWORD@)[^/\s]*:[^/\s]*@")  # also in a comment, but not the help's placeholder
+_FAILOVER = re.compile(r";(?=\w+://)")  # Kombu takes several brokers, separated by semicolons
 
 
 class BadSetting(ValueError):
@@ -184,10 +186,10 @@ class Common:
         """folder: for the state, where jobs_uri names no other place. Raises BadSetting."""
         return cls(
             jobs_uri=text(values, "jobs_uri") or f"sqlite:///{folder.absolute()}/jobs.db",
-            broker_uri=text(values, "broker_uri"),
+            broker_uri=";".join(map(encoded, _FAILOVER.split(text(values, "broker_uri")))),
             at_once=count(values, "at_once", 0, 0, 10_000),
             outage_max=seconds(values, "outage_max", 86_400, 0, 30 * 86_400),
-            report_server=text(values, "report_server"),
+            report_server=";".join(map(encoded, _FAILOVER.split(text(values, "report_server")))),
             report_exchange=text(values, "report_exchange", "report_exchange"),
             smtp_server=text(values, "smtp_server"),
             mail_from=text(values, "mail_from"),
@@ -212,7 +214,7 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
         if name not in names:
             near = difflib.get_close_matches(str(name), names, n=1)
             raise BadSetting(f"{path}: {name} is not known; " + (f"did you mean {near[0]}?" if near else _known(names)))
-    if mode & (stat.S_IROTH | stat.S_IWOTH) and _PASSWORD.search(content):
+    if mode & (stat.S_IROTH | stat.S_IWOTH) and (_PASSWORD.search(content) or has_password(found)):
         raise BadSetting(
             f"{path} has a password and is open to every user (mode {mode:04o}); {saved.how_to_close(path)}"
         )

@@ -35,6 +35,7 @@ _SCHEMES: dict[str, Engine] = {
 _OF_THE_SERVER = frozenset({"information_schema", "mysql", "performance_schema", "sys"})
 _LOOPBACK = re.compile(r"localhost|::1|127(\.\d{1,3}){3}")
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}|[0-9A-Fa-f:.]{2,45}")
+_PASSWORD_OPTION = re.compile(r"^\d+/.*[?&]\w+=")
 _FORMS = "mysql://USER:PASSWORD@HOST:PORT/DATABASE or sqlite:////PATH/OF/FILE"
 
 
@@ -66,7 +67,7 @@ class Address:
 
         Raises BadAddress.
         """
-        address = cls._parse(uri, what)
+        address = cls.parse(uri, what)
         if not address.name:
             raise BadAddress(f"{what} names no database; it has the form {_FORMS}")
         if os.path.isdir(address.path):
@@ -79,7 +80,7 @@ class Address:
 
         Raises BadAddress.
         """
-        address = cls._parse(uri, what)
+        address = cls.parse(uri, what)
         if address.engine == "sqlite":
             return replace(address, name="")
         if address.name:
@@ -141,7 +142,8 @@ class Address:
         return self.shown
 
     @classmethod
-    def _parse(cls, uri: str, what: str) -> Self:
+    def parse(cls, uri: str, what: str = "uri") -> Self:
+        """Parses the URI of a database or a place without accessing the file system. Raises BadAddress."""
         if not isinstance(uri, str) or not uri.strip():
             raise BadAddress(f"{what} is missing; it has the form {_FORMS}")
         uri = uri.strip()
@@ -170,6 +172,8 @@ class Address:
         user, _, password = credentials.partition(":")
         if not at:
             user, password = "", ""
+        if "/" in user or _PASSWORD_OPTION.search(password):  # the last @ belongs to the path or the query
+            raise BadAddress(f"{what} has an @ after the host; its form is {_FORMS}")
         try:
             parts = urlsplit(f"mysql://{place}")
             host, port = parts.hostname or "", parts.port or MYSQL_PORT

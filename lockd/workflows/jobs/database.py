@@ -12,6 +12,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, InterfaceE
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from lockd.workflows.jobs import tables
+from lockd.workflows.passwords import encoded, hidden
 
 DRIVERS = {
     "sqlite": "sqlite",
@@ -46,7 +47,7 @@ class Database:
         Makes the tables where there are none. Raises WrongDatabase, DatabaseDown.
         """
         url = _parsed(address)
-        self.shown = url.render_as_string(hide_password=True)
+        self.shown: str = hidden(url.render_as_string(hide_password=True))
         self._is_sqlite = url.get_backend_name() == "sqlite"
         options: dict[str, Any] = {"hide_parameters": True}  # errors do not quote what is stored
         if self._is_sqlite:
@@ -111,7 +112,7 @@ class Database:
 def _parsed(address: str) -> URL:
     """With the driver that comes with lockd[workflows], and the folder of a SQLite file made. Raises WrongDatabase."""
     try:
-        url = make_url(address)
+        url = make_url(encoded(address))
     except (ArgumentError, ValueError):
         raise WrongDatabase(
             "the address of the database of jobs cannot be read; it is like sqlite:////var/lib/lockd/jobs.db, or "
@@ -149,7 +150,7 @@ def _translated(shown: str) -> Iterator[None]:
 
 
 def _reason(error: Exception) -> str:
-    return " ".join(str(getattr(error, "orig", None) or error).split())
+    return str(hidden(" ".join(str(getattr(error, "orig", None) or error).split())))
 
 
 def _prepare_sqlite(connection: sqlite3.Connection, _record: object) -> None:

@@ -1,0 +1,100 @@
+"""Passwords are masked however they are written, and text without one is left alone."""
+
+import io
+import logging
+
+import pytest
+import structlog
+from hypothesis import given
+from hypothesis import strategies as st
+from sqlalchemy import make_url
+
+from lockd import logs
+from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.jobs import Database, DatabaseDown
+from lockd.workflows.passwords import encoded, has_password, hidden
+from tests.integration.cluster import free_port
+
+
+@pytest.mark.parametrize(
+    ("template", "password"),
+    [
+        *(
+            ("cannot reach mysql://ann:{}@db1/genes, says ann@example.org", password)
+            for password in ("pw", "open Sesame", "p@ss", "p@s/s w@rd", "3306/x", "12 34", " x", "a://b", "a\nb", "?#")
+        ),
+        ("mysql://ann@server1:{}@db1/genes", "pw"),
+        ("mysql://ann lee:{}@[::1]:3306/genes", "pw"),
+        ("amqp://:{}@broker", "open p@ss word"),
+        ("mysql://a:{0}@db1/x,mysql://b:{0}@db2/y", "pw"),
+        ("postgresql://ann@db1:5432/jobs?password={}&sslmode=require", "open p@ss;word"),
+        ("postgresql://db1/jobs?sslPassword={}", "pw"),
+        ("dbi:mysql:host=db1;PWD={};port=1", "open Sesame"),
+        ("host=db1 password={} dbname=x", "'open Sesame'"),
+        ("mysql --password={} genes", "pw"),
+        ('{{"db_password": "{}", "user": "ann"}}', 'open \\" Sesame'),
+        ("{{'-pass' => '{}', '-port' => 1}}", "pw"),
+        ("ann:{}@db1:3306/genes", "p@ss"),
+    ],
+)
+def test_a_password_is_masked(template: str, password: str) -> None:
+    assert hidden(template.format(password)) == template.format("***")
+    assert has_password(template.format(password))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "mysql://ann@db1:3306/x: access denied for user 'ann'@'localhost' (using password: YES)",
+        "mysql://ann@[::1]:3306/x was sent by ann@example.org",
+        "http://checks:5000 does not answer; tell ann@example.org",
+        "http://checks: tell ann@example.org",
+        "sqlite:////data/12:30/x.db",
+        "user or password is wrong",
+        "mailto:ann@example.org",
+    ],
+)
+def test_other_text_is_left_alone(text: str) -> None:
+    assert hidden(text) == text
+
+
+def test_fields_named_like_a_password_are_masked() -> None:
+    event = {"db": {"-pass": "pw", "dbPassword": 1234, "password": ""}, "qc_pass": "yes"}
+    assert hidden(event) == {"db": {"-pass": "***", "dbPassword": "***", "password": ""}, "qc_pass": "yes"}
+
+
+@given(st.text("aZ1 @:/?#&[]ü", min_size=1, max_size=12))
+def test_any_password_is_masked_and_can_be_encoded(password: str) -> None:
+    url = f"postgresql://ann@corp:{password}@db1:5432/jobs"
+    parsed = make_url(encoded(url))
+    assert (parsed.username, parsed.password, parsed.host) == ("ann@corp", password, "db1")
+    assert encoded(encoded(url)) == encoded(url)
+    if "://" not in f":{password}":
+        assert hidden(url) == "postgresql://ann@corp:***@db1:5432/jobs"
+
+
+@pytest.mark.parametrize("form", ["ann:open@Sesame@127.0.0.1:{}/jobs", "ann@127.0.0.1:{}/jobs?password=open@Sesame"])
+def test_errors_of_the_job_database_have_no_password(form: str) -> None:
+    with pytest.raises(DatabaseDown) as error:
+        Database("mysql://" + form.format(free_port()))
+    assert "Sesame" not in str(error.value)
+
+
+def test_a_password_in_the_query_is_not_mistaken_for_a_user_name() -> None:
+    with pytest.raises(BadAddress) as error:
+        Address.of("mysql://ann@db1/genes?password=Sesame@db2/x")
+    assert "Sesame" not in str(error.value)
+
+
+def test_the_log_masks_what_libraries_write() -> None:
+    root, stream = logging.getLogger(), io.StringIO()
+    handlers, level, config = root.handlers[:], root.level, structlog.get_config()
+    try:
+        logs.configure("info", "json", stream, redact=hidden)
+        logging.getLogger("celery").error("no amqp://ann:Sesame@mq/", exc_info=OSError("at amqp://ann:Sesame@mq/"))
+    finally:
+        root.handlers[:] = handlers
+        root.setLevel(level)
+        logging.captureWarnings(False)
+        structlog.configure(**config)
+    assert stream.getvalue().count("amqp://ann:***@mq/") == 2
