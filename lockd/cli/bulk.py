@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import click
 
 from lockd.cli import exits
+from lockd.cli.bulk_file import BadLine, entries
 from lockd.cli.connect import output_option
 from lockd.cli.describe import as_json
 from lockd.cli.params import TEXT
@@ -19,7 +20,6 @@ from lockd.cli.telling import say
 from lockd.escape import escaped
 
 CHECKS_S = 120.0
-FIELDS = ("src_uri", "tgt_uri", "contact", "comment")
 
 _NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")  # of tokens that are made from lines
 
@@ -45,32 +45,37 @@ class Line(NamedTuple):
 def bulk_command(file: Path, contact: str, comment: str, output: str, access: Access) -> None:
     """Hand over the databases that FILE lists, one a line. With - they are read from a pipe.
 
-    A line is a URI, which may have a password, and behind a blank what is new. Or it is an object in JSON with src_uri,
-    and perhaps tgt_uri, contact and comment. Lines that are empty or begin with # are left out.
+    A line is a URI, which may have a password, and a comment after a space, tab, comma or semicolon. FILE may also hold
+    JSON objects, a JSON array, or a CSV table with a header row. Their fields are src_uri, and optionally tgt_uri,
+    contact and comment. Empty lines and lines that begin with # are skipped.
 
-    After an interruption, type the same command again: nothing is submitted twice. Only what has failed or was deleted
-    since is submitted again. To hand a database over once more, change what is new in it. If a line is refused, the
-    others are, and the exit code is 65.
+    After an interruption, type the same command again: nothing is submitted twice. Only what has since failed, or been
+    cancelled or deleted, is submitted again. To hand a database over once more, change its comment. If a line is
+    refused, the others are still submitted, and the exit code is 65.
 
     \b
     Example:
       lockd handover bulk friday.txt --contact ann@example.org --comment "new"
     """
     lines = list(_read(file, {"contact": contact, "comment": comment}))
-    refused = 0
+    if not lines:
+        say(f"{escaped(str(file))} lists no databases")
+    refused, code = 0, exits.DATA
     with connected(access) as service:
         for line in lines:
             try:
                 found, is_new = _submit(service, line)
             except exits.Failure as error:
-                if error.code != exits.DATA:
+                if error.code == exits.NOPERM and "prefixes" in error.message:  # it concerns this line only
+                    code = exits.NOPERM
+                elif error.code != exits.DATA:
                     raise
                 refused += 1
                 say(f"line {line.number}: {error.message}")
                 continue
             _tell(line, found, output, is_new=is_new)
     if refused:
-        exits.fail(f"{refused} of {len(lines)} handovers were refused", exits.DATA)
+        exits.fail(f"{refused} of {len(lines)} handovers were refused", code)
 
 
 def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
@@ -109,28 +114,15 @@ def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
         exits.fail(f"{escaped(str(file))}: {error.strerror}", exits.IO)
     except saved.BadFile as error:
         exits.fail(f"{escaped(str(file))} {error}", exits.DATA)
-    for number, raw in enumerate(text.splitlines(), 1):
-        line = raw.strip()
-        if line and not line.startswith("#"):
-            fields = {**others, **_fields(line, number)}
-            missing = [name for name in ("src_uri", "contact", "comment") if not fields.get(name)]
-            if missing:
-                what = f"line {number} has no {missing[0]}"
-                option = f": give --{missing[0]}" if missing[0] in others else ""
-                exits.fail(f"{what}{option}; nothing was submitted", exits.DATA)
-            yield Line(number, fields)
-
-
-def _fields(line: str, number: int) -> dict[str, str]:
-    if not line.startswith("{"):
-        uri, _, comment = line.partition(" ")
-        return {"src_uri": uri, **({"comment": comment.strip()} if comment.strip() else {})}
     try:
-        found = json.loads(line)
-    except ValueError:  # its message may quote a password
-        exits.fail(f"line {number} is no JSON; nothing was submitted", exits.DATA)
-    for name, value in found.items():
-        if name not in FIELDS or not isinstance(value, str):
-            what = "is no field of a handover" if name not in FIELDS else "is no text"
-            exits.fail(f"line {number}: {escaped(name)} {what}; nothing was submitted", exits.DATA)
-    return found  # type: ignore[no-any-return]  # checked above
+        found = list(entries(text))
+    except BadLine as error:
+        exits.fail(f"{escaped(str(error))}; nothing was submitted", exits.DATA)
+    for number, given in found:
+        fields = {**others, **given}
+        for name in ("src_uri", "contact", "comment"):
+            fields[name] = fields.get(name) or others.get(name, "")
+            if not fields[name]:
+                option = f": give --{name}" if name in others else ""
+                exits.fail(f"line {number} has no {name}{option}; nothing was submitted", exits.DATA)
+        yield Line(number, fields)

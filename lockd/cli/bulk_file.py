@@ -1,0 +1,177 @@
+"""Parses the file of `lockd handover bulk`: plain lines, JSON, or a table saved from a spreadsheet."""
+
+import csv
+import json
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+FIELDS = ("src_uri", "tgt_uri", "contact", "comment")
+
+Entry = tuple[int, dict[str, str]]
+"""A line number, and the fields of the handover that starts on that line."""
+
+_ALIASES = {"source": "src_uri", "target": "tgt_uri", "srcuri": "src_uri", "tgturi": "tgt_uri"}
+_DELIMITERS = "\t;,"
+_INVISIBLE = "\ufeff\u200b"  # byte-order marks remain inside a file that was concatenated from several
+_SKIPPED = re.compile(rf"(?:[\s,;{_INVISIBLE}]|\"\"|#.*|sep=.(?=\n))*")
+_URI_AND_SEPARATOR = re.compile(
+    r"(.*?/\w*(?:core|rnaseq|cdna|otherfeatures|variation|funcgen|compara|ancestral)\w*_\d+(?:\.\w+)?(?:\?[^\s,;]*)?)"
+    r"([\s,;]|$)"
+)
+_DATABASE_URI = re.compile(r"(?:mysql|mariadb|sqlite)[+\w]*://\S*", re.IGNORECASE)
+_UNSENDABLE = re.compile("[\ud800-\udfff]")
+_USE_A_HEADER = f"to give a target or a contact, start the file with a header row of {', '.join(FIELDS)}"
+
+
+class BadLine(ValueError):
+    """The file cannot be read. The message names the line and never quotes a value, which may hold a password."""
+
+
+def entries(text: str) -> Iterator[Entry]:
+    """Yields the handovers in a file whose lines end with \\n. Raises BadLine."""
+    return _Parser(text).entries()
+
+
+class _Parser:
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._position = 0
+        self._number = 1
+        self._columns: list[str] = []  # from the header row, if there is one
+        self._delimiter = ","
+
+    def entries(self) -> Iterator[Entry]:
+        while line := self._next_line():
+            number = self._number
+            if line.lstrip().startswith(("{", "[")):
+                found = self._json(line)
+            elif self._read_header(line):
+                found = []
+            else:
+                found = [self._table_row() if self._columns else self._plain(line)]
+            for fields in found:
+                yield number, fields
+
+    def _next_line(self) -> str:
+        """Skips comments and empty rows, and returns the next line without consuming it."""
+        skipped = _SKIPPED.match(self._text, self._position)
+        assert skipped is not None
+        if skipped.end() == len(self._text):
+            return ""
+        # Empty cells at the start of a row are significant in a table.
+        start = self._text.rfind("\n", 0, skipped.end()) + 1 if self._columns else skipped.end()
+        self._advance(max(start, self._position))
+        return next(self._lines(self._position)).rstrip("\n")
+
+    def _lines(self, position: int) -> Iterator[str]:
+        """Yields lines. Unlike str.splitlines(), this does not split at U+2028, which a comment may contain."""
+        while position < len(self._text):
+            end = self._text.find("\n", position) + 1 or len(self._text)
+            yield self._text[position:end]
+            position = end
+
+    def _advance(self, position: int) -> None:
+        self._number += self._text.count("\n", self._position, position)
+        self._position = position
+
+    def _bad(self, problem: str) -> BadLine:
+        return BadLine(f"line {self._number}{problem}")
+
+    def _json(self, line: str) -> list[dict[str, str]]:
+        """Reads an object or an array of objects, which may span several lines."""
+        start = self._position + len(line) - len(line.lstrip())
+        try:
+            value, end = json.JSONDecoder(object_pairs_hook=self._object).raw_decode(self._text, start)
+        except json.JSONDecodeError as error:
+            from lockd_client.saved import json_hint
+
+            hint = json_hint(self._text, error.pos)
+            raise self._bad(f" is no JSON ({error.msg} at {error.lineno}:{error.colno}){hint}") from None
+        except RecursionError:
+            raise self._bad(" is nested too deeply") from None
+        objects = value if isinstance(value, list) else [value]
+        if not all(isinstance(each, dict) for each in objects):
+            raise self._bad(": the array must hold objects, each with a src_uri")
+        self._advance(end)
+        return objects
+
+    def _object(self, pairs: Sequence[tuple[str, Any]]) -> dict[str, str]:
+        names = self._field_names([name for name, _ in pairs])
+        for name, (_, value) in zip(names, pairs, strict=True):
+            if value is not None and (not isinstance(value, str) or _UNSENDABLE.search(value)):
+                raise self._bad(f": {name} is no text")
+        return {name: value for name, (_, value) in zip(names, pairs, strict=True) if value is not None}
+
+    def _field_names(self, written: Sequence[str]) -> list[str]:
+        names = list(map(_field_name, written))
+        for name, original in zip(names, written, strict=True):
+            if name not in FIELDS:
+                shown = original if re.fullmatch(r"[\w .-]{1,40}", original) else "one of the names"
+                raise self._bad(f": {shown} is no field of a handover; the fields are {', '.join(FIELDS)}")
+            if names.count(name) > 1:
+                raise self._bad(f": {name} is given twice")
+        return names
+
+    def _read_header(self, line: str) -> bool:
+        """Consumes the line if it is a header row."""
+        delimiter = next((each for each in _DELIMITERS if each in line), ",")
+        cells = [cell.strip().strip("\"'") for cell in line.rstrip(f" {delimiter}").split(delimiter)]
+        if "://" in line or "src_uri" not in map(_field_name, cells):
+            return False
+        self._columns, self._delimiter = self._field_names(cells), delimiter
+        self._advance(self._position + len(line))
+        return True
+
+    def _table_row(self) -> dict[str, str]:
+        too_many = self._bad(f" has more cells than the header; put quotes around a cell with {self._delimiter!r}")
+        cells = self._cells(self._delimiter)
+        if len(cells) > len(self._columns):
+            raise too_many
+        return {name: cell for name, cell in zip(self._columns, cells, strict=False) if cell}
+
+    def _plain(self, line: str) -> dict[str, str]:
+        """Reads a URI and an optional comment, separated by white space, a comma or a semicolon."""
+        ambiguous = self._bad(f" has more than a URI and a comment; {_USE_A_HEADER}")
+        if line.startswith('"'):
+            delimiter = line[1:].partition('"')[2][:1]
+            cells = self._cells(delimiter if delimiter and delimiter in _DELIMITERS else " ")
+        elif not (found := _URI_AND_SEPARATOR.match(line)):
+            cells = line.strip().split(maxsplit=1)
+            self._advance(self._position + len(line))
+        elif found[2] and found[2] in _DELIMITERS:
+            self._advance(self._position + found.end())
+            rest = line[found.end() :].lstrip(found[2])
+            self._advance(self._position + len(line) - found.end() - len(rest))
+            cells = [found[1], *(self._cells(found[2]) if rest else ())]
+        else:
+            cells = [found[1], line[found.end() :].strip()]
+            self._advance(self._position + len(line))
+        uri, comment = [*cells, "", ""][:2]
+        if len(cells) > 2 or _DATABASE_URI.fullmatch(comment):
+            raise ambiguous
+        return {"src_uri": uri, **({"comment": comment} if comment else {})}
+
+    def _cells(self, delimiter: str) -> list[str]:
+        """Consumes one row, whose quoted cells may span lines, and returns its cells without empty ones at the end."""
+        consumed: list[str] = []
+
+        def lines() -> Iterator[str]:
+            for line in self._lines(self._position):
+                consumed.append(line)
+                yield line
+
+        try:
+            row = next(csv.reader(lines(), delimiter=delimiter, skipinitialspace=True, strict=True))
+        except csv.Error:
+            raise self._bad(" has a quote that is not closed at the end of its cell") from None
+        self._advance(self._position + sum(map(len, consumed)))
+        cells = [cell.strip().strip(_INVISIBLE) for cell in row]
+        while cells and not cells[-1]:
+            cells.pop()
+        return cells
+
+
+def _field_name(written: str) -> str:
+    name = re.sub(r"[ -]", "_", written.strip().strip(_INVISIBLE).lower())
+    return _ALIASES.get(name, name)

@@ -1,0 +1,70 @@
+"""Files for `lockd handover bulk`, as editors, spreadsheets and JSON tools save them."""
+
+import json
+
+import pytest
+
+from lockd.cli.bulk_file import BadLine, entries
+
+HUMAN = "mysql://ann:p,w;d@db1:3306/homo_sapiens_core_100_38"
+MOUSE = "sqlite:////my data/mus_musculus_core_100_39.db"
+BOTH = [{"src_uri": HUMAN, "comment": "new genes"}, {"src_uri": MOUSE, "comment": "new\u2028assembly"}]
+
+
+def read(text: str) -> list[dict[str, str]]:
+    return [fields for _, fields in entries(text)]
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "{0} {1}\n{2}  {3}",
+        "# Friday\n\n  {0}\u00a0{1}  \n\ufeff{2} {3}\n\n",
+        "{0}\t{1}\t\t\n\t\t\n{2}\t\t{3}\n",
+        "{0},{1}\n,,\n{2}, {3},\n",
+        'sep=;\n{0};"{1}"\n"{2}";"{3}"\n',
+        'Source,Comment,,\n"{0}",{1},,\n"",""\n{2},{3}\n',
+        "tgt_uri\tcomment\tsrc_uri\n\t{1}\t{0}\n# next\n\t{3}\t{2}\n",
+        '{{"src_uri": "{0}", "comment": "{1}", "tgt_uri": null}},\n{{"srcUri": "{2}",\n "comment": "{3}"}}',
+    ],
+)
+def test_each_form_gives_the_same_handovers(template: str) -> None:
+    assert read(template.format(*BOTH[0].values(), *BOTH[1].values())) == BOTH
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+def test_a_json_array_is_read(indent: int | None) -> None:
+    assert read(json.dumps(BOTH, indent=indent, ensure_ascii=False)) == BOTH
+
+
+def test_comments_are_kept_whole_and_lines_are_counted() -> None:
+    text = f'{HUMAN}\t"two\nlines, ""quoted"""\n{HUMAN} a, b; c\td # "e\n{HUMAN}\n{HUMAN},\n'
+    assert [(number, fields.get("comment")) for number, fields in entries(text)] == [
+        (1, 'two\nlines, "quoted"'),
+        (3, 'a, b; c\td # "e'),
+        (4, None),
+        (5, None),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (f"{HUMAN}\tmysql://db2/\tnew genes", "line 1 has more than a URI and a comment"),
+        (f"\n{HUMAN} mysql://db2/", "line 2 has more than a URI and a comment"),
+        (f"src_uri,comment\n{MOUSE},a,b", "line 2 has more cells than the header"),
+        ("src_uri,coment", "line 1: coment is no field of a handover"),
+        (f'{HUMAN}\t"open\n{HUMAN}\tnext\n', "line 1 has a quote that is not closed"),
+        (f'[\n{{"src_uri": "{HUMAN}",}}]', r"line 1 is no JSON \(.* at 2:\d+\)"),
+        ("{\u201csrc_uri\u201d: 1}", "typographic quotes"),
+        ('{"src_uri": "a", "comment": 100}', "line 1: comment is no text"),
+        ('{"src_uri": "a", "comment": "\\ud800"}', "line 1: comment is no text"),
+        ('{"src_uri": "a", "srcUri": "b"}', "line 1: src_uri is given twice"),
+        (f'["{HUMAN}"]', "the array must hold objects"),
+        pytest.param("[" * 100_000, "nested too deeply", id="deep"),
+    ],
+)
+def test_an_unclear_file_is_refused_with_the_cause(text: str, reason: str) -> None:
+    with pytest.raises(BadLine, match=reason) as error:
+        read(text)
+    assert "p,w;d" not in str(error.value)
