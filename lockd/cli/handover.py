@@ -3,6 +3,8 @@
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from importlib import resources
 from typing import Any
 
 import click
@@ -30,6 +32,7 @@ from lockd.cli.text import aligned, duration, shell_word
 from lockd.escape import escaped
 
 CHECKS_S = 120.0  # what a submission may take: databases are asked
+DRY_RUN_S = 3600.0  # a dry run includes the datachecks
 PAGE = 500
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
 
@@ -100,15 +103,27 @@ def worker_command(**given: Any) -> None:
 @click.option("--comment", type=TEXT, required=True, help="What is new in it.")
 @click.option("-p", "--password", is_flag=True, help="Ask for the password of URI, or read it from a pipe.")
 @click.option("-f", "--follow", is_flag=True, help="Show how far it is, until it has ended.")
+@click.option("--dry-run", is_flag=True, help="Run all checks and show what would change, without changing anything.")
 @output_option
 @access_options(HANDOVER, CHECKS_S)
 def submit_command(
-    uri: str, target: str, contact: str, comment: str, password: bool, follow: bool, output: str, access: Access
+    uri: str,
+    target: str,
+    contact: str,
+    comment: str,
+    password: bool,
+    follow: bool,
+    dry_run: bool,
+    output: str,
+    access: Access,
 ) -> None:
     """Hand over the database at URI, and print the token of the handover.
 
     URI is mysql://USER@HOST:PORT/DATABASE, or sqlite:////PATH of a file. The service checks the database at once. If it
     cannot be taken in, you read why, and the exit code is 65. The rest goes on without you.
+
+    --dry-run also runs the datachecks and the checks before the copy, and lists what would be created, replaced and
+    dropped. It waits up to an hour unless you give --timeout. The exit code is 1 if the handover would fail.
 
     \b
     Examples:
@@ -123,6 +138,9 @@ def submit_command(
     from lockd_client.proto import handover_pb2 as pb
 
     message = pb.SubmitRequest(src_uri=uri, tgt_uri=target, contact=contact, comment=comment, token=new_id())
+    if dry_run:
+        _dry_run(message, output, access)
+        return
     with connected(access) as service:
         found = service.ask("Submit", message, pb.SubmitResponse).handover
         if not follow:
@@ -133,13 +151,38 @@ def submit_command(
         _follow(service, found.token, output)
 
 
+def _dry_run(message: Any, output: str, access: Access) -> None:
+    from lockd_client.proto import handover_pb2 as pb
+
+    if click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT:
+        access = replace(access, timeout=DRY_RUN_S)
+    with connected(access) as service:
+        forecast = service.ask("DryRun", message, pb.DryRunResponse)
+    if output == "json":
+        click.echo(as_json(as_content(forecast)))
+    else:
+        rows = {
+            "Source": [forecast.src_uri],
+            "Would create": forecast.creates,
+            "Would replace": forecast.replaces,
+            "Would drop": forecast.drops or ["nothing"],
+            "Note": forecast.notes,
+            "Problem": forecast.problems,
+        }
+        for label, values in rows.items():
+            for value in values:
+                click.echo(f"{label:14} {escaped(value)}")
+    if forecast.problems:
+        exits.fail("the handover would fail; nothing was changed", exits.ANSWER_IS_NO)
+
+
 def _with_password(uri: str) -> str:
     from urllib.parse import quote
 
     if screen.is_terminal(sys.stdin):
         secret = click.prompt("Password", hide_input=True, err=True)
     else:
-        secret = sys.stdin.readline().rstrip("\n")
+        secret = sys.stdin.readline().rstrip("\r\n")
     scheme, _, rest = uri.partition("://")
     user, at, place = rest.rpartition("@")
     if not at:
@@ -154,11 +197,11 @@ def _follow_line(token: str, access: Access) -> str:
     return f"lockd handover get {shell_word(token)} --follow{access.words}"
 
 
-def _follow(service: Connection, token: str, output: str) -> None:
-    """Until it has ended. Ends the command with 1 where it did not succeed."""
+def _follow(service: Connection, token: str, output: str, *, after: int = 0, expected: str = "SUCCEEDED") -> None:
+    """Prints the reports that follow the one with id `after`. Exits with 1 unless the handover ends as expected."""
     from lockd_client.proto import handover_pb2 as pb
 
-    last, seen = 0, None
+    last, seen = after, None
     try:
         with Progress() as progress:
             for response in service.watch("Watch", pb.WatchRequest(token=token), pb.WatchResponse):
@@ -176,8 +219,9 @@ def _follow(service: Connection, token: str, output: str) -> None:
     except KeyboardInterrupt:
         say(f"\nThe handover goes on. To follow it again:\n{_follow_line(token, service.access)}")
         raise
-    if seen is not None and pb.State.Name(seen.state) != "SUCCEEDED":
-        exits.fail(f"{escaped(seen.database)} was not handed over", exits.ANSWER_IS_NO)
+    if seen is not None and _state(seen) != expected:
+        outcome = "was not handed over" if expected == "SUCCEEDED" else f"has {_state(seen).lower()} in the meantime"
+        exits.fail(f"{escaped(seen.database)} {outcome}", exits.ANSWER_IS_NO)
 
 
 def _going_on(handover: Any) -> str:
@@ -340,7 +384,7 @@ def _row(handover: Any) -> tuple[str, ...]:
 def summary_command(contact: str, release: int | None, output: str, access: Access) -> None:
     """Show the last handover of each database that MAIL has handed over.
 
-    If one of them has failed, the exit code is 1.
+    If one of them has failed or was cancelled, the exit code is 1.
 
     \b
     Example:
@@ -351,9 +395,70 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
     last = {each.database: each for each in reversed(found)}
     latest = sorted(last.values(), key=lambda each: str(each.database))
     _show(latest, output)
-    failed = sum(_state(each) == "FAILED" for each in latest)
+    failed = sum(_state(each) in ("FAILED", "CANCELLED") for each in latest)
     if failed:
         exits.fail(f"{failed} of {len(latest)} databases were not handed over", exits.ANSWER_IS_NO)
+
+
+@handover_command.command("retry", short_help="Resume a failed or cancelled handover.")
+@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@click.option("--recheck", is_flag=True, help="Run the datachecks again, even if they have passed.")
+@click.option("-f", "--follow", is_flag=True, help="Show its progress until it has ended.")
+@output_option
+@access_options(HANDOVER)
+def retry_command(what: str, recheck: bool, follow: bool, output: str, access: Access) -> None:
+    """Resume a failed or cancelled handover at the step that did not finish. It keeps its token and its reports.
+
+    A copy that was rolled back is made again. The datachecks are repeated if the source has changed since they passed.
+
+    \b
+    Example:
+      lockd handover retry homo_sapiens_core_100_38 --follow
+    """
+    from lockd_client.proto import handover_pb2 as pb
+
+    with connected(access) as service:
+        token = _token_of(service, what)
+        known = _last_report(service, token) if follow else 0
+        message = pb.RetryRequest(token=token, recheck=recheck, request_id=new_id())
+        found = service.ask("Retry", message, pb.RetryResponse).handover
+        if follow:
+            _follow(service, token, output, after=known)
+        else:
+            click.echo(as_json(as_content(found)) if output == "json" else found.token)
+
+
+@handover_command.command("cancel", short_help="Stop a handover and keep its record.")
+@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@click.option("-f", "--follow", is_flag=True, help="Wait until it has been rolled back.")
+@output_option
+@access_options(HANDOVER)
+def cancel_command(what: str, follow: bool, output: str, access: Access) -> None:
+    """Stop a handover. Its record and reports are kept, and `lockd handover retry` resumes it.
+
+    Unless its metadata are already loaded, the target gets its former content back.
+
+    \b
+    Example:
+      lockd handover cancel homo_sapiens_core_100_38 --follow
+    """
+    from lockd_client.proto import handover_pb2 as pb
+
+    with connected(access) as service:
+        token = _token_of(service, what)
+        known = _last_report(service, token) if follow else 0
+        found = service.ask("Cancel", pb.CancelRequest(token=token), pb.CancelResponse).handover
+        if follow:
+            _follow(service, token, output, after=known, expected="CANCELLED")
+        else:
+            click.echo(as_json(as_content(found)) if output == "json" else escaped(found.message))
+
+
+def _last_report(service: Connection, token: str) -> int:
+    from lockd_client.proto import handover_pb2 as pb
+
+    reports = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse).reports
+    return int(reports[-1].id) if reports else 0
 
 
 @handover_command.command("delete", short_help="Delete a handover; one that is under way is stopped.")
@@ -385,3 +490,16 @@ def delete_command(what: str, yes: bool, access: Access) -> None:
 
 
 handover_command.add_command(bulk_command)
+
+
+@handover_command.command("datachecks", short_help="Print a starter file of datachecks.")
+def datachecks_command() -> None:
+    """Print a starter file of datachecks for Ensembl's core schema.
+
+    It checks the required meta keys and the references between tables. Edit it, and name it in the setting dc_uri.
+
+    \b
+    Example:
+      lockd handover datachecks > datachecks.yml
+    """
+    click.echo(resources.files("lockd.workflows").joinpath("core_datachecks.yml").read_text(), nl=False)

@@ -27,11 +27,13 @@ from lockd_client.services import TIMEOUT_S, Access, Conflict, NoAnswer, NotFoun
 __all__ = ["Conflict", "HandoverClient", "NoAnswer", "NotFound", "NotTaken", "ServiceError"]
 
 ADDRESS = "http://localhost:2181/"
+DRY_RUN_S = 3600.0
 
 _log = logging.getLogger(__name__)
 _HANDOVERS = "handovers"
 _MAIL = re.compile(r"[^@\s]+@[^@\s]+\.[^@\s]+")
 _DATABASE = re.compile(r"(mysql|mariadb)(\+\w+)?://[^/]+/[^/?]+(\?.*)?|sqlite(\+\w+)?:///.+", re.IGNORECASE | re.DOTALL)
+_SERVER = re.compile(r"(mysql|mariadb)(\+\w+)?://[^/]+/", re.IGNORECASE)
 _FAILED = re.compile(r"failed|problems")
 
 
@@ -57,6 +59,7 @@ class HandoverClient:
         """
         access = Access(token=token, token_file=token_file, cacert=cacert, cert=cert, key=key, insecure=insecure)
         self._service = Service(uri, timeout, access)
+        self._access = access
         self.uri = self._service.uri
 
     def submit_handover(self, spec: Mapping[str, Any]) -> str:
@@ -75,6 +78,38 @@ class HandoverClient:
         except NoAnswer as error:
             hint = f"It may have been submitted all the same: see retrieve_handover({body['token']!r})."
             raise NoAnswer(f"{error.last_error}. {hint}", status=error.status) from None
+
+    def dry_run_handover(self, spec: Mapping[str, Any], *, timeout: float = DRY_RUN_S) -> dict[str, Any]:
+        """Runs all checks of a handover, datachecks included, without changing or recording anything.
+
+        Returns `src_uri`, `tgt_uri` and the lists `creates`, `replaces`, `drops`, `problems` and `notes`. The handover
+        would fail unless `problems` is empty. `timeout` is how many seconds the checks may take.
+
+        Raises InvalidArgument for a request that submit_handover() would refuse.
+        """
+        _check(spec)
+        body = {name: spec[name] for name in ("src_uri", "tgt_uri", "contact", "comment") if spec.get(name)}
+        service = Service(self.uri, timeout, self._access, attempts=1)
+        found: dict[str, Any] = service.post("v1", "dry-runs", body=body)
+        return {"src_uri": found.pop("srcUri"), "tgt_uri": found.pop("tgtUri"), **found}
+
+    def retry_handover(self, handover_token: str, *, recheck: bool = False) -> str:
+        """Resumes a failed or cancelled handover at the step that did not finish, and returns its token.
+
+        With `recheck`, the datachecks run again even if they have passed. Raises NotFound, or Conflict if the handover
+        is running or has succeeded.
+        """
+        body = {"recheck": recheck, "request_id": str(uuid.uuid4())}
+        self._service.post("v1", _HANDOVERS, str(handover_token), "retry", body=body)
+        return str(handover_token)
+
+    def cancel_handover(self, handover_token: str) -> str:
+        """Asks the service to stop a handover and roll it back, and returns its token. The record is kept.
+
+        Raises NotFound, or Conflict if the handover has already succeeded or failed.
+        """
+        self._service.post("v1", _HANDOVERS, str(handover_token), "cancel", body={})
+        return str(handover_token)
 
     def list_handovers(self, release: int | None = None) -> list[dict[str, Any]]:
         """The newest first. release: None: the service's own, or all."""
@@ -122,11 +157,15 @@ class HandoverClient:
 
 def _check(spec: Mapping[str, Any]) -> None:
     """What can be said without the service. Nothing repeats a URI, which may have a password in it."""
+    for field in ("src_uri", "tgt_uri", "contact", "comment", "token"):
+        if not isinstance(spec.get(field), str | None):
+            raise InvalidArgument(f"{field} must be a string, not {type(spec[field]).__name__}")
     for field in ("src_uri", "contact", "comment"):
-        if not isinstance(spec.get(field), str) or not spec[field].strip():
+        if not (spec.get(field) or "").strip():
             raise InvalidArgument(f"{field} is missing")
     for field in ("src_uri", "tgt_uri"):
-        if spec.get(field) and not _DATABASE.fullmatch(str(spec[field]).strip()):
+        uri = (spec.get(field) or "").strip()
+        if uri and not _DATABASE.fullmatch(uri) and not (field == "tgt_uri" and _SERVER.fullmatch(uri)):
             form = "mysql://USER:PASSWORD@HOST:PORT/DATABASE or sqlite:////PATH/OF/FILE"
             raise InvalidArgument(f"{field} names no database; it has the form {form}")
     if not _MAIL.fullmatch(spec["contact"].strip()):
@@ -134,7 +173,7 @@ def _check(spec: Mapping[str, Any]) -> None:
 
 
 def _without_password(uri: str) -> str:
-    scheme, _, rest = uri.partition("://")
+    scheme, _, rest = re.sub(r"(/[^/@?]*)\?\w+=.*", r"\1", uri).partition("://")  # the query may hold one, too
     credentials, at, place = rest.rpartition("@")
     return f"{scheme}://{credentials.partition(':')[0]}{at}{place.partition('?')[0]}"
 

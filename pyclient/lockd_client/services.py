@@ -85,8 +85,9 @@ class Access:
 class Service:
     """Thread-safe; keeps no connections."""
 
-    def __init__(self, uri: str, timeout: float, access: Access) -> None:
-        """Raises InvalidArgument."""
+    def __init__(self, uri: str, timeout: float, access: Access, *, attempts: int = TRIES) -> None:
+        """At least `attempts` attempts fit into the timeout. Raises InvalidArgument."""
+        self._attempts = attempts
         self.uri = _checked_uri(uri)
         if not 0 < timeout <= 86_400:
             raise InvalidArgument(f"timeout is {timeout!r}; it is a number of seconds, more than 0 and at most a day")
@@ -128,7 +129,7 @@ class Service:
             wait = pause * (1 + random())
             left = end - time.monotonic()
             try:
-                return self._attempt(method, url, body, max(min(left, self._timeout / TRIES), 0.001))
+                return self._attempt(method, url, body, max(min(left, self._timeout / self._attempts), 0.001))
             except urllib.error.HTTPError as error:
                 with error:
                     if method == "DELETE" and error.code == 404 and tried > 1:

@@ -18,7 +18,7 @@ docs/handover.md describes the fields.
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -29,6 +29,9 @@ from lockd_client.plain_yaml import load, number
 
 SECONDS = 3600.0
 SECONDS_MAX = 7 * 86_400.0
+
+GROUPS = ("core", "corelike", "rnaseq", "cdna", "otherfeatures", "variation", "funcgen", "compara", "ancestral")
+"""The database types, and `corelike`, which stands for rnaseq, cdna and otherfeatures."""
 
 _WAYS = ("no_rows", "value", "command")
 _BOUNDS = ("equals", "at_least", "at_most")
@@ -54,6 +57,10 @@ class Datacheck:
     command: tuple[str, ...] = ()
     seconds: float = SECONDS
     folder: Path = Path()
+
+    def applies_to(self, groups: Collection[str]) -> bool:
+        """Returns True if the datacheck is for all databases, or for one of these groups."""
+        return not self.groups or not set(self.groups).isdisjoint(groups)
 
 
 def read(path: str | Path) -> tuple[Datacheck, ...]:
@@ -95,7 +102,7 @@ class _Reader:
         return Datacheck(
             name=self._text("name"),
             expects=self._text("expects").rstrip("."),
-            groups=self._list("groups"),
+            groups=self._groups(),
             no_rows=self._text("no_rows", ""),
             value=self._text("value", ""),
             equals=self._text("equals") if "equals" in self._given else None,
@@ -127,6 +134,15 @@ class _Reader:
         if field in self._given and not value:
             raise self._bad(f"{field} is empty")
         return tuple(map(str.strip, value) if field == "groups" else map(str, value))
+
+    def _groups(self) -> tuple[str, ...]:
+        """Returns the groups in lower case. An unknown group is an error, since its datacheck would never run."""
+        groups = tuple(" ".join(self._list("groups")).lower().replace(",", " ").split())
+        if "groups" in self._given and not groups:
+            raise self._bad("groups is empty")
+        if unknown := [group for group in groups if group not in GROUPS]:
+            raise self._bad(f"{unknown[0]} is not a group; the groups are {', '.join(GROUPS)}")
+        return groups
 
     def _number(self, field: str) -> float | None:
         if field not in self._given:

@@ -37,7 +37,7 @@ def problems(
     """
     found = []
     for datacheck in checks:
-        if datacheck.groups and not set(datacheck.groups) & set(groups):
+        if not datacheck.applies_to(groups):
             continue
         check()
         if problem := _problem(address, datacheck, check):

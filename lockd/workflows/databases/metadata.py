@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from sqlalchemy import (
@@ -30,7 +31,7 @@ from sqlalchemy import (
 from sqlalchemy.schema import CreateTable
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import connected, tables, trouble_of
+from lockd.workflows.databases.connections import connected, exists, tables, trouble_of
 
 _TABLES = MetaData()
 _WIDE: Any = {"mysql_charset": "utf8mb4", "mysql_engine": "InnoDB"}
@@ -129,14 +130,34 @@ def load(
     return Loaded([{"type": kind, "genome": species, **about} for species, kind in kinds], supersedes)
 
 
-def superseded(store: Address, database: Address) -> list[str]:
-    """Names of databases in the same place that this one stands for now: they are of the same species, type and
-    release, have another name (that of another assembly), and were handed over before it.
+def superseded(store: Address, database: Address, *, token: str | None = None) -> list[str]:
+    """Returns the names of the databases in the same place that this one supersedes.
+
+    A database is superseded if it was recorded before this one, both kept the names of their sources, the names differ
+    only in their numbers, the release is the same, and this one holds all of its species. With `token`, nothing is
+    returned unless that handover is the latest one recorded for `database`.
 
     Raises Failed, TryAgain.
     """
     with _writing(store) as connection:
-        return _superseded(connection, database)
+        return _superseded(connection, database, token)
+
+
+def would_supersede(store: Address, target: Address, source: Address, release: int) -> list[str]:
+    """Returns what superseded() would return after a handover of source to target. Raises Failed, TryAgain."""
+    if target.name != source.name or not exists(store) or _LOADS.name not in tables(store):
+        return []
+    species = {genome.species for genome in _read(source, source.name)[0]}
+    with connected(store) as connection:
+        return [row.name for row in _related(connection, target, release, species)]
+
+
+def is_as_recorded(store: Address, database: Address) -> bool:
+    """Returns True if a database still holds the genomes of its latest handover. Raises Failed, TryAgain."""
+    found = _read(database, database.name)[0]
+    with connected(store) as connection:
+        latest = _latest(connection, database).get(database.name)
+        return latest is not None and _genomes(connection, latest.load_id) == found
 
 
 def forget(store: Address, database: Address) -> None:
@@ -220,21 +241,47 @@ def _before(connection: Connection, species: str, type_: str) -> Genome | None:
     return Genome(*row) if row else None
 
 
-def _superseded(connection: Connection, database: Address) -> list[str]:
-    latest = select(_LOADS).where(_is_of(database)).order_by(_LOADS.c.load_id.desc()).limit(1)
-    own = connection.execute(latest).first()
-    if own is None or own.dropped is not None:
+def _superseded(connection: Connection, database: Address, token: str | None = None) -> list[str]:
+    own = _latest(connection, database).get(database.name)
+    if own is None or token not in (None, own.token) or not _is_in_place(own, database):
         return []
-    family = select(_LOADS.c.name, _LOADS.c.load_id).where(
-        _LOADS.c.place == own.place,
-        _LOADS.c.family == own.family,
-        _LOADS.c.release == own.release,
-        _LOADS.c.dropped.is_(None),
-    )
-    newest: dict[str, int] = {}
-    for name, id in connection.execute(family):
-        newest[name] = max(id, newest.get(name, 0))
-    return sorted(name for name, id in newest.items() if id < own.load_id)
+    species = {genome.species for genome in _genomes(connection, own.load_id)}
+    return [row.name for row in _related(connection, database, own.release, species) if row.load_id < own.load_id]
+
+
+def _related(connection: Connection, database: Address, release: int, species: set[str]) -> list[Any]:
+    """Returns the records of other databases of the same family and release whose species are all among these."""
+    return [
+        row
+        for name, row in sorted(_latest(connection, database).items())
+        if name != database.name
+        and (row.family, row.release) == (family_of(database.name)[0], release)
+        and _is_in_place(row, database)
+        and {genome.species for genome in _genomes(connection, row.load_id)} <= species
+    ]
+
+
+def _latest(connection: Connection, database: Address) -> dict[str, Any]:
+    """Returns the latest record for each name of the database's family in its place."""
+    place, family = database.place.resource, family_of(database.name)[0]
+    query = select(_LOADS).where(_LOADS.c.place == place, _LOADS.c.family == family).order_by(_LOADS.c.load_id)
+    return {row.name: row for row in connection.execute(query) if row.place == place}  # MySQL's = ignores case
+
+
+def _is_in_place(row: Any, sibling: Address) -> bool:
+    """Returns True if a recorded database has not been dropped, and has the name of its source.
+
+    A name chosen by a caller, such as copy_1, says nothing about the content. For SQLite the file's ending counts too.
+    """
+    if row.dropped is not None:
+        return False
+    source_name = str(row.source).rpartition("/")[2]
+    return not source_name or source_name == row.name + Path(sibling.path).suffix
+
+
+def _genomes(connection: Connection, load_id: int) -> list[Genome]:
+    query = select(_GENOMES.c.species, _GENOMES.c.assembly, _GENOMES.c.genebuild).where(_GENOMES.c.load_id == load_id)
+    return sorted(Genome(*row) for row in connection.execute(query))
 
 
 def _is_of(database: Address) -> Any:

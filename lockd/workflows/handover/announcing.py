@@ -23,7 +23,7 @@ def send_events(settings: Settings, run: Run) -> None:
 
 def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[str, Any]]) -> str:
     """Each event once: those that were sent are remembered, and the event service knows an event by its event_id."""
-    service = Service("the event service", f"{settings.events}/jobs")
+    service = Service("the event service", f"{settings.events}/jobs", settings.credentials, takes_token=True)
     known = _known_types(settings, service)
     sent: list[str] = run.recall("sent", [])
     for place, event in enumerate(events):

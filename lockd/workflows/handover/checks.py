@@ -1,50 +1,105 @@
 """What is asked of a database before it is taken in, in this order. The first thing that does not fit is the answer."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected, exists, meta, tables
+from lockd.workflows.handover.access import SOURCE, TARGET, check_allowed, check_not_own, check_prefixes, is_covered
 from lockd.workflows.handover.names import BadName, DatabaseName
+from lockd.workflows.handover.plan import Plan
 from lockd.workflows.handover.rejected import Rejected, as_answer
+from lockd.workflows.handover.servers import spelled_as_known
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.targets import spelled_as_known, target_of
+from lockd.workflows.handover.targets import check_target, requested_target, staging_target
+from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.steps import Failed
 
 TEXT_MAX = 2000  # characters of a field
 MAIL_MAX = 320
+_UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+_TOKEN = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _MAIL = re.compile(r"[^@\s,;<>\"]+@[^@\s,;<>\"]+")
 
 
-def checked(settings: Settings, given: Mapping[str, Any]) -> dict[str, Any]:
-    """What was submitted, with all that the steps need to know. Asks the databases.
+def fields_of(given: Mapping[str, Any]) -> dict[str, str]:
+    """Returns the fields of a request, validated and stripped. Optional ones may be empty. Raises Rejected."""
+    fields = {name: _field(given, name) for name in ("src_uri", "contact", "comment")}
+    fields |= {name: _field(given, name, needed=False) for name in ("tgt_uri", "token")}
+    contact = fields["contact"]
+    if not _MAIL.fullmatch(contact) or len(contact) > MAIL_MAX or not contact.isprintable():
+        raise Rejected("contact", "is no mail address")
+    if fields["token"] and not _TOKEN.fullmatch(fields["token"]):
+        raise Rejected("token", f"must have 1 to {ID_MAX} letters, digits and ._@:+-")
+    return fields
+
+
+def checked(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> dict[str, Any]:
+    """Returns the spec of the job for a request. No database is opened before it has been authorized.
 
     Raises Rejected.
     """
-    fields = {name: _field(given, name) for name in ("src_uri", "contact", "comment")}
-    if not _MAIL.fullmatch(fields["contact"]) or len(fields["contact"]) > MAIL_MAX:
-        raise Rejected("contact", "is no mail address")
-    with as_answer("src_uri"):
-        source = spelled_as_known(settings, Address.of(fields["src_uri"], "it"))
+    fields = fields_of(given)
+
+    def authorized(field: str, database: Address) -> Address:
+        check_prefixes(prefixes, field, database)
+        check_allowed(settings, field, database)
+        return database
+
+    with as_answer(SOURCE):
+        authorized(SOURCE, Address.parse(fields[SOURCE], "it"))
+        source = Address.of(fields[SOURCE], "it")
+    requested = authorized(TARGET, requested_target(source, fields[TARGET])) if fields[TARGET] else None
+    with as_answer(SOURCE):
+        source = spelled_as_known(settings, source)
+        check_prefixes(prefixes, SOURCE, source)
         if not exists(source):
             raise Failed(f"{source} does not exist")
+        check_not_own(settings, source)
         name = _name(settings, source)
         check_source(settings, source, name)
         grch37 = name.of_grch37 or (name.type == "compara" and _compares_grch37(source))
     staging = settings.secondary_staging if grch37 or name.of_bacteria else settings.staging
-    target = target_of(settings, staging, source, _field(given, "tgt_uri", needed=False))
+    target = authorized(TARGET, spelled_as_known(settings, requested) if requested else staging_target(source, staging))
+    check_target(settings, source, target)
     _check_services(settings, source)
-    division = _division(settings, source, target, name)
-    return {
-        **fields,
+    spec = {
         "src_uri": source.uri,
+        "contact": fields["contact"],
+        "comment": fields["comment"],
         "tgt_uri": target.uri,
         "db_type": name.type,
-        "db_division": division,
+        "db_division": _division(settings, source, target, name, prefixes),
         "GRCh37": grch37,
+        **({"prefixes": list(prefixes)} if prefixes else {}),
     }
+    if dispatch := Plan.of(settings, spec).dispatch:
+        check_prefixes(prefixes, "dispatch_targets", dispatch)
+    return spec
+
+
+def check_access(settings: Settings, plan: Plan, target: Address | None = None) -> None:
+    """Repeats the access checks just before a step uses the source and a target. Raises Failed, TryAgain.
+
+    Settings and symbolic links may have changed since the submission, and a worker has state files of its own.
+    """
+    for field, database in ((SOURCE, plan.source), (TARGET, target)):
+        if database is None:
+            continue
+        try:
+            check_prefixes(plan.prefixes, field, database)
+            if field == TARGET or not _is_on_known_server(settings, database):
+                check_allowed(settings, field, database)
+        except Rejected as error:
+            raise Failed(str(error)) from None
+        check_not_own(settings, database)
+
+
+def _is_on_known_server(settings: Settings, source: Address) -> bool:
+    """Returns True if the source may have been submitted under an allowed alias, which spelled_as_known() replaced."""
+    return source.engine == "mysql" and any(place.resource == source.place.resource for place in settings.known_places)
 
 
 def _field(given: Mapping[str, Any], name: str, needed: bool = True) -> str:
@@ -58,6 +113,8 @@ def _field(given: Mapping[str, Any], name: str, needed: bool = True) -> str:
     value = value.strip()
     if len(value) > TEXT_MAX:
         raise Rejected(name, f"has {len(value)} characters; the bound is {TEXT_MAX}")
+    if _UNSTORABLE.search(value):
+        raise Rejected(name, "contains a NUL character or an unpaired surrogate")
     if needed and not value:
         raise Rejected(name, "is empty")
     return value
@@ -101,7 +158,7 @@ def _check_services(settings: Settings, source: Address) -> None:
         raise Rejected("src_uri", "is a SQLite file; the services that check, copy and load here take MySQL databases")
 
 
-def _division(settings: Settings, source: Address, target: Address, name: DatabaseName) -> str:
+def _division(settings: Settings, source: Address, target: Address, name: DatabaseName, prefixes: Sequence[str]) -> str:
     """Such as vertebrates. That of variation and funcgen is in the core database on the target's server, or beside the
     source. Empty: nobody knows, and nobody asks for it.
     """
@@ -110,10 +167,14 @@ def _division(settings: Settings, source: Address, target: Address, name: Databa
         in_core = name.type in ("variation", "funcgen")
         places = (target.with_name(name.core), source.with_name(name.core)) if in_core else (source,)
         for place in places if not division else ():
+            if not is_covered(prefixes, place):
+                continue
             if exists(place) and "meta" in tables(place) and (said := meta(place, "species.division")):
                 division = said[0].removeprefix("Ensembl").lower() or "vertebrates"
                 break
     if settings.divisions and division not in settings.divisions:
         what = f"belongs to the division {division}" if division else f"has no species.division in {places[0]}"
+        if not division and not is_covered(prefixes, places[0]):
+            what = f"belongs to the division of {name.core}, which is outside of your token's prefixes"
         raise Rejected("src_uri", f"{name.text} {what}; taken in are {', '.join(settings.divisions)}")
     return division

@@ -1,9 +1,10 @@
 """The third step: the metadata of what was copied. With them the target's new content stays, and without them the
-former one comes back. Databases that the new one supersedes are dropped.
+former one comes back.
 """
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from lockd.workflows import databases
@@ -11,25 +12,24 @@ from lockd.workflows.databases import metadata
 from lockd.workflows.handover import copying, datachecks
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.plan import Plan
-from lockd.workflows.handover.services import Bounds, Service, ask, finished, forgotten, words
+from lockd.workflows.handover.services import Bounds, Service, ask, finished, forgotten, part_of, shared_uri, words
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run
 
 KEY = "metadata"
+LOADED = "loaded"  # set once the target keeps its new content, whatever happens next
 UNDER_WAY = ("incomplete", "running", "submitted")
 
 
 def load_metadata(settings: Settings, run: Run) -> None:
     """It has an end once the former content is dropped: what happens before that is done again after a crash."""
     plan = Plan.of(settings, run.spec)
-    if not run.recall("loaded", False):
+    if not run.recall(LOADED, False):
         run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
         if not databases.is_placed(plan.target, run.job_id):
             _begin_again(settings, run, plan)
-        run.remember(**_load(settings, run, plan))
-        copying.keep(run, copying.COPY, plan.target)
-        run.remember(loaded=True)
+        _load_and_keep(settings, run, plan)
     run.unlock(plan.target.resource)
     if plan.has_metadata:
         run.progress(3, plan.total)
@@ -45,44 +45,54 @@ def _begin_again(settings: Settings, run: Run, plan: Plan) -> None:
     copying.copy_to_target(settings, run)
 
 
-def drop_superseded(settings: Settings, run: Run) -> None:
-    """Drops what the new database stands for now, such as that of a former assembly."""
-    plan = Plan.of(settings, run.spec)
-    for name in run.recall("superseded", []):
-        place = plan.target.with_name(name)
-        run.lock(exclusive=[place.resource])
-        # Asked again, since it may have been handed over anew before the lock was free.
-        if settings.metadata or name in metadata.superseded(settings.metadata_store, plan.target):
-            if databases.drop(place, run.check):
-                run.report(f"Dropped {place}, which {plan.target.name} supersedes")
-            if not settings.metadata:
-                metadata.forget(settings.metadata_store, place)
-        run.unlock(place.resource)
+def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
+    """Before a rollback, waits for a job in the metadata service, and keeps the target if that job has loaded it.
+
+    The service cannot be stopped, and its metadata would otherwise describe content that is gone.
+    """
+    if not settings.metadata or not run.recall(KEY) or run.recall(LOADED, False):
+        return
+    run.lock(exclusive=[plan.target.resource])
+    if not databases.is_placed(plan.target, run.job_id):
+        return
+    with suppress(Failed):  # then the target is rolled back
+        _load_and_keep(settings, run, plan)
+
+
+def _load_and_keep(settings: Settings, run: Run, plan: Plan) -> None:
+    run.remember(**_load(settings, run, plan))
+    copying.keep(run, copying.COPY, plan.target)
+    run.remember(**{LOADED: True})
 
 
 def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
-    """What to remember: events, and the names of databases that are superseded."""
+    """Loads the metadata, and returns the events to send and the names of the databases to drop.
+
+    The handover is recorded here even if Ensembl's service keeps the metadata, since only recorded databases are ever
+    dropped.
+    """
     if not plan.has_metadata:
+        metadata.forget(settings.metadata_store, plan.target)  # what was recorded under this name has been replaced
         return {"events": [], "superseded": []}
-    if settings.metadata:
-        return _ask_service(settings, run, plan)
     loaded = metadata.load(
         settings.metadata_store,
         plan.target,
         token=run.job_id,
         release=plan.name.release,
         contact=run.spec["contact"],
-        comment=run.spec["comment"],
+        comment=hidden(run.spec["comment"]),
         source=plan.source,
     )
+    if settings.metadata:
+        return _ask_service(settings, run, plan)
     return {"events": list(loaded.events), "superseded": list(loaded.supersedes)}
 
 
 def _ask_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
-    service = Service("the metadata service", f"{settings.metadata}/jobs")
-    comment = f"{run.spec['comment']} (handover {run.job_id})"  # by which the job is found again
+    service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
+    comment = f"{hidden(run.spec['comment'])} (handover {run.job_id})"  # by which the job is found again
     request = {
-        "database_uri": plan.target.uri,
+        "database_uri": shared_uri(plan.target, settings.read_only_user),
         "e_release": None,
         "eg_release": None,
         "release_date": None,
@@ -93,14 +103,22 @@ def _ask_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
     }
 
     def is_it(job: Mapping[str, Any]) -> bool:
-        return bool((job.get("input") or {}).get("comment") == comment)
+        return bool(part_of(job, "input").get("comment") == comment)
 
     job = finished(run, KEY, service, request, is_it, _has_ended, Bounds(settings.retry_wait_s, settings.service_max_s))
     if job.get("status") != "complete":
         url = f"{service.jobs}/{run.recall(KEY)['id']}?format=failures"
         raise Failed(f"metadata of {plan.target} could not be loaded: {_why(service, url)}; see {hidden(url)}")
-    events = (job.get("output") or {}).get("events") or []
+    # The metadata are loaded now, so a malformed event must not fail the step and roll the target back.
+    listed = part_of(job, "output").get("events") or []
+    events = [each for each in (listed if isinstance(listed, list) else ()) if _is_event(each)]
+    if events != listed:
+        run.report(f"The metadata service listed events without a type or genome: {words(json.dumps(listed))}", "WARN")
     return {"events": events, "superseded": _superseded(events, plan)}
+
+
+def _is_event(value: Any) -> bool:
+    return isinstance(value, dict) and all(isinstance(value.get(name), str) for name in ("type", "genome"))
 
 
 def _has_ended(job: Mapping[str, Any]) -> bool:
@@ -121,7 +139,8 @@ def _superseded(events: Sequence[Mapping[str, Any]], plan: Plan) -> list[str]:
     """
     found: dict[str, None] = {}
     for event in events:
-        names = _details(event).get("current_database_list") or []
+        listed = _details(event).get("current_database_list")
+        names = [name for name in listed if isinstance(name, str)] if isinstance(listed, list) else []
         found |= dict.fromkeys(names if plan.target.name not in names else ())
     return [name for name in found if _is_of(plan.name.species, name)]
 

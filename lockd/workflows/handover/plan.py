@@ -18,10 +18,12 @@ class Plan:
     name: DatabaseName
     has_metadata: bool
     dispatch: Address | None
+    prefixes: tuple[str, ...] = ()
+    """The prefixes of the submitter's lockd token, if it has any."""
 
     @classmethod
     def of(cls, settings: Settings, spec: Mapping[str, Any]) -> "Plan":
-        source, target = Address.of(spec["src_uri"], "src_uri"), Address.of(spec["tgt_uri"], "tgt_uri")
+        source, target = Address.parse(spec["src_uri"], "src_uri"), Address.parse(spec["tgt_uri"], "tgt_uri")
         name = DatabaseName.parse(source.name)
         has_metadata = not spec["GRCh37"]
         place = settings.dispatch.get(name.type) if has_metadata else None
@@ -30,12 +32,17 @@ class Plan:
         dispatch = place.with_name(source.name, like=source) if place and place.engine == source.engine else None
         if dispatch and dispatch.resource in (source.resource, target.resource):
             dispatch = None  # it is there
-        return cls(source, target, name, has_metadata, dispatch)
+        return cls(source, target, name, has_metadata, dispatch, tuple(spec.get("prefixes", ())))
 
     @property
     def total(self) -> int:
         """How many stages people are told of: datachecks, copy, metadata, dispatch."""
         return 2 + self.has_metadata + (self.dispatch is not None)
+
+    @property
+    def targets(self) -> tuple[Address, ...]:
+        """The databases that get a copy: the target, and the dispatch target if there is one."""
+        return (self.target, self.dispatch) if self.dispatch else (self.target,)
 
     @property
     def locks(self) -> tuple[str, ...]:

@@ -15,6 +15,10 @@ class Rejected(ValueError):
         self.reason = reason
 
 
+class Forbidden(Rejected):
+    """A submission names a database that is outside of the prefixes of the caller's token."""
+
+
 @contextmanager
 def as_answer(field: str) -> Iterator[None]:
     """Trouble with a database, as the answer to who named it."""

@@ -5,14 +5,18 @@ answer with the id was lost, the job is looked for in the service's list.
 """
 
 import json
+import ssl
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cache
 from typing import Any
 from urllib.parse import quote
 
 import httpx
 
+from lockd.workflows.databases import Address
+from lockd.workflows.handover.credentials import ServiceCredentials, is_local
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, TryAgain
 
@@ -24,7 +28,15 @@ REASON_MAX = 500  # characters of a service's own words
 FIRST_WAIT_S = 0.5
 SLOWER = 1.5  # by how much each wait is longer than the one before
 
+SERVER_ERRORS_MAX = 4  # submissions answered with status 500 before the job counts as refused
+REFUSALS_MAX = 5  # consecutive refused polls before a job counts as gone
+
 _BUSY = (408, 425, 429)
+_DATABASE_ERROR = "DB error for job"  # Ensembl's services report an outage of their own database like this, as a 404
+
+
+class ServerError(TryAgain):
+    """A service answered with status 500, which may be an outage or its way of refusing a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +45,11 @@ class Service:
 
     name: str
     jobs: str
+    credentials: ServiceCredentials = ServiceCredentials()
+    takes_token: bool = False
+    """Whether a 401 from this service is answered with a token."""
+    hint: str = ""
+    """The likely cause when the service keeps answering a submission with status 500."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,13 +76,20 @@ def finished(
     Raises Failed, TryAgain, Stopped.
     """
     id, since = _submitted(run, key, service, request, is_it)
-    wait = FIRST_WAIT_S
+    wait, refusals = FIRST_WAIT_S, 0
     while True:
-        job = ask(service, "GET", f"{service.jobs}/{quote(str(id), safe='')}")
-        if not isinstance(job, dict):
-            raise TryAgain(f"{service.name} does not tell how its job {id} is")
-        if has_ended(job):
-            return job
+        try:
+            job = ask(service, "GET", f"{service.jobs}/{quote(str(id), safe='')}")
+        except Failed:  # the job may well be running: a proxy answers 404 while its backend is being replaced
+            refusals += 1
+            if refusals == REFUSALS_MAX:
+                raise
+        else:
+            refusals = 0
+            if not isinstance(job, dict) or not (job.get("status") or job.get("overall_status")):
+                raise TryAgain(f"{service.name} does not tell how its job {id} is")
+            if has_ended(job):
+                return job
         if time.time() - since > bounds.service_max_s:
             raise Failed(f"{service.name} has not ended its job {id} within {bounds.service_max_s / 3600:g} hours")
         run.pause(min(wait, bounds.retry_wait_s))
@@ -74,7 +98,21 @@ def finished(
 
 def forgotten(*keys: str) -> dict[str, Any]:
     """What to remember so that finished() submits these jobs anew."""
-    return dict.fromkeys(keys) | {f"{key}_asked": False for key in keys}
+    return dict.fromkeys(keys) | {f"{key}_asked": False for key in keys} | {f"{key}_errors": 0 for key in keys}
+
+
+def part_of(job: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    """Returns an object in a service's job, such as its output, or an empty one if it is missing or not an object."""
+    value = job.get(name)
+    return value if isinstance(value, dict) else {}
+
+
+def shared_uri(address: Address, user: str = "") -> str:
+    """Returns an address for another service: without the password, and with another user name if one is given.
+
+    Ensembl's services show the input of every job to anyone who asks.
+    """
+    return replace(address, user=user or address.user).shown
 
 
 def _submitted(
@@ -87,12 +125,16 @@ def _submitted(
     """The id of the job, and since when the service has it."""
     if known := run.recall(key):
         return known["id"], known["since"]
-    in_doubt = run.recall(f"{key}_asked", False)
-    id = _found(service, is_it) if in_doubt else None
+    id, earlier = None, run.recall(f"{key}_earlier", [])
+    if run.recall(f"{key}_asked", False):  # an earlier attempt may have submitted it, and lost the answer
+        listed = _listed(service, is_it) if earlier is not None else None
+        id = next((each for each in listed or () if each not in earlier), None)
+    elif run.recall(key, False) is None:  # after forgotten(), the jobs listed so far look the same but are outdated
+        run.remember(**{f"{key}_earlier": _listed(service, is_it)})
     if id is None:
         run.remember(**{f"{key}_asked": True})
         run.check()
-        answer = ask(service, "POST", service.jobs, request)
+        answer = _post(run, key, service, request)
         id = answer.get("job_id") if isinstance(answer, dict) else None
         if id is None:
             raise Failed(f"{service.name} took a job in, but gave no job_id for it")
@@ -102,43 +144,90 @@ def _submitted(
     return id, since
 
 
-def _found(service: Service, is_it: Callable[[Mapping[str, Any]], bool]) -> Any:
-    """The id of a job that an earlier attempt has submitted. None: there is none, or the service has no list."""
+def _post(run: Run, key: str, service: Service, request: Mapping[str, Any]) -> Any:
+    try:
+        return ask(service, "POST", service.jobs, request)
+    except ServerError as error:
+        errors = run.recall(f"{key}_errors", 0) + 1
+        if errors >= SERVER_ERRORS_MAX:
+            raise Failed(f"{error} ({errors} attempts){service.hint and '. '}{service.hint}") from None
+        run.remember(**{f"{key}_errors": errors})
+        raise
+
+
+def _listed(service: Service, is_it: Callable[[Mapping[str, Any]], bool]) -> list[Any] | None:
+    """Returns the ids of the matching jobs in the service's list, or None if the service has no list."""
     try:
         answer = ask(service, "GET", service.jobs)
     except Failed:
         return None
-    jobs = answer.get("results", []) if isinstance(answer, dict) else answer
-    found = [job for job in jobs if isinstance(job, dict) and is_it(job)] if isinstance(jobs, list) else []
-    return found[0].get("job_id", found[0].get("id")) if found else None
+    jobs = answer.get("results") if isinstance(answer, dict) else answer
+    if not isinstance(jobs, list):
+        return None
+    return [job.get("job_id", job.get("id")) for job in jobs if isinstance(job, dict) and is_it(job)]
 
 
 def ask(service: Service, method: str, url: str, body: Mapping[str, Any] | None = None) -> Any:
-    """What the service answers, from JSON.
+    """Sends a request and returns the decoded JSON answer.
 
-    Raises TryAgain where it does not answer or is in trouble, and Failed with its reason where it refuses.
+    Raises TryAgain if the service is unreachable or reports a temporary error, and Failed if it refuses the request.
     """
-    headers = {"Accept": "application/json", "Content-Type": "application/json"}  # some look at the second in a GET
-    content = None if body is None else json.dumps(body).encode()
-    timeout = httpx.Timeout(ANSWER_S, connect=CONNECT_S)
-    try:
-        with (
-            httpx.Client(timeout=timeout, follow_redirects=method == "GET") as client,
-            client.stream(method, url, content=content, headers=headers) as response,
-        ):
-            text = _read(response)
-    except httpx.HTTPError as error:
-        raise TryAgain(f"{service.name} at {hidden(url)} does not answer: {error or type(error).__name__}") from None
+    response, text = _send(service, method, url, body)
+    if response.status_code == httpx.codes.UNAUTHORIZED and service.takes_token:
+        challenge = response.headers.get("WWW-Authenticate", "")
+        if authorization := service.credentials.authorization(url, challenge):
+            response, text = _send(service, method, url, body, authorization)
     try:
         answer = json.loads(text)
-    except ValueError:
+    except (ValueError, RecursionError):
         answer = None
     if response.is_success and answer is not None:
         return answer
     reason = f"{service.name} at {hidden(url)} answered {response.status_code}: {_reason(answer, text)}"
-    if response.is_client_error and response.status_code not in _BUSY:
+    if response.is_client_error and response.status_code not in _BUSY and _DATABASE_ERROR not in text:
         raise Failed(reason)
-    raise TryAgain(reason)
+    if response.is_redirect:
+        raise Failed(f"{service.name} at {hidden(url)} has moved to {words(response.headers.get('Location', '?'))}")
+    raise (ServerError if response.status_code == httpx.codes.INTERNAL_SERVER_ERROR else TryAgain)(reason)
+
+
+def _send(
+    service: Service, method: str, url: str, body: Mapping[str, Any] | None, authorization: str = ""
+) -> tuple[httpx.Response, str]:
+    headers = {"Accept": "application/json", "Content-Type": "application/json"}  # some look at the second in a GET
+    if authorization:
+        headers["Authorization"] = authorization
+    content = None if body is None else json.dumps(body).encode()
+    try:
+        with (
+            httpx.Client(
+                timeout=httpx.Timeout(ANSWER_S, connect=CONNECT_S),
+                follow_redirects=method == "GET" and not authorization,
+                verify=service.credentials.tls_context() if url.lower().startswith("https:") else _default_tls(),
+                trust_env=not is_local(url),  # a request to this machine must not go through a proxy
+            ) as client,
+            client.stream(method, url, content=content, headers=headers) as response,
+        ):
+            return response, _read(response)
+    except httpx.HTTPError as error:
+        if untrusted := _verification_error(error):
+            raise Failed(
+                f"the certificate of {service.name} at {hidden(url)} is not trusted ({untrusted.verify_message}); "
+                "check the host name, or set services_cacert"
+            ) from None
+        raise TryAgain(f"{service.name} at {hidden(url)} does not answer: {error or type(error).__name__}") from None
+
+
+@cache
+def _default_tls() -> ssl.SSLContext:
+    """Returns the context for redirects from plain HTTP. It is shared because loading the CAs is slow."""
+    return httpx.create_ssl_context()
+
+
+def _verification_error(error: BaseException | None) -> ssl.SSLCertVerificationError | None:
+    while error is not None and not isinstance(error, ssl.SSLCertVerificationError):
+        error = error.__cause__ or error.__context__
+    return error
 
 
 def _read(response: httpx.Response) -> str:

@@ -1,5 +1,6 @@
 """What a site says of its handovers. Every setting may be left out."""
 
+import os
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
@@ -7,10 +8,12 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from lockd.workflows.databases import Address, datachecks
+from lockd.workflows.databases import Address, BadAddress, datachecks
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions
+from lockd.workflows.handover.credentials import ServiceCredentials
 from lockd.workflows.handover.names import SPECIES_TYPES, TYPES
-from lockd.workflows.settings import BadSetting, count, seconds, text
+from lockd.workflows.passwords import encoded
+from lockd.workflows.settings import BadSetting, Lockd, count, seconds, text
 
 NAMES: Final[Mapping[str, str]] = {
     "ens_release": "release that is handed over, such as 100; none: the one in the database's name",
@@ -18,12 +21,17 @@ NAMES: Final[Mapping[str, str]] = {
     "secondary_staging_uri": "the same for bacteria and the human assembly GRCh37; none: staging_uri",
     "allowed_database_types": "types that are taken in, separated by commas; none: all",
     "allowed_divisions": "divisions that are taken in, such as vertebrates,plants; none: all",
+    "allowed_sources": "servers and folders that sources must be in: mysql://HOST:PORT/,sqlite:////FOLDER/; none: any",
+    "allowed_targets": "the same for targets; staging and dispatch places are always allowed; none: any",
     "dc_uri": "datacheck service, http://HOST:PORT/, or a file with datachecks",
     "copy_uri": "database copy service, http://HOST/api/dbcopy/requestjob; none: lockd copies",
     "copy_threads": "how many tables of a MySQL or MariaDB database are copied and verified at once",
     "copy_definer": "account on the target server, USER@HOST, that copied views, routines, triggers and events run as",
     "meta_uri": "metadata service, http://HOST:PORT/, or the database that gets the metadata",
     "event_uri": "event service, http://HOST:PORT/; none: no events are sent",
+    "event_token_file": "file with the token for the event service; none: this service's own lockd token",
+    "services_cacert": "CA certificate file (PEM) for these services, besides the system's CAs and lockd_cacert",
+    "read_only_user": "MySQL user named in URIs for the datacheck and metadata services; none: the URI's own user",
     "dispatch_targets": "further places by type: core=mysql://USER:PASSWORD@HOST:PORT/,variation=...",
     "dispatch_species": "species that also go there, separated by commas; none: all",
     "copy_job_user": "user of the copy service whose jobs these are",
@@ -70,6 +78,24 @@ class Settings:
     retry_wait_s: float = RETRY_WAIT_S
     service_max_s: float = SERVICE_MAX_S
     warnings: tuple[str, ...] = ()
+    sources: tuple[Address, ...] = ()
+    """The servers and folders of allowed_sources. If there are none, any source is allowed."""
+    targets: tuple[Address, ...] = ()
+    """The same for allowed_targets."""
+    job_store: Address | None = None
+    """The job database, unless it is in PostgreSQL, which no handover can address."""
+    read_only_user: str = ""
+    credentials: ServiceCredentials = ServiceCredentials()
+
+    @property
+    def known_places(self) -> tuple[Address, ...]:
+        """The staging and dispatch places."""
+        return tuple(place for place in (self.staging, self.secondary_staging, *self.dispatch.values()) if place)
+
+    @property
+    def own_state(self) -> tuple[Address, ...]:
+        """The databases in which the service keeps its own state."""
+        return tuple(store for store in (self.job_store, self.metadata_store) if store)
 
     @classmethod
     def of(cls, values: Mapping[str, Any], folder: Path) -> "Settings":
@@ -92,6 +118,11 @@ class Settings:
             metadata=_url(metadata, "meta_uri") if _is_url(metadata) else "",
             metadata_store=_metadata_store("" if _is_url(metadata) else metadata, text(values, "jobs_uri"), folder),
             events=_url(text(values, "event_uri"), "event_uri"),
+            sources=_allowed_places(values, "allowed_sources"),
+            targets=_allowed_places(values, "allowed_targets"),
+            job_store=_job_store(text(values, "jobs_uri"), folder),
+            read_only_user=text(values, "read_only_user"),
+            credentials=_credentials(values),
             dispatch=_dispatch(values),
             dispatch_species=_listed(values, "dispatch_species"),
             copy_user=text(values, "copy_job_user", COPY_JOB_USER),
@@ -127,6 +158,30 @@ def _types(values: Mapping[str, Any]) -> tuple[str, ...]:
 def _place(values: Mapping[str, Any], name: str) -> Address | None:
     uri = text(values, name)
     return Address.of_place(uri, name) if uri else None
+
+
+def _allowed_places(values: Mapping[str, Any], name: str) -> tuple[Address, ...]:
+    places = tuple(Address.of_place(uri, name) for uri in _listed(values, name))
+    if name in values and not places:  # an empty list would otherwise mean the opposite of what it says
+        raise BadSetting(f"{name} is empty; list servers and folders, or remove the setting to allow any")
+    return places
+
+
+def _job_store(uri: str, folder: Path) -> Address | None:
+    try:
+        return Address.parse(encoded(uri).partition("?")[0] or f"sqlite:///{folder.absolute()}/jobs.db")
+    except BadAddress:
+        return None
+
+
+def _credentials(values: Mapping[str, Any]) -> ServiceCredentials:
+    files = {name: text(values, name) for name in ("services_cacert", "event_token_file")}
+    for name, path in files.items():
+        if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
+            raise BadSetting(f"{name} does not name a readable file")
+    return ServiceCredentials(
+        lockd=Lockd.of(values), cacert=files["services_cacert"], token_file=files["event_token_file"]
+    )
 
 
 def _dispatch(values: Mapping[str, Any]) -> dict[str, Address]:
@@ -171,6 +226,7 @@ def _url(uri: str, name: str) -> str:
     """Without the slashes at its end."""
     if not uri:
         return ""
+    uri = encoded(uri)
     try:
         parts = urlsplit(uri)
         fits = _is_url(uri) and bool(parts.hostname) and (parts.port or 1) > 0 and not re.search(r"[\s?#]", uri)

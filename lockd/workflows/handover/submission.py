@@ -1,25 +1,67 @@
-"""How a database comes in: what was asked for becomes a job, or is refused."""
+"""Turns a request for a handover into a job, or rejects it."""
 
-from collections.abc import Mapping
+import hashlib
+import json
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from lockd.workflows.handover.checks import checked
+from lockd.workflows.databases import Address
+from lockd.workflows.handover.checks import checked, fields_of
 from lockd.workflows.handover.plan import Plan
+from lockd.workflows.handover.rejected import as_answer
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.jobs import Submission
+from lockd.workflows.handover.targets import requested_target
+from lockd.workflows.jobs import Job, Submission
 
 
-def check(settings: Settings, given: Mapping[str, Any]) -> Submission:
-    """given: src_uri, contact and comment, perhaps tgt_uri, and perhaps a token for the id of the job.
+def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> Submission:
+    """Validates a request and returns the job to submit. This connects to the databases, so it may take a while.
 
-    It asks the databases, which takes a while. Raises Rejected.
+    `given` has src_uri, contact and comment, and optionally tgt_uri and a token that becomes the job's id. `prefixes`
+    are those of the caller's lockd token. Raises Rejected.
     """
-    spec = checked(settings, given)
+    fields = fields_of(given)
+    spec = checked(settings, given, prefixes)
     plan = Plan.of(settings, spec)
-    labels = {"contact": spec["contact"], "release": str(plan.name.release), "database": plan.name.text}
-    return Submission(spec, labels=labels, progress_total=plan.total, id=str(given.get("token") or ""))
+    labels = {
+        "contact": spec["contact"],
+        "release": str(plan.name.release),
+        "database": plan.name.text,
+        "request": _fingerprint(fields),
+    }
+    return Submission(spec, labels=labels, progress_total=plan.total, id=fields["token"])
+
+
+def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:
+    """Returns True if a request asks for the handover that a job already is. Passwords are not compared.
+
+    No database is opened, since the source may be gone by now. Raises Rejected.
+    """
+    fields = fields_of(given)
+    if job.labels.get("request") == _fingerprint(fields):
+        return True
+    if job.damage or any(job.spec[name] != fields[name] for name in ("contact", "comment")):
+        return False
+    plan, source = Plan.of(settings, job.spec), Address.parse(fields["src_uri"])
+    if source.shown != plan.source.shown:
+        return False
+    if fields["tgt_uri"]:
+        targets = [requested_target(source, fields["tgt_uri"])]
+    else:
+        places = (settings.staging, settings.secondary_staging)
+        targets = [place.with_name(source.name, like=source) for place in places if place]
+    return any(target.resource == plan.target.resource for target in targets)
 
 
 def locks(settings: Settings, spec: Mapping[str, Any]) -> tuple[str, ...]:
     """The names of the locks that a handover takes. Those of superseded databases come later."""
     return Plan.of(settings, spec).locks
+
+
+def _fingerprint(fields: Mapping[str, str]) -> str:
+    """Identifies a request as it was written. The job's spec cannot, because host aliases are resolved in it."""
+    parts = [fields["contact"], fields["comment"]]
+    for name in ("src_uri", "tgt_uri"):
+        with as_answer(name):
+            parts.append(Address.parse(fields[name], "it").shown if fields[name] else "")
+    return hashlib.sha256(json.dumps(parts).encode()).hexdigest()

@@ -20,6 +20,7 @@ from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submiss
 PAGE_MAX = 1000
 REPORTS_MAX = 1000
 TRIES_MAX = 10
+RETRY_REQUESTED = "Retry requested"  # how the report of a retry begins
 RETRIES = "retries"  # the key in a job's memory that counts calls of Jobs.retry()
 MAIL = "mail"  # the way of deliveries that nobody gets once their job was deleted
 
@@ -198,7 +199,7 @@ class Jobs:
                 state = "being deleted" if job.state is State.CANCELLED else job.state.lower()
                 raise WrongState(f"{kind} {id} is {state}; only a failed or cancelled {kind} can be retried")
             resumed = rewind(job)
-            message = f"Retry requested by {by}" if by else "Retry requested"
+            message = f"{RETRY_REQUESTED} by {by}" if by else RETRY_REQUESTED
             _update(
                 connection,
                 job.number,

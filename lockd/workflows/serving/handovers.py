@@ -1,7 +1,9 @@
 """lockd.handover.v1: the calls."""
 
+import threading
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import structlog
@@ -9,18 +11,23 @@ import structlog
 from lockd import __version__
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
+from lockd.access.shares import Places
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover
-from lockd.workflows.databases import Address
-from lockd.workflows.jobs import Job, Report, UnknownJob
-from lockd.workflows.passwords import hidden
+from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.jobs import Job, Page, Report, Submission, UnknownJob
+from lockd.workflows.jobs.run import storable
+from lockd.workflows.jobs.tables import ID_MAX
+from lockd.workflows.passwords import MASK, hidden
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.condition import Condition
-from lockd.workflows.serving.desk import Desk, Reject, milliseconds, page_size, place, states_of
+from lockd.workflows.serving.desk import PAGE_MAX, Desk, Reject, milliseconds, page_size, place, states_of
 from lockd_client.proto import handover_pb2 as pb
 
 KIND = "handover"
+DRY_RUNS_MAX = 16  # at a time; each occupies one of the threads that also check submissions
+RETRY_REQUEST = "retry_request"  # the key in a job's memory for the request_id of its latest retry
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -33,16 +40,32 @@ class Handovers:
     ) -> None:
         self._desk, self._settings, self._callers = desk, settings, callers
         self._condition, self._reject = condition, reject
+        self._dry_runs = Places("dry_runs_max", DRY_RUNS_MAX)
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
-        given = {field.name: value for field, value in message.ListFields()}
-        present = await self._desk.check(lambda: self._present(given))
-        if present:
-            return pb.SubmitResponse(handover=shown(present), existed=True)
-        job = await self._desk.check(lambda: self._submit(given, caller))
-        log.info("handover submitted", handover=job.id, identity=caller.identity, peer=caller.peer)
-        return pb.SubmitResponse(handover=shown(job))
+        job, existed = await self._desk.check(lambda: self._submit(_fields(message), caller))
+        if not existed:
+            log.info("handover submitted", handover=job.id, identity=caller.identity, peer=caller.peer)
+        return pb.SubmitResponse(handover=shown(job), existed=existed)
+
+    async def DryRun(self, message: pb.SubmitRequest, caller: Caller) -> pb.DryRunResponse:  # noqa: N802 - gRPC's name
+        self._callers.check(caller, Role.LOCK)
+        abort = threading.Event()
+        with self._dry_runs.one(caller.key):
+            try:
+                forecast = await self._desk.check(lambda: self._dry_run(_fields(message), caller, abort))
+            finally:
+                abort.set()  # datachecks may run for hours, so they end when the caller has gone
+        return pb.DryRunResponse(
+            src_uri=forecast.source.shown,
+            tgt_uri=forecast.target.shown,
+            creates=map(str, forecast.creates),
+            replaces=map(str, forecast.replaces),
+            drops=map(str, forecast.drops),
+            problems=map(storable, forecast.problems),
+            notes=map(storable, forecast.notes),
+        )
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
@@ -55,17 +78,45 @@ class Handovers:
         labels = {"contact": message.contact, "release": release, "database": message.database}
         states = states_of(message.states, pb.State.Name)
         size, before = page_size(message.page_size), place(message.page_token)
-        page = await self._desk.look(
-            lambda: self._desk.jobs.list(
-                kind=KIND,
-                states=states,
-                labels={name: value for name, value in labels.items() if value},
-                before=before,
-                limit=size,
-            )
-        )
-        seen = [job for job in page.jobs if self._callers.sees(caller, self._locks(job))]
-        return pb.ListResponse(handovers=map(shown, seen), next_page_token=str(page.before or ""))
+
+        def visible_page() -> Page:
+            """Fills the page with the caller's own handovers, so that its gaps say nothing about those of others."""
+            wanted = {name: value for name, value in labels.items() if value}
+            seen: list[Job] = []
+            start, batch = before, PAGE_MAX if self._callers.prefixes(caller) else size
+            while True:
+                page = self._desk.jobs.list(kind=KIND, states=states, labels=wanted, before=start, limit=batch)
+                seen += [job for job in page.jobs if self._is_visible(job, caller)]
+                if len(seen) > size or (len(seen) == size == batch and page.before):
+                    return Page(tuple(seen[:size]), seen[size - 1].number)
+                if not page.before:
+                    return Page(tuple(seen), 0)
+                start = page.before
+
+        page = await self._desk.look(visible_page)
+        return pb.ListResponse(handovers=map(shown, page.jobs), next_page_token=str(page.before or ""))
+
+    async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
+        job = await self._get(message.token, caller, Role.LOCK)
+        if len(message.request_id) > ID_MAX:
+            raise Refused(Reason.INVALID_ARGUMENT, f"request_id is too long; the limit is {ID_MAX} characters")
+        if message.request_id and job.memory.get(RETRY_REQUEST) == message.request_id:
+            return pb.RetryResponse(handover=shown(job))
+        prefixes = self._callers.prefixes(caller)
+
+        def rewind(job: Job) -> Job:
+            job = handover.rewound(job, recheck=message.recheck, prefixes=prefixes)
+            return replace(job, memory={**job.memory, RETRY_REQUEST: message.request_id})
+
+        job = await self._desk.look(partial(self._desk.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind))
+        log.info("handover retried", handover=job.id, identity=caller.identity, peer=caller.peer)
+        return pb.RetryResponse(handover=shown(job))
+
+    async def Cancel(self, message: pb.CancelRequest, caller: Caller) -> pb.CancelResponse:  # noqa: N802 - gRPC's name
+        job = await self._get(message.token, caller, Role.LOCK)
+        job = await self._desk.look(partial(self._desk.jobs.cancel, KIND, job.id, by=caller.identity))
+        log.info("handover cancelled", handover=job.id, identity=caller.identity, peer=caller.peer)
+        return pb.CancelResponse(handover=shown(job))
 
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.LOCK)
@@ -89,32 +140,39 @@ class Handovers:
 
     # ---- in threads
 
-    def _submit(self, given: Mapping[str, Any], caller: Caller) -> Job:
-        """Raises Refused, and what Desk.check knows."""
+    def _submit(self, given: Mapping[str, str], caller: Caller) -> tuple[Job, bool]:
+        """Returns the job, and whether it existed already. Raises Refused, and what Desk.check knows."""
         try:
-            submission = handover.check(self._settings, given)
+            if present := self._present(given, caller):
+                return present, True
+            submission = self._checked(given, caller)
         except handover.Rejected as error:
-            self._reject(given, str(error))
+            self._reject(reportable(given), str(error))
             raise
-        self._callers.check(caller, Role.LOCK, handover.locks(self._settings, submission.spec))
         if caller.identity:
             submission = replace(submission, labels={**submission.labels, "submitted_by": caller.identity})
-        return self._desk.jobs.submit(KIND, submission)
+        return self._desk.jobs.submit(KIND, submission), False
 
-    def _present(self, given: Mapping[str, Any]) -> Job | None:
-        """The handover that was submitted under this token before. What it was about may be gone by now.
+    def _dry_run(self, given: Mapping[str, str], caller: Caller, abort: threading.Event) -> handover.Forecast:
+        return handover.dry_run(self._settings, self._checked(given, caller).spec, abort)
 
-        Raises Refused where it is another one.
-        """
-        token = given.get("token", "")
+    def _checked(self, given: Mapping[str, str], caller: Caller) -> Submission:
         try:
-            job = self._desk.jobs.get(KIND, token) if token else None
+            return handover.check(self._settings, given, self._callers.prefixes(caller))
+        except handover.Forbidden as error:
+            raise Refused(Reason.PERMISSION_DENIED, str(error)) from None
+
+    def _present(self, given: Mapping[str, str], caller: Caller) -> Job | None:
+        """Returns the handover that was submitted under this token before. Raises Refused if it is a different one."""
+        token = given.get("token", "").strip()
+        if not token or not token.isprintable():
+            return None
+        try:
+            job = self._desk.jobs.get(KIND, token)
         except UnknownJob:
             return None
-        if job is None:
-            return None
-        is_same = all(job.spec[name] == str(given.get(name, "")).strip() for name in ("contact", "comment"))
-        if not is_same or Address.of(str(given.get("src_uri", ""))).uri != job.spec["src_uri"]:
+        self._check_visible(job, caller)
+        if not handover.is_repeat(self._settings, given, job):
             raise Refused(Reason.ID_REUSED, f"there is another handover {token}")
         return job
 
@@ -132,22 +190,53 @@ class Handovers:
         if not token:
             raise Refused(Reason.INVALID_ARGUMENT, "token is missing")
         job = await self._desk.look(lambda: self._known(token))
-        self._callers.check(caller, role, self._locks(job))
+        self._check_visible(job, caller)
         return job
 
-    def _locks(self, job: Job) -> tuple[str, ...]:
-        return handover.locks(self._settings, job.spec) if self._callers.asks else ()
+    def _check_visible(self, job: Job, caller: Caller) -> None:
+        """Raises Refused, without naming the handover's databases, unless the caller's prefixes cover them."""
+        if not self._is_visible(job, caller):
+            prefixes = ", ".join(self._callers.prefixes(caller))
+            raise Refused(Reason.PERMISSION_DENIED, f"this handover is outside of your token's prefixes: {prefixes}")
+
+    def _is_visible(self, job: Job, caller: Caller) -> bool:
+        if not self._callers.prefixes(caller):
+            return True
+        try:
+            return self._callers.sees(caller, handover.locks(self._settings, job.spec))
+        except (KeyError, ValueError):  # a damaged job: nobody can tell whose it is
+            return False
+
+
+def _fields(message: pb.SubmitRequest) -> dict[str, str]:
+    return {field.name: value for field, value in message.ListFields()}
+
+
+def reportable(given: Mapping[str, str]) -> dict[str, str]:
+    """Returns the fields of a rejected request for a report. Its URIs may be malformed, so all before an @ is cut."""
+    fields = dict(given)
+    for name in fields.keys() & {"src_uri", "tgt_uri"}:
+        fields[name] = _shown_uri(fields[name])
+    return fields
+
+
+def _shown_uri(uri: Any) -> str:
+    try:
+        return Address.parse(uri).shown
+    except BadAddress:
+        text = str(hidden(str(uri)))
+        return f"{MASK}@{text.rpartition('@')[2]}" if "@" in text else text
 
 
 def shown(job: Job) -> pb.Handover:
-    """Without passwords."""
+    """Returns a job as a message, without passwords. What a damaged job lacks is left empty."""
     release = job.labels.get("release", "")
     return pb.Handover(
         token=job.id,
-        src_uri=Address.of(job.spec["src_uri"]).shown,
-        tgt_uri=Address.of(job.spec["tgt_uri"]).shown,
-        contact=job.spec["contact"],
-        comment=hidden(job.spec["comment"]),
+        src_uri=_shown_uri(job.spec.get("src_uri", "")),
+        tgt_uri=_shown_uri(job.spec.get("tgt_uri", "")),
+        contact=job.labels.get("contact", ""),
+        comment=hidden(str(job.spec.get("comment", ""))),
         state=job.state.name,
         step=job.step,
         message=hidden(job.message),

@@ -3,18 +3,30 @@
 Older clients ask at /handovers, later ones at /jobs: it is the same.
 """
 
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
+from google.protobuf.json_format import MessageToDict
+from starlette.datastructures import Headers
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
+from starlette.types import Receive, Scope, Send
 
+from lockd.access.caller import Caller
+from lockd.access.refusal import Reason, Refused
+from lockd.gateway import messages, requests
 from lockd.gateway.calls import Edge
 from lockd.gateway.describing import OLDER, Part, answer, errors, older_operation, parameter, schema
 from lockd.gateway.older import root
-from lockd.gateway.older.form import Asked, Form, invalid
+from lockd.gateway.older.form import Asked, Form, checked, invalid
 from lockd.gateway.openapi import Api, Older
 from lockd.gateway.routes import Route as Offered
+from lockd.workflows.jobs.store import RETRY_REQUESTED
+from lockd.workflows.passwords import hidden
 from lockd_client.proto import handover_pb2 as pb
 
 SERVICE = "HandoverService"
@@ -24,10 +36,23 @@ BASES = ("/handovers", "/jobs")
 LISTED_MAX = 10_000
 """Handovers in one answer."""
 
+ROLLBACK_S = 25.0  # how long /jobs/restart waits for a running handover to stop
+ROLLBACK_POLL_S = 0.2
+TASKS = ("datacheck", "dbcopy", "metadata")
+
+ReportBadRequest = Callable[[Caller, Mapping[str, str], str], Awaitable[None]]
+"""Reports a request that cannot even be turned into a call, with its readable fields and the reason."""
+
+_FIELDS = {name: field.name for field in pb.SubmitRequest.DESCRIPTOR.fields for name in (field.name, field.json_name)}
+_ENDED = (pb.SUCCEEDED, pb.FAILED, pb.CANCELLED)
+
 ROUTES = (
     Offered("POST", "/v1/handovers", SERVICE, "Submit"),
     Offered("GET", "/v1/handovers", SERVICE, "List"),
     Offered("GET", "/v1/handovers", SERVICE, "Get", "token"),
+    Offered("POST", "/v1/dry-runs", SERVICE, "DryRun"),
+    Offered("POST", "/v1/handovers", SERVICE, "Retry", "token", "/retry"),
+    Offered("POST", "/v1/handovers", SERVICE, "Cancel", "token", "/cancel"),
     Offered("DELETE", "/v1/handovers", SERVICE, "Delete", "token"),
     Offered("GET", "/v1/handovers", SERVICE, "Watch", "token", "/watch"),
     Offered("GET", "/v1/status", SERVICE, "Status"),
@@ -35,19 +60,44 @@ ROUTES = (
 
 
 class Rest:
-    def __init__(self, release: int | None) -> None:
+    def __init__(self, release: int | None, report: ReportBadRequest) -> None:
         """release: whose handovers are listed where the request names none; None: all."""
-        self._release = release
+        self._release, self._report = release, report
 
     def routes(self, edge: Edge) -> list[BaseRoute]:
-        all, one = Form(edge, GET=self._list, POST=_submit), Form(edge, GET=_get, DELETE=_delete)
+        all, one = Form(edge, GET=self._list, POST=self._submit), Form(edge, GET=_get, DELETE=_delete)
         ping = Form(edge, GET=_ping)
+        stop, restart = Form(edge, GET=_stop, POST=_stop), Form(edge, GET=_restart, POST=_restart)
         return [
             root(lambda: JSONResponse({"title": TITLE})),
             Route("/ping", ping, methods=ping.methods),
+            Route("/jobs/stop/{token}", stop, methods=stop.methods),
+            Route("/jobs/restart", restart, methods=restart.methods),
             *(Route(base, all, methods=all.methods) for base in BASES),
             *(Route(f"{base}/{{token}}{end}", one, methods=one.methods) for base in BASES for end in ("", "/")),
         ]
+
+    def overrides(self, edge: Edge) -> list[BaseRoute]:
+        """Returns a POST /v1/handovers that also reports a body it cannot read, like any other rejected submission."""
+        method, _ = edge.method(SERVICE, "Submit")
+
+        async def submit(scope: Scope, receive: Receive, caller: Caller) -> Response:
+            body = await requests.json_body(scope, receive, edge.message_bytes)
+            try:
+                with edge.calls.refusals("Submit"):
+                    message = messages.from_json(method.input_type, body, {})
+            except Refused as refused:
+                reason = hidden(str(refused))
+                await self._report(caller, {}, reason)
+                raise invalid(reason) from None
+            found = await requests.while_there(edge.ask(SERVICE, "Submit", message, caller), receive)
+            return Response(messages.to_json(found), media_type="application/json")
+
+        class Submit:
+            async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+                await edge.serve(partial(submit, scope, receive), scope, receive, send)
+
+        return [Route("/v1/handovers", Submit(), methods=["POST"])]
 
     async def _list(self, asked: Asked) -> Response:
         wanted = asked.query("release", "format")
@@ -65,30 +115,109 @@ class Rest:
                 break
         return JSONResponse([_shown(each, each.token, each.message, each.changed_ms) for each in found])
 
+    async def _submit(self, asked: Asked) -> Response:
+        """Submits a handover. Unknown fields are ignored, because older clients send some."""
+        fields: dict[str, str] = {}
+        try:
+            body = asked.json()
+            _read_fields(body, fields)
+            dry_run = body.get("dry_run", body.get("dryRun"))
+            if not isinstance(dry_run, bool | None):
+                raise invalid("dry_run must be true or false")
+        except Refused as refused:
+            await self._report(asked.caller, fields, str(refused))
+            raise
+        if dry_run:
+            forecast = await asked.ask(SERVICE, "DryRun", pb.SubmitRequest(**fields))
+            return JSONResponse(
+                MessageToDict(forecast, preserving_proto_field_name=True, always_print_fields_with_no_presence=True)
+            )
+        found: pb.SubmitResponse = await asked.ask(SERVICE, "Submit", pb.SubmitRequest(**fields))
+        return JSONResponse(found.handover.token)
+
 
 async def _ping(_asked: Asked) -> Response:
     return JSONResponse({"status": "ok"})
 
 
-async def _submit(asked: Asked) -> Response:
-    """Fields that it does not know are left alone: older clients send some."""
-    given = asked.json()
-    names = ("src_uri", "tgt_uri", "contact", "comment", "token")
-    fields = {name: asked.text(name) for name in names if given.get(name)}
-    found: pb.SubmitResponse = await asked.ask(SERVICE, "Submit", pb.SubmitRequest(**fields))
-    return JSONResponse(found.handover.token)
+def _read_fields(body: Mapping[str, Any], fields: dict[str, str]) -> None:
+    """Copies the text fields of a submission into `fields`, then raises Refused if any other had the wrong type."""
+    known = [(_FIELDS[key], value) for key, value in body.items() if key in _FIELDS and value is not None]
+    for name, value in known:
+        if name in fields:
+            raise invalid(f"{name} is given twice")
+        if isinstance(value, str):
+            fields[name] = checked(name, value)
+    if wrong := [name for name, value in known if not isinstance(value, str)]:
+        raise invalid(f"{wrong[0]} is no text")
 
 
 async def _get(asked: Asked) -> Response:
-    """A list with one element: the newest ERROR if there is any, else the newest INFO."""
+    """Returns a list of one element: the newest ERROR since the last retry, or else the newest INFO."""
     asked.query("format")
     found: pb.GetResponse = await asked.ask(SERVICE, "Get", pb.GetRequest(token=_token(asked)))
+    retries = [index for index, report in enumerate(found.reports) if report.message.startswith(RETRY_REQUESTED)]
+    reports = found.reports[max(retries, default=0) :]
     for level in ("ERROR", "INFO"):
-        for report in reversed(found.reports):
+        for report in reversed(reports):
             if report.level == level:
                 return JSONResponse([_shown(found.handover, str(report.id), report.message, report.time_ms)])
     handover = found.handover
     return JSONResponse([_shown(handover, handover.token, handover.message, handover.created_ms)])
+
+
+async def _stop(asked: Asked) -> Response:
+    """Cancels a handover. As in Ensembl's service, stopping one that has already failed is not an error."""
+    _refuse_unintended(asked)
+    token = asked.query("handover_token", "format").get("handover_token") or asked.rest_of_path("/jobs/stop")
+    try:
+        handover = (await asked.ask(SERVICE, "Cancel", pb.CancelRequest(token=token))).handover
+    except Refused as refused:
+        if refused.reason is not Reason.BUSY:
+            raise
+        handover = await _handover(asked, token)
+        return _outcome(handover, "" if handover.state == pb.FAILED else str(refused))
+    return _outcome(handover)
+
+
+async def _restart(asked: Asked) -> Response:
+    """Retries a handover, cancelling it first if it is running. No task_name skips a step that has not succeeded."""
+    query = asked.query("handover_token", "task_name", "format")
+    if not query.keys() & {"handover_token", "task_name"}:
+        with suppress(Refused):  # a handover may have the token "restart"
+            return await _get(asked)
+    _refuse_unintended(asked)
+    token, task = query.get("handover_token"), query.get("task_name")
+    if not token or task not in TASKS:
+        raise invalid(f"handover_token and task_name are required; task_name is one of {', '.join(TASKS)}")
+    if (await _handover(asked, token)).state not in _ENDED:
+        await asked.ask(SERVICE, "Cancel", pb.CancelRequest(token=token))
+        try:
+            async with asyncio.timeout(ROLLBACK_S):
+                while (await _handover(asked, token)).state not in _ENDED:  # noqa: ASYNC110 - another process ends it
+                    await asyncio.sleep(ROLLBACK_POLL_S)
+        except TimeoutError:
+            raise Refused(Reason.BUSY, "the handover is cancelled but still rolling back; restart it again") from None
+    retry = pb.RetryRequest(token=token, recheck=task == "datacheck")
+    return _outcome((await asked.ask(SERVICE, "Retry", retry)).handover)
+
+
+def _refuse_unintended(asked: Asked) -> None:
+    """Refuses a HEAD, and a request caused by another site's page: Ensembl's API changes state on a plain GET."""
+    if asked.scope["method"] == "HEAD":
+        raise invalid("this path changes a handover, so it needs GET or POST")
+    if Headers(scope=asked.scope).get("sec-fetch-site", "none") not in ("none", "same-origin"):
+        raise Refused(Reason.PERMISSION_DENIED, "a page of another site may not stop or restart a handover")
+
+
+async def _handover(asked: Asked, token: str) -> pb.Handover:
+    found: pb.GetResponse = await asked.ask(SERVICE, "Get", pb.GetRequest(token=token))
+    return found.handover
+
+
+def _outcome(handover: pb.Handover, error: str = "") -> Response:
+    spec = _shown(handover, handover.token, handover.message, handover.changed_ms)
+    return JSONResponse({"status": not error, "error": error, "spec": spec})
 
 
 async def _delete(asked: Asked) -> Response:
@@ -104,6 +233,8 @@ def _token(asked: Asked) -> str:
 
 def _shown(handover: pb.Handover, id: str, message: str, at_ms: int) -> Any:
     message = message or f"Handling {handover.src_uri}"
+    if handover.state == pb.CANCELLED:  # older clients recognise the end of a handover by the word "failed"
+        message = f"Handover failed: it was cancelled ({handover.message})"
     return {
         "id": id,
         "message": message,
@@ -165,9 +296,30 @@ def _older() -> Older:
             "get": older_operation(_TAG, "The last report of a handover", {"200": one, **missing}, by_token),
             "delete": older_operation(_TAG, "Delete a handover", {"200": token, **missing}, by_token),
         }
+    outcome = answer("`status`, `error` and the handover as `spec`.", {"type": "object"})
+    conflict = errors((404, 409), OLDER)
+    restarts = [
+        parameter("handover_token", "query", {**_TEXT, "minLength": 1}, "The handover token."),
+        parameter("task_name", "query", {"type": "string", "enum": list(TASKS)}, "`datacheck` repeats the datachecks."),
+    ]
+    restarts = [{**each, "required": True} for each in restarts]
+    for path, summary, parameters in (
+        ("/jobs/stop/{token}", "Cancel a handover", [by_token]),
+        ("/jobs/restart", "Retry a handover, cancelling it first if it is running", restarts),
+    ):
+        operation = older_operation(_TAG, summary, {"200": outcome, **conflict}, *parameters)
+        paths[path] = {"get": operation, "post": operation}
+    deletion = older_operation(_TAG, "Delete the handover whose token is `restart`", {"200": token, **missing})
+    paths["/jobs/restart"]["delete"] = deletion
     tag = {"name": _TAG, "description": "The same in the form of older clients."}
     return Older(tags=[tag], paths=paths, schemas=schemas)
 
+
+_EXAMPLE = {
+    "srcUri": "mysql://USER:PASSWORD@HOST:3306/homo_sapiens_core_100_38",
+    "contact": "me@example.org",
+    "comment": "tried in a browser",
+}
 
 API = Api(
     title="lockd: handovers",
@@ -175,12 +327,13 @@ API = Api(
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
     older=_older(),
-    also={"Submit": (409,), "Get": (404,), "Delete": (404,), "Watch": (404,)},
-    examples={
-        "Submit": {
-            "srcUri": "mysql://USER:PASSWORD@HOST:3306/homo_sapiens_core_100_38",
-            "contact": "me@example.org",
-            "comment": "tried in a browser",
-        }
+    also={
+        "Submit": (409,),
+        "Retry": (404, 409),
+        "Cancel": (404, 409),
+        "Get": (404,),
+        "Delete": (404,),
+        "Watch": (404,),
     },
+    examples={"Submit": _EXAMPLE, "DryRun": _EXAMPLE, "Retry": {"recheck": False}, "Cancel": {}},
 )

@@ -98,6 +98,24 @@ class SubmitResponse(_message.Message):
     existed: bool
     def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., existed: bool = ...) -> None: ...
 
+class DryRunResponse(_message.Message):
+    __slots__ = ("src_uri", "tgt_uri", "creates", "replaces", "drops", "problems", "notes")
+    SRC_URI_FIELD_NUMBER: _ClassVar[int]
+    TGT_URI_FIELD_NUMBER: _ClassVar[int]
+    CREATES_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
+    DROPS_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    NOTES_FIELD_NUMBER: _ClassVar[int]
+    src_uri: str
+    tgt_uri: str
+    creates: _containers.RepeatedScalarFieldContainer[str]
+    replaces: _containers.RepeatedScalarFieldContainer[str]
+    drops: _containers.RepeatedScalarFieldContainer[str]
+    problems: _containers.RepeatedScalarFieldContainer[str]
+    notes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., creates: _Optional[_Iterable[str]] = ..., replaces: _Optional[_Iterable[str]] = ..., drops: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[str]] = ..., notes: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class GetRequest(_message.Message):
     __slots__ = ("token",)
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +153,34 @@ class ListResponse(_message.Message):
     handovers: _containers.RepeatedCompositeFieldContainer[Handover]
     next_page_token: str
     def __init__(self, handovers: _Optional[_Iterable[_Union[Handover, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class RetryRequest(_message.Message):
+    __slots__ = ("token", "recheck", "request_id")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    RECHECK_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    token: str
+    recheck: bool
+    request_id: str
+    def __init__(self, token: _Optional[str] = ..., recheck: bool = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class RetryResponse(_message.Message):
+    __slots__ = ("handover",)
+    HANDOVER_FIELD_NUMBER: _ClassVar[int]
+    handover: Handover
+    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ...) -> None: ...
+
+class CancelRequest(_message.Message):
+    __slots__ = ("token",)
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    token: str
+    def __init__(self, token: _Optional[str] = ...) -> None: ...
+
+class CancelResponse(_message.Message):
+    __slots__ = ("handover",)
+    HANDOVER_FIELD_NUMBER: _ClassVar[int]
+    handover: Handover
+    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
     __slots__ = ("token",)

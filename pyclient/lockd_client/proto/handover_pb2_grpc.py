@@ -39,6 +39,11 @@ class HandoverServiceStub(object):
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.SubmitResponse.FromString,
                 _registered_method=True)
+        self.DryRun = channel.unary_unary(
+                '/lockd.handover.v1.HandoverService/DryRun',
+                request_serializer=lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_handover__pb2.DryRunResponse.FromString,
+                _registered_method=True)
         self.Get = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Get',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.GetRequest.SerializeToString,
@@ -48,6 +53,16 @@ class HandoverServiceStub(object):
                 '/lockd.handover.v1.HandoverService/List',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.ListRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListResponse.FromString,
+                _registered_method=True)
+        self.Retry = channel.unary_unary(
+                '/lockd.handover.v1.HandoverService/Retry',
+                request_serializer=lockd__client_dot_proto_dot_handover__pb2.RetryRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_handover__pb2.RetryResponse.FromString,
+                _registered_method=True)
+        self.Cancel = channel.unary_unary(
+                '/lockd.handover.v1.HandoverService/Cancel',
+                request_serializer=lockd__client_dot_proto_dot_handover__pb2.CancelRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_handover__pb2.CancelResponse.FromString,
                 _registered_method=True)
         self.Delete = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Delete',
@@ -76,6 +91,13 @@ class HandoverServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DryRun(self, request, context):
+        """Runs all checks of a handover, datachecks included, and says what it would change. Nothing is changed or recorded.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Get(self, request, context):
         """One handover, with all that was reported of it.
         """
@@ -85,6 +107,20 @@ class HandoverServiceServicer(object):
 
     def List(self, request, context):
         """The newest first, a page at a time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Retry(self, request, context):
+        """Resumes a failed or cancelled handover at the step that did not finish.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Cancel(self, request, context):
+        """Stops a handover and keeps its record. It becomes CANCELLED once its unfinished work has been rolled back.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -119,6 +155,11 @@ def add_HandoverServiceServicer_to_server(servicer, server):
                     request_deserializer=lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_handover__pb2.SubmitResponse.SerializeToString,
             ),
+            'DryRun': grpc.unary_unary_rpc_method_handler(
+                    servicer.DryRun,
+                    request_deserializer=lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_handover__pb2.DryRunResponse.SerializeToString,
+            ),
             'Get': grpc.unary_unary_rpc_method_handler(
                     servicer.Get,
                     request_deserializer=lockd__client_dot_proto_dot_handover__pb2.GetRequest.FromString,
@@ -128,6 +169,16 @@ def add_HandoverServiceServicer_to_server(servicer, server):
                     servicer.List,
                     request_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_handover__pb2.ListResponse.SerializeToString,
+            ),
+            'Retry': grpc.unary_unary_rpc_method_handler(
+                    servicer.Retry,
+                    request_deserializer=lockd__client_dot_proto_dot_handover__pb2.RetryRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_handover__pb2.RetryResponse.SerializeToString,
+            ),
+            'Cancel': grpc.unary_unary_rpc_method_handler(
+                    servicer.Cancel,
+                    request_deserializer=lockd__client_dot_proto_dot_handover__pb2.CancelRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_handover__pb2.CancelResponse.SerializeToString,
             ),
             'Delete': grpc.unary_unary_rpc_method_handler(
                     servicer.Delete,
@@ -183,6 +234,33 @@ class HandoverService(object):
             _registered_method=True)
 
     @staticmethod
+    def DryRun(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/DryRun',
+            lockd__client_dot_proto_dot_handover__pb2.SubmitRequest.SerializeToString,
+            lockd__client_dot_proto_dot_handover__pb2.DryRunResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def Get(request,
             target,
             options=(),
@@ -226,6 +304,60 @@ class HandoverService(object):
             '/lockd.handover.v1.HandoverService/List',
             lockd__client_dot_proto_dot_handover__pb2.ListRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.ListResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Retry(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Retry',
+            lockd__client_dot_proto_dot_handover__pb2.RetryRequest.SerializeToString,
+            lockd__client_dot_proto_dot_handover__pb2.RetryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Cancel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/Cancel',
+            lockd__client_dot_proto_dot_handover__pb2.CancelRequest.SerializeToString,
+            lockd__client_dot_proto_dot_handover__pb2.CancelResponse.FromString,
             options,
             channel_credentials,
             insecure,

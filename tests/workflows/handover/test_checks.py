@@ -187,7 +187,9 @@ def test_a_submission_is_found_by_contact_release_and_name(tmp_path, staging):
     settings = settings_of(staging, dispatch_targets=f"core=sqlite:///{tmp_path}/web/")
     submission = check(settings, {"src_uri": source.uri, **CONTACT, "token": "a-1"})
     assert submission.id == "a-1"
-    assert submission.labels == {"contact": "ada@example.org", "release": "100", "database": source.name}
+    assert (
+        submission.labels.items() >= {"contact": "ada@example.org", "release": "100", "database": source.name}.items()
+    )
     assert submission.progress_total == 2
 
 

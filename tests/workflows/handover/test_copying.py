@@ -14,8 +14,8 @@ from lockd.workflows.settings import BadSetting
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import genes
+from tests.workflows.handover.site import Killed, Site
 from tests.workflows.handover.small_run import SmallRun
-from tests.workflows.handover.test_flow import Killed, Site
 
 
 @pytest.fixture

@@ -8,8 +8,9 @@ import pytest
 from sqlalchemy import text
 
 from lockd.workflows import databases
-from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases import Address, connected, metadata
 from lockd.workflows.handover import Settings, check, workflow
+from lockd.workflows.handover.superseding import drop_superseded
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover import samples
 from tests.workflows.handover.ensembl import Ensembl, Job, serving
@@ -149,7 +150,7 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
     }
     assert services.metadata.posted == [
         {
-            "database_uri": services.target.uri,
+            "database_uri": services.target.shown,
             "e_release": None,
             "eg_release": None,
             "release_date": None,
@@ -162,8 +163,8 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
     event = {"type": "new_genebuild", "genome": "homo_sapiens", "event_id": "job-1-0"}
     assert services.events.posted == [{**event, "database_uri": services.target.shown}]
     assert genes(services.target) == 3
-    assert not databases.exists(former)
-    assert f"Dropped {former}, which {TARGET} supersedes" in run.messages
+    assert databases.exists(former)
+    assert f"Kept {former}: this service's records do not show that {TARGET} supersedes it" in run.messages
     assert run.messages[-1] == (
         f"Handover successful: {services.target} has the new content; 1 event sent; nothing follows new_variation"
     )
@@ -265,3 +266,50 @@ def test_an_event_that_is_refused_does_not_take_the_new_content_away(services):
     )
     assert reason.endswith("/jobs answered 400: unknown genome")
     assert genes(services.target) == 3
+
+
+def test_the_metadata_service_can_drop_what_this_service_has_handed_over(services):
+    former, new = "danio_rerio_core_100_10", "danio_rerio_core_100_11"
+    store = services.settings.metadata_store
+    metadata.load(store, make(services.server.with_name(former), genes=1), token="earlier", release=100)
+    metadata.load(store, make(services.server.with_name(new), genes=1), token="job-1", release=100)
+    spec = {**services.run().spec, "tgt_uri": services.server.with_name(new).uri}
+    run = SmallRun(services.client, spec)
+    run.remember(superseded=[former])
+    drop_superseded(services.settings, run)
+    assert not databases.exists(services.server.with_name(former))
+
+
+@pytest.mark.parametrize(
+    ("job", "reason"),
+    [
+        ({"status": "incomplete", "progress": {"failed": 1, "inprogress": 0}}, "their pipeline has failed"),
+        ({"status": "incomplete", "progress": {"failed": 1, "inprogress": 1}}, "their pipeline has failed"),
+        ({"status": "incomplete", "progress": {"failed": 0, "inprogress": 0}}, "their pipeline has failed"),
+        ({"status": "failed", "output": {"failed_total": "0", "passed_total": "0"}}, "ran no datachecks"),
+    ],
+)
+def test_a_datacheck_job_without_a_result_fails_the_handover(services, job, reason):
+    services.datachecks.looks = [job]
+    services.datachecks.others["/jobs?job_id=1"] = [{"id": 1, "status": "failed"}]
+    assert reason in services.fails(services.run())
+
+
+def test_a_cancelled_handover_keeps_a_target_whose_metadata_get_loaded(services):
+    services.metadata.looks = of_metadata()
+    run = services.run()
+
+    def stop() -> None:
+        if services.metadata.asked:
+            raise Stopped("the job was cancelled")
+
+    run.at = stop
+    with pytest.raises(Stopped):
+        services.work(run)
+    run.at = lambda: None
+    failed = workflow(services.settings).failed
+    assert failed is not None
+    failed(run, "it was cancelled")
+    run.die()
+    assert genes(services.target) == 3
+    assert run.messages[-1] == f"{services.target} keeps its new content, because its metadata are loaded"

@@ -1,73 +1,18 @@
 """A handover of SQLite files from its first step to its last, also by workers that are killed on the way."""
 
 import itertools
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from lockd.workflows import databases
-from lockd.workflows.databases import Address
-from lockd.workflows.handover import Settings, check, workflow
 from lockd.workflows.steps import Failed, Stopped
-from lockd_client import LockdClient
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE, genes
+from tests.workflows.handover.site import Killed
 from tests.workflows.handover.small_run import SmallRun
 
 NO_EVENTS = "no events were sent, since event_uri is not set"
-
-
-class Killed(BaseException):
-    """As by kill -9: nothing that follows is done."""
-
-
-class Site:
-    """A folder with sources and one for staging, and what is set."""
-
-    def __init__(self, folder: Path, client: LockdClient) -> None:
-        self.folder = folder
-        self.client = client
-        self.values: dict[str, str] = {"staging_uri": f"sqlite:///{folder}/staging/"}
-        for name in ("staging", "web", "state"):
-            (folder / name).mkdir()
-
-    @property
-    def settings(self) -> Settings:
-        return Settings.of(self.values, self.folder / "state")
-
-    def source(self, number_of_genes: int, name: str = CORE, **meta: str) -> Address:
-        return samples.sqlite(self.folder / f"from-{number_of_genes}" / f"{name}.db", genes=number_of_genes, **meta)
-
-    def target(self, name: str = CORE, place: str = "staging") -> Address:
-        return Address.of(f"sqlite:///{self.folder}/{place}/{name}.db")
-
-    def run(self, source: Address, job_id: str = "job-1") -> SmallRun:
-        given = {"src_uri": source.uri, "contact": "ada@example.org", "comment": "new genes"}
-        return SmallRun(self.client, check(self.settings, given).spec, job_id)
-
-    def work(self, run: SmallRun, on_step: Callable[[str], object] = lambda name: None) -> None:
-        """From the first step that is not done."""
-        for step in workflow(self.settings).steps:
-            if step.name not in run.done:
-                on_step(step.name)
-                step.act(run)
-                run.done.append(step.name)
-
-    def fail(self, run: SmallRun) -> None:
-        failed = workflow(self.settings).failed
-        assert failed is not None
-        failed(run, "metadata could not be loaded")
-
-    def left(self) -> set[str]:
-        return {path.name for path in (self.folder / "staging").iterdir()}
-
-
-@pytest.fixture
-def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
-    site = Site(tmp_path, lockd_client)
-    yield site
-    assert list(lockd_client.list()) == []
 
 
 def test_a_file_is_handed_over(site):

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from lockd.workflows.handover.services import Bounds, Service, finished, words
+from lockd.workflows.databases import Address
+from lockd.workflows.handover.services import Bounds, Service, finished, forgotten, shared_uri, words
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.handover.small_run import SmallRun
@@ -122,3 +123,44 @@ def test_an_answer_that_says_nothing_is_asked_for_again(run, ensembl):
 def test_what_a_service_says_is_made_short():
     assert words("a\n  b" + "c" * 1000) == "a b" + "c" * 497 + "…"
     assert words("at mysql://ada:p@ss/w0rd@db1:3306/x") == "at mysql://ada:***@db1:3306/x"
+
+
+def test_an_outdated_job_is_not_mistaken_for_one_whose_answer_was_lost(run, ensembl):
+    assert ask(run, ensembl)["id"] == 1
+    run.remember(**forgotten("key"))
+
+    def fail_the_submission() -> None:
+        run.at = lambda: None
+        ensembl.trouble = [(502, "Bad Gateway")]
+
+    run.at = fail_the_submission
+    with pytest.raises(TryAgain):
+        ask(run, ensembl)
+    assert ask(run, ensembl)["id"] == 2
+
+
+def test_a_submission_that_always_gets_status_500_is_refused(run, ensembl):
+    ensembl.trouble = [(500, "KeyError"), (200, "[]")] * 4
+    for _ in range(3):
+        with pytest.raises(TryAgain):
+            ask(run, ensembl)
+    with pytest.raises(Failed, match=r"answered 500: KeyError \(4 attempts\)"):
+        ask(run, ensembl)
+
+
+def test_a_job_counts_as_gone_only_after_several_polls(run, ensembl):
+    run.remember(key={"id": ensembl.post(REQUEST)["job_id"], "since": 2**40})
+    ensembl.trouble = [(404, '{"error": "DB error for job: 1"}')]
+    with pytest.raises(TryAgain, match="DB error"):
+        ask(run, ensembl)
+    ensembl.trouble = [(404, "not found")] * 4
+    assert ask(run, ensembl)["status"] == "complete"
+    ensembl.trouble = [(404, "not found")] * 5
+    with pytest.raises(Failed, match="not found"):
+        ask(run, ensembl)
+
+
+def test_another_service_never_gets_a_password():
+    address = Address.of("mysql://ensrw:Secret@db1/genes")
+    assert shared_uri(address) == "mysql://ensrw@db1:3306/genes"
+    assert shared_uri(address.place, "ensro") == "mysql://ensro@db1:3306/"

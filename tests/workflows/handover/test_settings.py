@@ -20,7 +20,7 @@ def of(**values: object) -> Settings:
 
 def test_nothing_has_to_be_set():
     settings = of()
-    assert settings == Settings(metadata_store=STORE)
+    assert settings == Settings(metadata_store=STORE, job_store=STORE.with_name("jobs"))
     assert (settings.release, settings.staging, settings.types, settings.divisions) == (None, None, TYPES, ())
 
 

@@ -81,6 +81,25 @@ def test_prefixes_bound_what_is_submitted_and_seen(tmp_path: Path) -> None:
             for name, seen in (("ann", 2), ("root", 3)):
                 assert len((await call(service, "GET", "/v1/handovers", name)).json()["handovers"]) == seen
 
+            # The newest handover is not Ann's. It leaves no gap in her pages, and no call tells her about it.
+            page = (await call(service, "GET", "/v1/handovers?pageSize=1", "ann")).json()
+            last = (await call(service, "GET", f"/v1/handovers?pageToken={page['nextPageToken']}", "ann")).json()
+            assert (len(page["handovers"]), len(last["handovers"]), last["nextPageToken"]) == (1, 1, "")
+            other = (await call(service, "GET", "/v1/handovers", "root")).json()["handovers"][0]["token"]
+            for verb, path in (
+                *(("GET", f"/v1/handovers/{other}{end}") for end in ("", "/watch")),
+                *(("POST", f"/v1/handovers/{other}/{action}") for action in ("retry", "cancel")),
+                *(
+                    ("GET", f"/jobs/{start}{other}")
+                    for start in ("", "stop/", "restart?task_name=dbcopy&handover_token=")
+                ),
+                ("DELETE", f"/v1/handovers/{other}"),
+                ("POST", "/v1/handovers"),
+            ):
+                body = {**spec, "token": other} if path == "/v1/handovers" else None
+                answer = await call(service, verb, path, "ann", json=body)
+                assert (answer.status_code, "theirs" in answer.text) == (403, False), path
+
     run(go())
 
 

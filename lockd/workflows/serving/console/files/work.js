@@ -12,7 +12,7 @@ const WORDS = {
   SUCCEEDED: ["done", "good"],
   COMPLETE: ["done", "good"],
   FAILED: ["failed", "bad"],
-  CANCELLED: ["deleted", ""],
+  CANCELLED: ["cancelled", ""],
 };
 
 /** A state in a word. */

@@ -1,0 +1,99 @@
+"""Runs the checks of a handover and predicts its effects, without taking locks or changing a database."""
+
+import threading
+import uuid
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from lockd.workflows import databases
+from lockd.workflows.databases import Address
+from lockd.workflows.databases.preflight import check_copy
+from lockd.workflows.handover import datachecks
+from lockd.workflows.handover.checks import check_access
+from lockd.workflows.handover.plan import Plan
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.superseding import would_drop
+from lockd.workflows.steps import Failed, Stopped, TryAgain
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Forecast:
+    """What a handover would do if it ran now. It would fail unless `problems` is empty."""
+
+    source: Address
+    target: Address
+    creates: Sequence[Address]
+    replaces: Sequence[Address]
+    drops: Sequence[Address]
+    problems: Sequence[str]
+    notes: Sequence[str]
+
+
+def dry_run(settings: Settings, spec: Mapping[str, Any], abort: threading.Event) -> Forecast:
+    """Checks a submission that has passed handover.check(). Setting `abort` ends the run with Stopped.
+
+    Raises Failed or TryAgain if a target or the metadata cannot be read.
+    """
+    plan = Plan.of(settings, spec)
+    problems: list[str] = []
+    notes: list[str] = []
+    for target in plan.targets:
+        try:
+            check_access(settings, plan, target)
+            found = check_copy(plan.source, target, settings.copy_options)
+        except (Failed, TryAgain) as error:
+            problems.append(str(error))
+        else:
+            problems += [f"cannot copy to {target}: {problem}" for problem in found.problems]
+            notes += found.warnings
+    try:
+        notes.append(datachecks.run_checks(settings, _TransientRun(spec, abort), plan))
+    except (Failed, TryAgain) as error:
+        problems.append(str(error))
+    drops = would_drop(settings, plan)
+    if drops and settings.metadata:
+        notes.append("A database is dropped only if the metadata service also reports it as superseded")
+    existing = [target for target in plan.targets if databases.exists(target)]
+    return Forecast(
+        source=plan.source,
+        target=plan.target,
+        creates=[target for target in plan.targets if target not in existing],
+        replaces=existing,
+        drops=drops,
+        problems=problems,
+        notes=notes,
+    )
+
+
+class _TransientRun:
+    """A steps.Run that has no job behind it: it remembers in memory, takes no locks and discards reports."""
+
+    def __init__(self, spec: Mapping[str, Any], abort: threading.Event) -> None:
+        self.job_id = f"dry-run-{uuid.uuid4()}"
+        self.spec = spec
+        self._abort = abort
+        self._memory: dict[str, Any] = {}
+
+    def recall(self, key: str, default: Any = None) -> Any:
+        return self._memory.get(key, default)
+
+    def remember(self, **values: Any) -> None:
+        self._memory |= values
+
+    def report(self, message: str, level: str = "INFO") -> None: ...
+
+    def status(self, message: str) -> None: ...
+
+    def progress(self, complete: int, total: int) -> None: ...
+
+    def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None: ...
+
+    def unlock(self, *names: str) -> None: ...
+
+    def check(self) -> None:
+        self.pause(0)
+
+    def pause(self, seconds: float) -> None:
+        if self._abort.wait(seconds):
+            raise Stopped("the caller of the dry run has gone")

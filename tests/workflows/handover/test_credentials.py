@@ -1,0 +1,63 @@
+"""The handover service reaches an event service that has TLS and tokens, and shows its token to no other server."""
+
+import asyncio
+import re
+from pathlib import Path
+
+import pytest
+
+from lockd.config import Auth
+from lockd.workflows.handover.credentials import ServiceCredentials
+from lockd.workflows.handover.services import Service, ask
+from lockd.workflows.serving.callers import Holders
+from lockd.workflows.settings import Lockd
+from lockd.workflows.steps import Failed
+from tests.certificates import Authority
+from tests.gateway.monitored import whole
+from tests.workflows.serving.service import serving
+from tests.workflows.serving.test_callers import secret, token
+
+CHALLENGE = 'Bearer realm="lockd"'
+
+
+@pytest.fixture
+def token_file(tmp_path: Path) -> str:
+    path = tmp_path / "service.token"
+    path.touch(mode=0o600)
+    path.write_text(secret("service"))
+    return str(path)
+
+
+def test_a_service_with_tls_and_tokens_is_reached(tmp_path: Path, token_file: str) -> None:
+    authority = Authority(tmp_path / "pki")
+    place = dict(zip(("tls_cert", "tls_key"), authority.node(1), strict=True))
+    ca = str(authority.ca)
+
+    def status(url: str, credentials: ServiceCredentials) -> str:
+        try:
+            return str(ask(Service("it", url, credentials, takes_token=True), "GET", url)["identity"])
+        except Failed as error:
+            return str(error)
+
+    async def go() -> None:
+        async with whole(auth=Auth(tokens=(token("service", "lock"),))) as (node, _):
+            callers = Holders(Lockd(endpoints=(f"127.0.0.1:{node.port}",)))
+            async with serving(tmp_path, callers=callers, place=place) as service:
+                url = f"https://127.0.0.1:{service.server.http_port}/v1/status"
+                for credentials, expected in (
+                    (ServiceCredentials(lockd=Lockd(cacert=ca, token_file=token_file)), "service"),
+                    (ServiceCredentials(cacert=ca, token_file=token_file), "service"),
+                    (ServiceCredentials(cacert=ca), "it at .* answered 401: .*"),
+                    (ServiceCredentials(token_file=token_file), "the certificate .* set services_cacert"),
+                ):
+                    assert re.fullmatch(expected, await asyncio.to_thread(status, url, credentials))
+
+    asyncio.run(go())
+
+
+def test_the_token_goes_only_to_lockd_and_never_in_clear_text(token_file: str) -> None:
+    credentials = ServiceCredentials(lockd=Lockd(token_file=token_file))
+    assert credentials.authorization("https://events.example/", CHALLENGE) == f"Bearer {secret('service')}"
+    assert credentials.authorization("https://events.example/", 'Basic realm="other"') is None
+    with pytest.raises(Failed, match="use https://"):
+        credentials.authorization("http://events.example/", CHALLENGE)

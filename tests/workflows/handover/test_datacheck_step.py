@@ -1,0 +1,136 @@
+"""No datacheck is skipped: not by its groups, and not after a restart or a retry."""
+
+import json
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from lockd.cli import main
+from lockd.workflows.databases import Address, datacheck_file, datachecks
+from lockd.workflows.handover.names import TYPES
+from lockd.workflows.settings import BadSetting
+from lockd.workflows.steps import Failed
+from tests.workflows.handover import samples
+from tests.workflows.handover.site import Killed, Site
+
+
+def require_positive_ids(site: Site, **fields: object) -> None:
+    check = {"name": "Ids", "expects": "ids are positive", "no_rows": "SELECT gene_id FROM gene WHERE gene_id < 1"}
+    (site.folder / "checks.yml").write_text(json.dumps([check | fields]))
+    site.values["dc_uri"] = str(site.folder / "checks.yml")
+
+
+def spoil(source: Address) -> Address:
+    samples.execute(Path(source.path), "INSERT INTO gene VALUES (-5, '')")
+    return source
+
+
+@pytest.mark.parametrize("groups", [["rnaseq"], ["corelike"], ["RNASeq"], "core corelike", ["core, rnaseq"]])
+def test_a_datacheck_runs_however_its_group_is_written(site, groups):
+    require_positive_ids(site, groups=groups)
+    run = site.run(spoil(site.source(1, "homo_sapiens_rnaseq_100_38")))
+    with pytest.raises(Failed, match="Ids expects"):
+        site.work(run)
+    run.die()
+
+
+@pytest.mark.parametrize(("groups", "reason"), [(["cor"], "cor is not a group"), (" ", "groups is empty")])
+def test_an_unknown_group_is_refused(site, groups, reason):
+    require_positive_ids(site, groups=groups)
+    with pytest.raises(BadSetting, match=reason):
+        _ = site.settings
+    assert set(datacheck_file.GROUPS) == {*TYPES, "corelike"}
+
+
+def test_no_pass_is_reported_if_no_datacheck_applies(site):
+    require_positive_ids(site, groups=["variation"])
+    run = site.run(site.source(1))
+    site.work(run)
+    assert run.messages[0] == "No datacheck applies to databases of type core, starting copy"
+
+
+def test_an_interrupted_recheck_is_repeated(site, monkeypatch):
+    require_positive_ids(site)
+    source = site.source(1)
+    run = site.run(source)
+
+    def kill(*_arguments: object) -> None:
+        raise Killed
+
+    def before(step: str) -> None:
+        if step == "copy":
+            spoil(source)
+            patch.setattr(datachecks, "problems", kill)
+
+    with monkeypatch.context() as patch, pytest.raises(Killed):
+        site.work(run, before)
+    run.die()
+    assert run.done == ["datachecks"]
+    with pytest.raises(Failed, match="Ids expects"):
+        site.work(run)
+    run.die()
+    assert site.left() == set()
+
+
+# One consistent row for each table that the starter file reads. Every id is 1.
+CORE_TABLES = {
+    "analysis": "analysis_id",
+    "analysis_description": "analysis_id",
+    "assembly": "asm_seq_region_id cmp_seq_region_id",
+    "assembly_exception": "seq_region_id exc_seq_region_id",
+    "attrib_type": "attrib_type_id",
+    "coord_system": "coord_system_id species_id",
+    "dna": "seq_region_id",
+    "dna_align_feature": "seq_region_id analysis_id",
+    "exon": "exon_id seq_region_id",
+    "exon_transcript": "exon_id transcript_id",
+    "external_db": "external_db_id",
+    "external_synonym": "xref_id",
+    "gene": "gene_id seq_region_id analysis_id display_xref_id canonical_transcript_id",
+    "gene_attrib": "gene_id attrib_type_id",
+    "karyotype": "seq_region_id",
+    "meta_coord": "coord_system_id",
+    "object_xref": "xref_id ensembl_id",
+    "protein_align_feature": "seq_region_id analysis_id",
+    "protein_feature": "translation_id analysis_id",
+    "repeat_consensus": "repeat_consensus_id",
+    "repeat_feature": "seq_region_id repeat_consensus_id analysis_id",
+    "seq_region": "seq_region_id coord_system_id",
+    "seq_region_attrib": "seq_region_id attrib_type_id",
+    "seq_region_synonym": "seq_region_id",
+    "simple_feature": "seq_region_id analysis_id",
+    "transcript": "transcript_id gene_id seq_region_id analysis_id display_xref_id canonical_translation_id",
+    "transcript_attrib": "transcript_id attrib_type_id",
+    "translation": "translation_id transcript_id start_exon_id end_exon_id",
+    "translation_attrib": "translation_id attrib_type_id",
+    "xref": "xref_id external_db_id",
+}
+META_KEYS = (
+    "schema_version schema_type species.production_name species.scientific_name species.taxonomy_id species.division "
+    "assembly.default assembly.name genebuild.start_date"
+)
+
+
+def test_the_starter_file_passes_a_consistent_database_and_finds_each_broken_reference(tmp_path):
+    (tmp_path / "checks.yml").write_text(CliRunner().invoke(main, ["handover", "datachecks"]).stdout)
+    checks = datachecks.read(tmp_path / "checks.yml")
+    with closing(sqlite3.connect(tmp_path / "core.db")) as database:
+        for table, columns in CORE_TABLES.items():
+            database.execute(f"CREATE TABLE {table} AS SELECT {', '.join(f'1 AS {name}' for name in columns.split())}")
+        database.execute("ALTER TABLE object_xref ADD ensembl_object_type DEFAULT 'Gene'")
+        database.execute("CREATE TABLE meta (species_id, meta_key, meta_value)")
+        database.executemany("INSERT INTO meta VALUES (1, ?, 'core')", [[key] for key in META_KEYS.split()])
+        database.commit()
+        assert datachecks.problems(Address.of(f"sqlite:///{tmp_path}/core.db"), checks, ["core"]) == []
+
+        faults = [f"UPDATE {table} SET {name} = 2" for table, names in CORE_TABLES.items() for name in names.split()]
+        faults += [f"DELETE FROM meta WHERE meta_key = '{key}'" for key in META_KEYS.split()]
+        for fault in faults:
+            database.execute(fault)
+            rows = [database.execute(check.no_rows).fetchone() for check in checks if check.no_rows]
+            counts = [database.execute(check.value).fetchone()[0] for check in checks if check.value]
+            assert any(rows) or 0 in counts, fault
+            database.rollback()
