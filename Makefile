@@ -112,7 +112,7 @@ bench-greedy: $(STAMP)  ## measure what a caller that asks for all does to anoth
 	@$(BIN)/python bench/greedy.py $(ARGS)
 
 .PHONY: bench-copy
-bench-copy: $(STAMP)  ## compare the CPU time of copying 500 MB with mysqldump | mysql, about six minutes; ARGS: --megabytes
+bench-copy: $(STAMP)  ## compare the CPU time of copying 500 MB with mysqldump | mysql, about three minutes; ARGS: --megabytes
 	@$(BIN)/python bench/database_copy.py $(ARGS)
 
 .PHONY: lint

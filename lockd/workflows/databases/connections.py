@@ -1,6 +1,6 @@
-"""What is asked of a database, and how it is dropped: plain functions on addresses.
+"""Connects to, queries and drops databases.
 
-Trouble comes as what the steps of a job raise: TryAgain if it may pass, Failed if not. Neither text has a password.
+Errors are raised as TryAgain if they may be temporary, and as Failed otherwise. Their messages contain no passwords.
 """
 
 import os
@@ -19,10 +19,10 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.steps import Failed, TryAgain
 
 CONNECT_S = 10
-BUSY_S = 30.0  # how long a write waits for others who write to the same SQLite file
-SQLITE_BESIDE = ("-wal", "-shm", "-journal")  # what SQLite keeps beside a file that is in use
+BUSY_S = 30.0  # A write waits this long for other writers of the same SQLite file.
+SQLITE_BESIDE = ("-wal", "-shm", "-journal")  # These files exist beside a SQLite file while it is in use.
 
-_WORDS = {  # what MySQL's codes mean, where its own text says it badly
+_WORDS = {  # These explain the error codes whose own messages are unclear.
     1044: "the user may not use this database",
     1045: "user or password is wrong",
     1049: "there is no such database",
@@ -31,11 +31,11 @@ _WORDS = {  # what MySQL's codes mean, where its own text says it badly
     1227: "the user may not do this",
     1698: "user or password is wrong",
 }
-_ENDED = (0, 1040, 1053, 1080, 1152, 1158, 1159, 1160, 1161, 1203, 1226, 1317, 1927, 4031)  # or no connection at all
+_DISCONNECTED = (0, 1040, 1053, 1080, 1152, 1158, 1159, 1160, 1161, 1203, 1226, 1317, 1927, 4031)
 _FULL = (1021, 1041, 1114)
-_LOCKED = (1205, 1213, 1290, 1836)  # or the server may not write at the moment
-_THERE = (1007, 1050, 1304, 1359, 1537)  # what is to be made: another attempt has not quite ended
-_MAY_PASS = frozenset({*_ENDED, *_FULL, *_LOCKED, *_THERE})
+_LOCKED = (1205, 1213, 1290, 1836)  # The last two mean that the server is read-only.
+_ALREADY_EXISTS = (1007, 1050, 1304, 1359, 1537)  # An earlier attempt may still be creating the same thing.
+_MAY_PASS = frozenset({*_DISCONNECTED, *_FULL, *_LOCKED, *_ALREADY_EXISTS})
 _CLIENT_CODES = range(2000, 3000)
 
 
@@ -56,7 +56,7 @@ class _MySQLConnection(pymysql.connections.Connection):  # type: ignore[misc]  #
 
 
 def exists(address: Address) -> bool:
-    """Raises TryAgain, Failed."""
+    """Returns whether the database exists."""
     if address.engine == "sqlite":
         return os.path.isfile(address.path)
     with connected(address.place) as connection:
@@ -65,7 +65,7 @@ def exists(address: Address) -> bool:
 
 
 def tables(address: Address) -> list[str]:
-    """The names of its tables, without views, in order. Raises TryAgain, Failed."""
+    """Returns the sorted names of the database's tables, without views."""
     if address.engine == "sqlite":
         query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'"
     else:
@@ -78,9 +78,9 @@ def tables(address: Address) -> list[str]:
 
 
 def meta(address: Address, key: str) -> list[str]:
-    """The values of a key in the database's table `meta`, such as schema_version, in the order of their rows.
+    """Returns the values of a key in the table `meta`, such as schema_version, in the order of their rows.
 
-    Raises TryAgain, and Failed where there is no such database or table.
+    Raises Failed if the database or the table does not exist.
     """
     with connected(address) as connection:
         query = text("SELECT meta_value FROM meta WHERE meta_key = :key ORDER BY meta_id")
@@ -88,15 +88,12 @@ def meta(address: Address, key: str) -> list[str]:
 
 
 def drop(address: Address, check: Callable[[], None] = lambda: None) -> bool:
-    """Removes the database with all that is in it. False: there was none. check: called right before.
-
-    Raises TryAgain, Failed, and what check raises.
-    """
+    """Drops a database, and returns whether it existed. `check` is called right before, and may raise to keep it."""
     if not exists(address):
         return False
     check()
     if address.engine == "sqlite":
-        for ending in (*SQLITE_BESIDE, ""):  # the file last: what is beside it has no meaning alone
+        for ending in (*SQLITE_BESIDE, ""):  # The file goes last, so that no journal is left without it.
             with _trouble(address):
                 remove(address.path + ending)
         return True
@@ -106,7 +103,7 @@ def drop(address: Address, check: Callable[[], None] = lambda: None) -> bool:
 
 
 def remove(path: str) -> None:
-    """A file that may be gone already. Raises OSError."""
+    """Removes a file if it exists."""
     try:
         os.unlink(path)
     except FileNotFoundError:
@@ -115,10 +112,10 @@ def remove(path: str) -> None:
 
 @contextmanager
 def connected(address: Address, *, write: bool = False) -> Iterator[Connection]:
-    """A connection in a transaction, which is committed at the end of the `with` if nothing was raised in it.
+    """Opens a connection in a transaction, which is committed if the `with` block ends without an exception.
 
-    write: without it a SQLite file is opened for reading only. It never makes a file that is missing.
-    Raises TryAgain, Failed: also for what goes wrong inside of the `with` at the database.
+    A SQLite file is opened read-only unless `write` is set, and is never created. Driver errors, including those inside
+    the block, are raised as TryAgain or Failed.
     """
     engine = create_engine(
         f"{'mysql+pymysql' if address.engine == 'mysql' else 'sqlite'}://",
@@ -126,13 +123,13 @@ def connected(address: Address, *, write: bool = False) -> Iterator[Connection]:
         poolclass=NullPool,
     )
     with _trouble(address), engine.begin() as connection:
-        if address.engine == "sqlite":  # at once, so that reads are of one moment, and a write after a read can wait
+        if address.engine == "sqlite":  # An explicit BEGIN gives all reads one snapshot.
             connection.exec_driver_sql("BEGIN IMMEDIATE" if write else "BEGIN")
         yield connection
 
 
 def raw_connection(address: Address, *, write: bool = False, **options: Any) -> Any:
-    """The driver's own connection. SQLite begins a transaction only where it is told to. options: of pymysql."""
+    """Returns a connection of the driver. SQLite's is in autocommit mode. The options are passed to PyMySQL."""
     if address.engine == "sqlite":
         if not os.path.exists(address.path):
             raise Failed(f"{address}: there is no such file on the machine where the work is done")
@@ -142,13 +139,13 @@ def raw_connection(address: Address, *, write: bool = False, **options: Any) -> 
         )
     tls: dict[str, Any] = dict(address.options)
     if tls:
-        tls |= {"ssl_verify_cert": True, "ssl_verify_identity": True}  # PyMySQL looks at neither by itself
+        tls |= {"ssl_verify_cert": True, "ssl_verify_identity": True}  # PyMySQL checks neither by default.
     return _MySQLConnection(
         **{
             "host": address.host,
             "port": address.port,
             "user": address.user or None,
-            "password": address.password.encode(),  # text would be taken for latin-1
+            "password": address.password.encode(),  # PyMySQL would encode a string as Latin-1.
             "database": address.name or None,
             "charset": "utf8mb4",
             "connect_timeout": CONNECT_S,
@@ -160,13 +157,13 @@ def raw_connection(address: Address, *, write: bool = False, **options: Any) -> 
 
 
 def quoted(name: str) -> str:
-    """A name as MySQL and SQLite take it in a statement."""
+    """Quotes an identifier for MySQL or SQLite."""
     return "`" + name.replace("`", "``") + "`"
 
 
 @contextmanager
 def _trouble(address: Address) -> Iterator[None]:
-    """Errors of the drivers as those of steps."""
+    """Raises the errors of the drivers as TryAgain or Failed."""
     try:
         yield
     except DBAPIError as error:
@@ -176,7 +173,7 @@ def _trouble(address: Address) -> Iterator[None]:
 
 
 def trouble_of(address: Address, error: BaseException) -> Failed | TryAgain:
-    """An error of a driver in words, and whether it may pass."""
+    """Translates a driver's error into TryAgain if it may be temporary, and into Failed otherwise."""
     message = str(error.args[-1]) if error.args else type(error).__name__
     if address.engine == "sqlite":
         may_pass = any(word in message for word in ("locked", "busy", "disk", "unable to open"))

@@ -21,7 +21,7 @@ _NEEDED_BY_DEFINER = {"VIEW": "SELECT", "TRIGGER": "TRIGGER", "EVENT": "EVENT"}
 
 
 class Origin(Enum):
-    """Where the objects that are to be created on the target come from."""
+    """Says where the objects for the target come from."""
 
     OTHER_SERVER = auto()
     SAME_SERVER = auto()

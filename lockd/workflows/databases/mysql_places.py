@@ -46,16 +46,16 @@ from lockd.workflows.databases.mysql_tables import table_names
 from lockd.workflows.steps import Failed, TryAgain
 
 NOTES = "_lockd_copy"
-IDLE_S = 300  # a session that says nothing for so long is ended by the server: its worker is paused, or cut off
+IDLE_S = 300  # The server ends a swap whose worker is paused or cut off for this long.
 TURN_S = 90
-IN_USE_S = 30  # for those who read the target at the moment
+IN_USE_S = 30  # A swap waits this long for programs that are using the target's tables.
 OWNER_LENGTH = 8
 
 _MARK = "_lockd_"
 
 
 class Places(NamedTuple):
-    """Names of databases."""
+    """The names of the two databases beside a target."""
 
     new: str
     old: str
@@ -71,7 +71,7 @@ def side(target: Address, owner: str) -> Address:
 
 
 def owners(target: Address) -> list[str]:
-    """Of whatever is beside this target."""
+    """Returns the owners of everything that lies beside this target."""
     form = re.compile(re.escape(prefix(target.name)) + rf"([0-9a-f]{{{OWNER_LENGTH}}})_(?:new|old)")
     with asking(target.place) as ask:
         found = map(form.fullmatch, names(ask, "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA"))
@@ -203,7 +203,7 @@ def _renaming(ask: Ask, target: str, coming: str, going: str) -> str:
     here, there, away = quoted(target), quoted(coming), quoted(going)
     tables = [table for table in table_names(ask, coming) if table != NOTES]
     moves = [f"{here}.{quoted(table)} TO {away}.{quoted(table)}" for table in table_names(ask, target)]
-    in_the_way = sorted(set(tables) & set(view_names(ask, target)))  # a view cannot leave, but get another name
+    in_the_way = sorted(set(tables) & set(view_names(ask, target)))  # A view cannot move, so it is renamed.
     moves += [f"{here}.{quoted(view)} TO {here}.{quoted(f'lockd_former_{n}')}" for n, view in enumerate(in_the_way)]
     moves += [f"{there}.{quoted(table)} TO {here}.{quoted(table)}" for table in tables]
     moves.append(f"{there}.{quoted(NOTES)} TO {away}.{quoted(NOTES)}")
@@ -211,7 +211,7 @@ def _renaming(ask: Ask, target: str, coming: str, going: str) -> str:
 
 
 def _complete(ask: Ask, target: Address, database: str, part: str) -> None:
-    """Gives the target what cannot move with tables, if that is pending. database: where the notes are."""
+    """Creates the target's objects if that is still pending. `database` is the one that holds the notes."""
     noted = _noted(ask, database)
     if "pending" not in noted:
         return
@@ -243,7 +243,7 @@ def _check_objects(target: Address, expected: Sequence[StoredObject]) -> None:
 
 
 def _drop(ask: Ask, beside: Places) -> None:
-    """The notes first: what is half dropped must not be taken for a whole."""
+    """Drops both databases. The notes go first, so that a half-dropped database is never taken for a complete one."""
     query = "SELECT ID FROM information_schema.PROCESSLIST WHERE DB IN (%s, %s)"
     for (connection,) in ask(query, *beside):  # They belong to a worker that was killed or paused.
         with suppress(pymysql.err.Error):
@@ -289,13 +289,13 @@ def prefix(target: str) -> str:
 
 
 def in_innodb(name: str) -> str:
-    """A database's name as InnoDB keeps it; letters beyond ASCII are not all as there."""
+    """Encodes a database name as InnoDB stores it. The result may differ for letters beyond ASCII."""
     return re.sub(r"[^0-9A-Za-z_$]", lambda found: f"@{ord(found[0]):04x}", name)
 
 
 @contextmanager
 def _turn(target: Address) -> Iterator[Ask]:
-    """A session that alone may change what this target is. A worker that is paused in it loses it."""
+    """Opens the only session that may swap this target. A worker that is paused for too long loses it."""
     lock = "lockd-copy-" + hashlib.sha256(target.name.lower().encode()).hexdigest()[:40]
     with asking(target.place) as ask:
         ask(f"SET SESSION wait_timeout = {IDLE_S}, lock_wait_timeout = {IN_USE_S}, foreign_key_checks = 0")

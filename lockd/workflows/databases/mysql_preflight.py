@@ -51,7 +51,7 @@ _VARIABLES = (
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """What the checks have found. `objects` are the source's objects as they will be created on the target."""
+    """Holds the results of the checks. `objects` are the source's objects as they will be created on the target."""
 
     schema: Schema
     objects: Sequence[StoredObject]

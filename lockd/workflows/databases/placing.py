@@ -104,41 +104,41 @@ def plan_mysql_copy(
 
 
 def side(target: Address, token: str) -> Address:
-    """The database beside the target in which its new content is made. replace() goes on from there, whoever filled it.
+    """Returns the database beside the target in which the copy is made.
 
-    Whoever fills it without copy() calls restore_all() before.
+    A caller that fills it without copy() must call restore_all() before, and verify_external() afterwards.
     """
     return _places(target).side(target, _id(token))
 
 
 def replace(target: Address, token: str, check: Check = lambda: None) -> None:
-    """What is in side() becomes the target. No effect where that has been done."""
+    """Makes the copy in side() the target. Does nothing if that has already happened."""
     _places(target).replace(target, _id(token), check)
 
 
 def is_placed(target: Address, token: str) -> bool:
-    """Whether the target is what replace() has made of it, and neither settle() nor restore() has ended that."""
+    """Returns whether replace() has swapped the copy in, and neither settle() nor restore() has followed."""
     return _places(target).is_placed(target, _id(token))
 
 
 def settle(target: Address, token: str, check: Check = lambda: None) -> None:
-    """Drops the former content of a target that was replaced. No effect where it was not."""
+    """Drops the former content of a target that was replaced. Does nothing if it was not replaced."""
     _places(target).settle(target, _id(token), check)
 
 
 def restore(target: Address, token: str, check: Check = lambda: None) -> None:
-    """The target is what it was before replace(), or is dropped if there was none. What was copied is dropped."""
+    """Drops the copy and undoes replace(). A target that did not exist before is dropped too."""
     _places(target).restore(target, _id(token), check)
 
 
 def restore_all(target: Address, check: Check = lambda: None) -> None:
-    """The same for all that anybody has left beside this target."""
+    """Does what restore() does, for every token that has left something beside this target."""
     for owner in _places(target).owners(target):
         _places(target).restore(target, owner, check)
 
 
 class _Places(Protocol):
-    """What each engine has a module for. owner: what _id() makes of a token."""
+    """The functions that each engine's module provides. An owner is the result of _id()."""
 
     def side(self, target: Address, owner: str) -> Address: ...
     def owners(self, target: Address) -> list[str]: ...
@@ -153,5 +153,5 @@ def _places(target: Address) -> _Places:
 
 
 def _id(token: str) -> str:
-    """Short, since names of databases are."""
+    """Shortens a token so that it fits into a database name."""
     return hashlib.sha256(token.encode()).hexdigest()[: mysql_places.OWNER_LENGTH]

@@ -1,8 +1,8 @@
-"""The places beside a SQLite file (see placing): all are files in its folder, and change places by renaming.
+"""Swaps a copy with its SQLite target (see placing) by renaming files in the target's folder:
 
-NAME.lockd-OWNER-new     the copy, complete; it is gone once it is the target
-NAME.lockd-OWNER-old     the former target, a second name of it until the copy has its place
-NAME.lockd-OWNER-none    instead of that, where there was no target
+NAME.lockd-OWNER-new     the verified copy, until it becomes the target
+NAME.lockd-OWNER-old     a hard link to the former target
+NAME.lockd-OWNER-none    an empty file instead of that link, if the target did not exist
 """
 
 import glob
@@ -23,7 +23,7 @@ def side(target: Address, owner: str) -> Address:
 
 
 def owners(target: Address) -> list[str]:
-    """Of whatever is beside this target."""
+    """Returns the owners of everything that lies beside this target."""
     start = os.path.realpath(target.path) + ".lockd-"
     found = (
         re.match("([0-9a-f]+)-(?:new|old|none)", path[len(start) :]) for path in glob.glob(glob.escape(start) + "*")
@@ -91,9 +91,9 @@ def _beside(target: Address, owner: str, what: str) -> str:
 
 
 def _gather(target: Address) -> None:
-    """Brings into a file what SQLite keeps beside it: another file in its place would be taken for its owner."""
+    """Merges a file's journal or write-ahead log into it. SQLite would otherwise apply them to its replacement."""
     with closing(raw_connection(target, write=True)) as connection:
-        connection.execute("BEGIN IMMEDIATE")  # undoes what a writer that died has left half done
+        connection.execute("BEGIN IMMEDIATE")  # This rolls back the transaction of a writer that died.
         connection.execute("ROLLBACK")
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     if any(os.path.exists(os.path.realpath(target.path) + ending) for ending in SQLITE_BESIDE):

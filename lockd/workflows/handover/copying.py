@@ -110,14 +110,15 @@ def give_back(
     target: Address,
     withdraw: Callable[[], None] = lambda: None,
 ) -> None:
-    """Leaves a target as it was before this handover, unless the new content is there to stay. withdraw: is called
-    before a target that was replaced gets its former content.
+    """Restores a target to its state before this handover, unless keep() has made the new content final.
+
+    `withdraw` is called before a target that was already replaced gets its former content back.
     """
     if not run.recall(_begun(key), False):
         return
     run.lock(exclusive=[target.resource])
     if settings.copies and run.recall(key):
-        with suppress(Failed):  # it cannot be stopped, and would go on to write beside the target
+        with suppress(Failed):  # The copy service's job cannot be stopped, so wait until it no longer writes.
             _finished(settings, run, key, source, target)
     was_placed = databases.is_placed(target, run.job_id)
     if was_placed:
@@ -128,7 +129,7 @@ def give_back(
 
 
 def keep(run: Run, key: str, target: Address) -> None:
-    """Drops the former content of the target: from now on it is not given back."""
+    """Drops the target's former content, which makes the new content final."""
     databases.settle(target, run.job_id, run.check)
     run.remember(**{_begun(key): False})
 
@@ -163,7 +164,7 @@ def _ask_service(settings: Settings, run: Run, key: str, source: Address, target
 
 
 def _finished(settings: Settings, run: Run, key: str, source: Address, target: Address) -> Mapping[str, Any]:
-    """The copy service's job, once it has ended."""
+    """Submits the job to the copy service if necessary, and returns it once it has ended."""
     request = {
         "src_host": f"{source.host}:{source.port}",
         "src_incl_db": source.name,
