@@ -107,11 +107,14 @@ def test_a_job_that_waits_for_others_has_not_begun(hive):
     assert ehive.look(hive.address, funnel).status is Status.SUBMITTED
 
 
-def test_a_pipeline_that_was_converted_may_have_lost_who_waits_for_whom(hive):
+@pytest.mark.parametrize("controls_itself", [False, True])
+def test_a_pipeline_that_was_converted_may_have_lost_who_waits_for_whom(hive, controls_itself):
     """Then a job waits for those that were made beside it."""
     root = hive.job("dump_dna", "DONE")
     funnel, (part, _) = hive.fan_out(root, ["DONE", "READY"])
     hive.say("UPDATE job SET controlled_semaphore_id = NULL")
+    if controls_itself:
+        hive.say("UPDATE job SET controlled_semaphore_id = 1 WHERE job_id = :id", id=funnel)
     assert ehive.look(hive.address, funnel).status is Status.SUBMITTED
     lost = hive.job("part", "FAILED", led_by=part)
     assert ehive.look(hive.address, funnel).message == f"job {lost} of part failed"

@@ -106,7 +106,7 @@ class Dependencies:
         closed = self._connection.execute(select(semaphore).where(semaphore.c.dependent_job_id == id)).first()
         if closed is None or closed.remote_jobs_counter:
             return []  # jobs in another database cannot be seen
-        if fan := self._rows(job.c.controlled_semaphore_id == closed.semaphore_id):
+        if fan := self._rows((job.c.controlled_semaphore_id == closed.semaphore_id) & (job.c.job_id != id)):
             return fan
         parent = self._connection.scalar(select(job.c.prev_job_id).where(job.c.job_id == id))
         return [] if parent is None else self._rows(job.c.prev_job_id == parent)
