@@ -123,6 +123,9 @@ def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
         for name in ("src_uri", "contact", "comment"):
             fields[name] = fields.get(name) or others.get(name, "")
             if not fields[name]:
+                if name != "src_uri" and "://" not in fields["src_uri"]:  # a title, or columns in another order
+                    advice = "start it with # if it is a title"
+                    exits.fail(f"line {number} does not start with a URI; {advice}. Nothing was submitted", exits.DATA)
                 option = f": give --{name}" if name in others else ""
                 exits.fail(f"line {number} has no {name}{option}; nothing was submitted", exits.DATA)
         yield Line(number, fields)

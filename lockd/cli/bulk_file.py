@@ -14,7 +14,7 @@ Entry = tuple[int, dict[str, str]]
 _ALIASES = {"source": "src_uri", "target": "tgt_uri", "srcuri": "src_uri", "tgturi": "tgt_uri"}
 _DELIMITERS = "\t;,"
 _INVISIBLE = "\ufeff\u200b"  # byte-order marks remain inside a file that was concatenated from several
-_SKIPPED = re.compile(rf"(?:[\s,;{_INVISIBLE}]|\"\"|#.*|sep=.(?=\n))*")
+_SKIPPED = re.compile(rf"(?:[\s,;{_INVISIBLE}]|\"\"|(?:#|//|```).*|sep=.(?=\n))*")
 _URI_AND_SEPARATOR = re.compile(
     r"(.*?/\w*(?:core|rnaseq|cdna|otherfeatures|variation|funcgen|compara|ancestral)\w*_\d+(?:\.\w+)?(?:\?[^\s,;]*)?)"
     r"([\s,;]|$)"
@@ -54,7 +54,7 @@ class _Parser:
                 yield number, fields
 
     def _next_line(self) -> str:
-        """Skips comments and empty rows, and returns the next line without consuming it."""
+        """Skips comments, code fences and empty rows, and returns the next line without consuming it."""
         skipped = _SKIPPED.match(self._text, self._position)
         assert skipped is not None
         if skipped.end() == len(self._text):

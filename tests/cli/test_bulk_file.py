@@ -21,6 +21,7 @@ def read(text: str) -> list[dict[str, str]]:
         "{0} {1}\n{2}  {3}",
         "# Friday\n\n  {0}\u00a0{1}  \n\ufeff{2} {3}\n\n",
         "{0}\t{1}\t\t\n\t\t\n{2}\t\t{3}\n",
+        "```csv\n// exported today\n{0},{1}\n{2},{3}\n```\n",
         "{0},{1}\n,,\n{2}, {3},\n",
         'sep=;\n{0};"{1}"\n"{2}";"{3}"\n',
         'Source,Comment,,\n"{0}",{1},,\n"",""\n{2},{3}\n',

@@ -93,7 +93,12 @@ def test_a_file_is_submitted_once_however_often_it_is_given(service: Service, tm
 
 @pytest.mark.parametrize(
     ("line", "said"),
-    [("sqlite:////x", "line 2 has no comment"), ("{", "line 2 is no JSON"), ('{"uri": "x"}', "uri is no field")],
+    [
+        ("sqlite:////x", "line 2 has no comment"),
+        ("Friday", "line 2 does not start with a URI"),
+        ("{", "line 2 is no JSON"),
+        ('{"uri": "x"}', "uri is no field"),
+    ],
 )
 def test_a_file_that_cannot_be_read_submits_nothing(service: Service, tmp_path: Path, line: str, said: str) -> None:
     text = f"sqlite:///{tmp_path}/{samples.CORE}.db new genes\n{line}\n"

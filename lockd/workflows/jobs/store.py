@@ -196,8 +196,9 @@ class Jobs:
             if job.damage:
                 raise WrongState(f"{kind} {id} cannot be retried: {job.damage}. Delete it and submit it again")
             if not row.has_ended or job.state is State.SUCCEEDED:
-                state = "being deleted" if job.state is State.CANCELLED else job.state.lower()
-                raise WrongState(f"{kind} {id} is {state}; only a failed or cancelled {kind} can be retried")
+                phrases = {State.CANCELLED: "is being deleted", State.SUCCEEDED: "has succeeded"}
+                state = phrases.get(job.state, f"is {job.state.lower()}")
+                raise WrongState(f"{kind} {id} {state}; only a failed or cancelled {kind} can be retried")
             resumed = rewind(job)
             message = f"{RETRY_REQUESTED} by {by}" if by else RETRY_REQUESTED
             _update(
