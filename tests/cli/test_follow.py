@@ -1,0 +1,23 @@
+"""`--follow` of the workflow commands goes on when a proxy resets the quiet stream."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import grpc
+import pytest
+
+from lockd.cli import services
+from lockd_client.proto import lockd_pb2
+from tests.client.fake_node import Fail, FakeNode
+
+
+@pytest.mark.parametrize("code", [grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN])
+def test_a_reset_stream_is_opened_again(code: grpc.StatusCode) -> None:
+    """Any server-streaming call will do, so a fake node stands in for the service."""
+    access: Any = SimpleNamespace(timeout=60.0, service=SimpleNamespace(protocol="lockd.v1.LockService"))
+    with FakeNode() as node, grpc.insecure_channel(node.endpoint, [("grpc.enable_http_proxy", 0)]) as channel:
+        node.before.append(Fail(code, details="Received RST_STREAM with error code 2"))
+        connection = services.Connection(access, node.endpoint, channel, SimpleNamespace(metadata=None, pem=None))
+        responses = connection.watch("Watch", lockd_pb2.WatchRequest(from_revision=8), lockd_pb2.WatchResponse)
+        assert next(responses).revision == 7
+        assert len(node.calls(lockd_pb2.WatchRequest)) == 2
