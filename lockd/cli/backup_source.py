@@ -4,16 +4,20 @@ A node that is cut off from its cluster still answers, but with old data. So the
 first, and the header of each backup decides: only it says whether the node could confirm its data with the leader.
 """
 
-import time
-from collections.abc import Generator, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor, as_completed, wait
+from collections.abc import Generator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor, as_completed, wait
+from itertools import chain
 from typing import NamedTuple
 
+from lockd.cli.cluster_ids import clusters_of, several_clusters
+from lockd.cli.health import Asked
+from lockd.cli.telling import say
+from lockd.escape import escaped
 from lockd.raft.backup import Head, read_head
-from lockd_client import LockdClient, LockdError, Status, Unavailable
+from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
 from lockd_client.operating import Part, backup
 
-ORDER_WAIT_S = 2.0
+PROMPT_S = 2.0
 """Endpoints are tried in the given order, but one that takes longer than this to answer moves to the end."""
 
 
@@ -33,7 +37,7 @@ def open_backup(client: LockdClient, timeout: float) -> Source:
     errors: list[LockdError] = []
     cut_off: dict[str, int] = {}  # the applied index of each
     is_refused = False
-    for endpoint, status in _statuses(client, errors):
+    for endpoint, status in _of_one_cluster(_statuses(client, errors), len(client.endpoints)):
         if not status.leader_id:
             cut_off[endpoint] = status.applied_index
             continue
@@ -56,27 +60,42 @@ def open_backup(client: LockdClient, timeout: float) -> Source:
     raise _most_telling(errors)
 
 
-def _statuses(client: LockdClient, errors: list[LockdError]) -> Iterator[tuple[str, Status]]:
-    """Ask all endpoints at once, and yield those that answer. The failures are appended to `errors`."""
+def _statuses(client: LockdClient, errors: list[LockdError]) -> Iterator[list[Asked]]:
+    """Ask all endpoints at once. Yield the prompt answers together, and then each late one by itself.
+
+    The failures are appended to `errors`.
+    """
     pool = ThreadPoolExecutor(len(client.endpoints), "lockd-status")
     asked = {pool.submit(client.status, endpoint): endpoint for endpoint in client.endpoints}
     pool.shutdown(wait=False)  # Closing the client ends the calls that are still running.
-    for future in _in_order(list(asked)):
-        try:
-            yield asked[future], future.result()
-        except LockdError as error:
-            errors.append(error)
+    prompt, late = wait(asked, PROMPT_S)
+    for futures in chain([[each for each in asked if each in prompt]], ([each] for each in as_completed(late))):
+        answers = []
+        for future in futures:
+            try:
+                answers.append(Asked(asked[future], future.result()))
+            except LockdError as error:
+                errors.append(error)
+        yield answers
 
 
-def _in_order(futures: list[Future[Status]]) -> Iterator[Future[Status]]:
-    deadline = time.monotonic() + ORDER_WAIT_S
-    slow = []
-    for future in futures:
-        if wait([future], max(0.0, deadline - time.monotonic())).done:
-            yield future
-        else:
-            slow.append(future)
-    yield from as_completed(slow)
+def _of_one_cluster(batches: Iterable[list[Asked]], endpoints: int) -> Iterator[tuple[str, Status]]:
+    """Leave out the nodes of a stray cluster, whose backup would replace ours.
+
+    Raises ClusterMismatch if several clusters answer and none of them has most of the endpoints.
+    """
+    seen: list[Asked] = []
+    for batch in batches:
+        seen += batch
+        clusters = clusters_of(seen)
+        ours = next(iter(clusters), "")
+        if batch and (several := several_clusters(seen)):
+            if 2 * len(clusters[ours]) <= endpoints:
+                raise ClusterMismatch(several)
+            say(f"lockd: warning: {several}; the backup is of cluster {escaped(ours)}")
+        for answer in batch:
+            if answer.status is not None and answer.status.cluster_id in ("", ours):
+                yield answer.endpoint, answer.status
 
 
 def _start(client: LockdClient, endpoint: str, timeout: float) -> Source:

@@ -12,6 +12,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.advice import within_bounds
+from lockd.cli.cluster_ids import client_warnings_shown, warn_if_cluster_changed
 from lockd.cli.health import no_majority, plainly
 from lockd.cli.text import shell_word
 from lockd.cli.typed import arguments_of
@@ -193,8 +194,14 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
     }
     found = cluster.with_its_file()
     try:
-        with found.client(timeout) as connection:
-            yield connection
+        with client_warnings_shown(), found.client(timeout) as connection:
+            try:
+                yield connection
+            finally:
+                warn_if_cluster_changed(connection)
+    except client.ClusterMismatch as error:
+        what = "Nothing was changed: see `lockd doctor`, and remove or repair the endpoints that do not belong"
+        exits.fail(f"{escaped(plainly(error.last_error))}\n{what}", exits.UNAVAILABLE)
     except client.LockdError as error:
         code, what = endings.get(type(error), (exits.SOFTWARE, "a node failed the call"))
         tried = f" (tried {', '.join(error.endpoints)})" if len(error.endpoints) > 1 else ""

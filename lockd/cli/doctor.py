@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits, findings
+from lockd.cli.cluster_ids import clusters_of
 from lockd.cli.connect import Cluster, cluster_options, connected, output_option
 from lockd.cli.describe import as_json
 from lockd.cli.findings import Finding
@@ -30,6 +31,8 @@ PROBES, PROBE_BYTES = 8, 4096
 @cluster_options
 def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float) -> None:
     """Look at a cluster, and say what is wrong and what to do about it. It changes nothing.
+
+    It shows the cluster ID, and reports nodes from another cluster, duplicate node IDs and replicas that have diverged.
 
     It asks every node, and looks whether they reach each other, read the same cluster.yml, run one version, have room
     and a fast disk, agree on the time, have certificates that last, and refused calls because of a limit. It names
@@ -56,9 +59,14 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
         if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
             raise refusal
     found = [*_of_answers(answers, cluster.cluster), *(_of_file(cluster.cluster, answers) if cluster.cluster else ())]
+    clusters = clusters_of(answers)
     if as_data or output == "json":
-        click.echo(as_json({"ok": not found, "findings": [asdict(each) for each in found]}))
+        cluster_id = next(iter(clusters)) if len(clusters) == 1 else None
+        listed = [asdict(each) for each in found]
+        click.echo(as_json({"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": listed}))
     else:
+        for id, endpoints in clusters.items():
+            click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
         for each in found:
             click.echo(f"{each.about}: {each.what}\n    {each.do}")
         count = f"{len(found)} thing{'' if len(found) == 1 else 's'} to look at"
@@ -69,6 +77,8 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
 
 
 def _of_answers(answers: tuple[Asked, ...], file: Path | None) -> Iterator[Finding]:
+    yield from findings.identity(answers)
+    answers = _of_largest_cluster(answers)
     known = [answer.status for answer in answers if answer.status is not None]
     yield from findings.nodes(answers)
     for check in findings.CHECKS:
@@ -77,6 +87,12 @@ def _of_answers(answers: tuple[Asked, ...], file: Path | None) -> Iterator[Findi
     for line in expiring(answers, file):
         what, _, do = line.partition(". ")
         yield Finding("certificates", what, do)
+
+
+def _of_largest_cluster(answers: tuple[Asked, ...]) -> tuple[Asked, ...]:
+    """Leave out the nodes of other clusters. Comparing them with this one's would only give misleading advice."""
+    ours = ("", next(iter(clusters_of(answers)), ""))
+    return tuple(answer for answer in answers if answer.status is None or answer.status.cluster_id in ours)
 
 
 def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from itertools import combinations
 from typing import TYPE_CHECKING
 
+from lockd.cli.cluster_ids import problems_of, several_clusters
 from lockd.cli.health import Asked, plainly, waiting_in, why_no_leader
 from lockd.cli.text import duration, shell_word
 from lockd.escape import escaped
@@ -29,6 +30,16 @@ class Finding:
 
 
 Known = Sequence["Status"]
+
+
+def identity(answers: tuple[Asked, ...]) -> Iterator[Finding]:
+    """Report endpoints that lead to different clusters, and each problem that a node has noticed."""
+    if several := several_clusters(answers):
+        do = "Remove the endpoints that do not belong, or restart those nodes with the right data directory."
+        yield Finding("clusters", several, f"The same lock can be granted in each cluster. {do}")
+    for problem in problems_of(answer.status for answer in answers if answer.status):
+        what, _, do = escaped(problem.message).partition(". ")
+        yield Finding(escaped(problem.kind), what, do or f"See the log of node {problem.node_id}.")
 
 
 def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
@@ -68,8 +79,11 @@ def _why_silent(error: str) -> str:
 
 def links(known: Known) -> Iterator[Finding]:
     up = {status.node_id for status in known}
+    explained = {problem.node_id for problem in problems_of(known)}  # A firewall is not the reason for these.
     for status in known:
         for peer in status.peers:
+            if explained & {status.node_id, peer.node_id}:
+                continue
             if peer.node_id in up and not peer.connected:
                 yield Finding(
                     "links",

@@ -13,6 +13,7 @@ from click.core import ParameterSource
 
 from lockd.cli import advice, exits
 from lockd.cli.child import NOT_FOUND, Child
+from lockd.cli.cluster_ids import warn_if_cluster_changed
 from lockd.cli.connect import Cluster, cluster_options, connected
 from lockd.cli.holding import Holding, Why
 from lockd.cli.locks import Attempt
@@ -176,6 +177,7 @@ def run_command(
             try:
                 with _times_explained(ctx, "--ttl"):
                     attempt.make(client, lock)
+                warn_if_cluster_changed(client)
                 if not attempt.token:
                     if quiet:
                         return conflict_code

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits, screen
+from lockd.cli.cluster_ids import clusters_of, problems_of, several_clusters
 from lockd.cli.connect import Cluster, cluster_options, connected, output_option
 from lockd.cli.describe import as_json
 from lockd.cli.findings import quotas
@@ -22,8 +23,21 @@ if TYPE_CHECKING:
     from lockd_client import Status
 
 _FLEXIBLE = ("ADDRESS",)
-_SPARE = ("CLOCK", "SESSIONS", "LEADER", "APPLIED", "TERM")  # the first to go where a terminal is narrow
-_HEADINGS = ("NODE", "ADDRESS", "ROLE", "LEADER", "TERM", "APPLIED", "CLOCK", "LOCKS", "WAITS", "SESSIONS", "LINK")
+_SPARE = ("CLUSTER", "CLOCK", "SESSIONS", "LEADER", "APPLIED", "TERM")  # dropped first on a narrow terminal
+_HEADINGS = (
+    "NODE",
+    "ADDRESS",
+    "ROLE",
+    "LEADER",
+    "TERM",
+    "APPLIED",
+    "CLOCK",
+    "LOCKS",
+    "WAITS",
+    "SESSIONS",
+    "LINK",
+    "CLUSTER",
+)
 WAIT_S, WAIT_PAUSE_S = 60.0, 0.2
 _DEFAULT = ("127.0.0.1:2080",)  # where a client goes that was told nothing
 
@@ -43,7 +57,8 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     """Show which nodes are up, which of them leads, and whether the locks work.
 
     It asks the nodes of --endpoint, --cluster or LOCKD_ENDPOINTS. Without these it asks 127.0.0.1:2080 and the other
-    nodes of its cluster. LINK says whether a node reaches the others.
+    nodes of its cluster. LINK says whether a node reaches the others, and CLUSTER is its cluster ID. Problems that
+    the nodes have noticed, such as a node from another cluster, are printed on stderr.
 
     If no node knows a leader, the exit code is 69. That is so while no more than half of the nodes are up: then no lock
     is granted, and none is released.
@@ -76,16 +91,21 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
         rows = [_row(answer) for answer in answers]
         for line in aligned(_HEADINGS, rows, screen.width(), flexible=_FLEXIBLE, spare=_SPARE):
             click.echo(line)
+    known = [answer.status for answer in answers if answer.status is not None]
+    for line in filter(None, [several_clusters(answers), *(escaped(each.message) for each in problems_of(known))]):
+        click.echo(f"lockd: {line}", err=True)
     silent = [escaped(plainly(answer.error)) for answer in answers if answer.status is None]
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):
         exits.fail("\n".join([why_no_leader(answers), *silent]), exits.UNAVAILABLE)
-    used_up = [finding.what for finding in quotas([answer.status for answer in answers if answer.status])]
+    used_up = [finding.what for finding in quotas(known)]
     for line in (*silent, *expiring(answers, cluster.cluster), *held_back(answers), *used_up):
         click.echo(f"lockd: {line}", err=True)
     if lacking:
         exits.fail("\n".join([f"the cluster is not whole after {duration(wait or 0)}:", *lacking]), exits.ANSWER_IS_NO)
     if output == "text" and screen.is_terminal(sys.stdout):
-        say(health(answers))
+        ids = list(clusters_of(answers))
+        if len(ids) < 2:  # A narrow terminal has no CLUSTER column.
+            say("".join(f"cluster {escaped(id)}: " for id in ids) + health(answers))
 
 
 def _peers(answers: tuple[Asked, ...]) -> tuple[str, ...]:
@@ -95,7 +115,7 @@ def _peers(answers: tuple[Asked, ...]) -> tuple[str, ...]:
 def _row(answer: Asked) -> tuple[str, ...]:
     status = answer.status
     if status is None:
-        return ("?", answer.endpoint, "no answer", *["-"] * (len(_HEADINGS) - 3))
+        return ("?", answer.endpoint, "no answer", *["-"] * (len(_HEADINGS) - 4), "")
     down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
     link = "ok" if status.peers else "-"
     return (
@@ -108,6 +128,7 @@ def _row(answer: Asked) -> tuple[str, ...]:
         duration(status.clock_ms / 1000),
         *_totals(status),
         f"down to {down}" if down else link,
+        escaped(status.cluster_id),
     )
 
 

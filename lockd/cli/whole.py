@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from lockd.cli.cluster_ids import problems_of, several_clusters
 from lockd.cli.health import Asked, plainly, waiting_in
 from lockd.escape import escaped
 
@@ -21,6 +22,8 @@ class Whole:
         """In words; nothing: the cluster is whole."""
         known = {answer.status.node_id: answer.status for answer in answers if answer.status is not None}
         lacking = [f"{escaped(plainly(answer.error))}" for answer in answers if answer.status is None]
+        lacking += filter(None, [several_clusters(answers)])
+        lacking += [escaped(problem.message) for problem in problems_of(known.values())]
         leader = next((status for status in known.values() if status.leader_id == status.node_id), None)
         if leader is None:
             return [*lacking, "no node leads"]

@@ -52,6 +52,9 @@ class AsyncLockdClient(_Administration):
     proxies. Close it when you are done, or use it as a context manager. A call that is interrupted or cancelled is
     abandoned, so a lock that it was waiting for is not acquired.
 
+    If the endpoints lead to more than one cluster, the client logs a warning and uses only one of them, or raises
+    `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
+
     Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. Create a new
     client after a fork: the parent keeps its locks, and the child sees them as lost.
 
@@ -118,6 +121,12 @@ class AsyncLockdClient(_Administration):
     def endpoints(self) -> tuple[str, ...]:
         """The address of each node that this client knows, with its port."""
         return self._endpoints
+
+    @property
+    def cluster_id(self) -> str:
+        """The ID of the cluster that this client uses. It is empty before the first call, or if there is none."""
+        with self._transport.inside() as engine:
+            return engine.clusters.id
 
     # ---- lockapi.Locking: the Go lockd's three calls
 

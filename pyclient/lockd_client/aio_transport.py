@@ -7,6 +7,7 @@ forks: a child makes a client of its own.
 """
 
 import asyncio
+import logging
 import math
 import os
 import random
@@ -24,7 +25,7 @@ from lockd_client.clock import grpc_timeout, now
 from lockd_client.credentials import Credentials
 from lockd_client.engine import Engine
 from lockd_client.errors import ClientClosed
-from lockd_client.links import Action, Ask, Close, HangUp, Link, Open, Replace
+from lockd_client.links import Action, Ask, Close, HangUp, Link, Open, Replace, Warn
 from lockd_client.operations import Answer, Operation
 from lockd_client.proto import lockd_pb2
 
@@ -32,6 +33,8 @@ NAP_S = 1.0  # the longest sleep while there are leases: what a machine sleeps c
 END_S = 1.0  # what is under way when the loop is about to be closed is given so long
 
 T = TypeVar("T")
+
+_log = logging.getLogger("lockd_client")
 
 
 class _Stream:
@@ -291,6 +294,8 @@ class AioTransport:
                 call = self._unary.pop(action.key, None)
                 if call is not None:
                     call.cancel()
+            case Warn(message):
+                _log.warning("%s", message)
 
     # ---- streams
 

@@ -47,7 +47,8 @@ class Gone(Enum):
 class Call(Generic[T]):
     """message: without id and attempt, which belong to each attempt; it is the call's own. decode: of the answer, and
     of when the attempt that it answers was sent. wait: seconds that a Lock may be queued. timeout: seconds without an
-    answer after which it fails; None: the client's. endpoint: where one attempt is made, and no other.
+    answer after which it fails; None: the client's. endpoint: where one attempt is made, and no other. issued: when the
+    client asked for the token or session that the call names; see issued_at().
     """
 
     method: Method[Any, Any]
@@ -60,6 +61,15 @@ class Call(Generic[T]):
     timeout: float | None = None
     gone: Gone = Gone.DROP
     endpoint: str = ""
+    issued: float = math.inf
+
+    def issued_at(self, time: float) -> "Call[T]":
+        """Note when the token or session in this call was asked for, and return the call.
+
+        A new cluster hands out the same numbers again. So the call is not sent if the client has started afresh since.
+        """
+        self.issued = time
+        return self
 
 
 _SAFE, _FINISH = Repeat.SAFE, Gone.FINISH  # Python 3.11 is slow to find a member in its Enum

@@ -1,7 +1,8 @@
 """The client without its sockets: calls go in, answers come out, and what is to be done on the network is a list of
 actions. Pure: time and chance are arguments, nothing waits and nothing is sent here. Not thread-safe.
 
-Here is the way of a call where all goes well; recovery.py has the rest. What became of a call that was given up is
+Here is the way of a call where all goes well; recovery.py has the rest, and surveying.py keeps the client in one
+cluster. What became of a call that was given up is
 asked, or undone, in the background.
 
 Who drives this does the actions in order; tells what happened (received, returned, broken); calls due() by the time
@@ -17,13 +18,15 @@ from typing import Any
 from lockd_client import calls, methods
 from lockd_client.attempts import ATTEMPT_S, NO_LEADER, Failure, Repeat, Route
 from lockd_client.calls import Call, Gone
+from lockd_client.clusters import Clusters
 from lockd_client.credentials import Credentials
 from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown
 from lockd_client.links import CONNECT_S, PING_S, Action, Ask, HangUp, Link, Links, LinkState
 from lockd_client.operations import CLIENT_BYTES, KEEPING_S, Answer, Operation, Requests, nobody
 from lockd_client.proto import lockd_pb2
-from lockd_client.recovery import Done, Recovery
+from lockd_client.recovery import Done
 from lockd_client.renewals import Renewals
+from lockd_client.surveying import Surveying
 
 CLOCK_FRESH_S = 60.0  # a clock_ms seen longer ago is read again: not_after_ms would leave too little
 BACKGROUND_S = 300.0  # how long a call goes on for which nobody waits
@@ -31,10 +34,11 @@ OPERATIONS_MAX = 128  # in one message to a stream
 MESSAGE_BYTES = 256 * 1024  # above which no operation is added to it
 
 _OPEN, _DRAINING = LinkState.OPEN, LinkState.DRAINING  # Python 3.11 is slow to find a member in its Enum
+_TAKING = (methods.LOCK, methods.LOCK_BY_NAME)
 _QUEUED = lockd_pb2.QUEUED
 
 
-class Engine(Recovery):
+class Engine(Surveying):
     """endpoints: at least one. credentials: the one thing here that reads files. timeout: seconds, of a call that names
     none. chance: 0 to 1. random_bytes: for this client's part of its request ids.
     """
@@ -51,6 +55,9 @@ class Engine(Recovery):
         self.timeout = timeout
         self.links = Links(Route(endpoints, chance), credentials)
         self.leases = Renewals(self.submit)
+        self.clusters = Clusters(endpoints, timeout)
+        self._probes = []
+        self._replaced_at = -math.inf
         self._alarm = math.inf
         self.is_closed = False
         self.is_paused = False
@@ -80,6 +87,8 @@ class Engine(Recovery):
             self._alarm = operation.deadline
         if self.is_closed:
             self._finish(operation, ClientClosed(), time)
+        elif call.issued < self._replaced_at:
+            self._end_void(operation, time)
         elif call.endpoint:
             self._ask(operation, None, time)
         elif self.is_paused or self._queue or not self._send(operation, time):
@@ -100,7 +109,7 @@ class Engine(Recovery):
         gone, result = operation.call.gone, operation.result
         if result is not None:
             if gone is Gone.CANCEL and isinstance(result, Answer) and result.message.acquired:
-                self.background(calls.unlock(result.message.token), time)
+                self.background(calls.unlock(result.message.token).issued_at(result.sent), time)
             return
         operation.done = nobody
         operation.is_background = True
@@ -218,6 +227,8 @@ class Engine(Recovery):
 
     def disconnect(self, time: float) -> None:
         """All links break; calls go out again on others."""
+        self.clusters.abandon_survey()
+        self._end_probes(time)
         for link in list(self.links.all):
             broke = Failure(endpoint=link.endpoint, code="CANCELLED", details="the connection was closed here")
             self._take_back(self.links.drop(link), broke, time)
@@ -227,6 +238,7 @@ class Engine(Recovery):
         """All calls end with ClientClosed; no lease is looked after any more."""
         self.is_closed = True
         self.leases.take_all()
+        self.clusters.abandon_survey()
         for operation in list(self._operations):
             self._finish(operation, ClientClosed(), time)
         self._queue.clear()
@@ -239,6 +251,8 @@ class Engine(Recovery):
             lease.lose()
         self.links = Links(Route(self.links.route.endpoints, self.links.route.chance), self.links.credentials)
         self._requests = Requests(self._random_bytes(CLIENT_BYTES))
+        self.clusters.abandon_survey()
+        self._probes.clear()
         self._operations.clear()
         self._queue.clear()
         self._asked.clear()
@@ -266,8 +280,10 @@ class Engine(Recovery):
     def _send(self, operation: Operation, time: float) -> bool:
         """Sends a call. False if it has to wait, since there is no link or its pause is not over."""
         link, call = self.links.current, operation.call
-        if link is None or link.state is not _OPEN or operation.not_before > time:
+        if link is None or link.state is not _OPEN or operation.not_before > time or self.clusters.is_provisional:
             return False
+        if self.clusters.is_outvoted and call.method in _TAKING:
+            return self._refuse_outvoted(operation, time)
         if call.identified and operation.request is None:
             if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
                 self.links.ask_status(link, time)  # which brings the cluster's clock
@@ -313,8 +329,11 @@ class Engine(Recovery):
             self._give_up(link, result, time)
             return
         if status is not None:
+            if not self._admit(link, status, time):
+                return
             self._clock = (status.clock_ms, time)
         if self.links.status_came(link, status, time):
+            self._conclude_if_due(time)
             self._pump(time)
         else:
             details = "the node has been without a leader for a while"
@@ -323,12 +342,14 @@ class Engine(Recovery):
 
     def _answered(self, operation: Operation, message: Any, time: float) -> None:
         link = operation.link
-        if operation.call.method.field:
-            self._clock = (message.clock_ms, time)
-        if link is not None:
+        if link is not None:  # A call to a named endpoint may have been answered by another cluster.
+            if operation.call.method.field:
+                self._clock = (message.clock_ms, time)
             link.heard = time
             if link is self.links.current and link.endpoint != self.links.route.proven:
                 self.links.route.succeeded(link.endpoint)
+                if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
+                    self.links.ask_status(link, time)
         self._finish(operation, Answer(message, operation.sent), time)
 
     def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
@@ -347,6 +368,7 @@ class Engine(Recovery):
         is_unknown = False
         if not isinstance(result, Answer):
             self.links.outlook.explain(result, operation.began)
+            result = self._explained(result, operation)
             is_unknown = isinstance(result, OutcomeUnknown)
         operation.result, operation.ended = result, time
         if request is not None and not self.is_closed:

@@ -91,6 +91,16 @@ class Unavailable(LockdError):
         )
 
 
+class ClusterMismatch(Unavailable):
+    """The endpoints lead to more than one cluster, and nothing was changed. Run `lockd status` with the same endpoints,
+    and remove or repair those that belong to the wrong cluster.
+
+    The message names each cluster's ID and endpoints.
+    """
+
+    default_reason = "CLUSTER_MISMATCH"
+
+
 class OutcomeUnknown(LockdError):
     """The call may have been carried out, or not: its answer did not arrive. Where the error carries a request, make
     the same call again with request= to learn what became of it; where it carries none, look (is_locked, holders)

@@ -291,17 +291,18 @@ class Holding(Watched):
             if was_lost and not lease.is_foreign:
                 if lease.has_passed(now()):  # a session may live on, if only the hold has ended
                     engine.leases.lose(lease, now())
-                engine.background(calls.unlock(token), now())
+                engine.background(calls.unlock(token).issued_at(lease.opened), now())
             self.count -= 1
             if not self.count:
                 self._forget(engine)
         if was_lost:
             raise LockLost(self._names())
         try:
-            answer = yield calls.give(token)
+            answer = yield calls.give(token).issued_at(lease.opened)
         except LockdError as error:
             # Under the same id where it may have been done: a new one would take a second count off.
-            self.later(calls.unlock(token, request=error.request if isinstance(error, OutcomeUnknown) else None))
+            request = error.request if isinstance(error, OutcomeUnknown) else None
+            self.later(calls.unlock(token, request=request).issued_at(lease.opened))
             raise
         if not answer.released:
             with self.driver.inside():
@@ -325,10 +326,11 @@ class Holding(Watched):
         """Releases in the background what was acquired beyond `count`, of which nobody was told. False: nothing; it
         was released, and it may be another's by now.
         """
-        if self.token != token or self.count <= count:
+        lease = self.lease
+        if lease is None or self.token != token or self.count <= count:
             return False
         with self.driver.inside() as engine:
-            engine.background(calls.unlock(self.token), now())
+            engine.background(calls.unlock(self.token).issued_at(lease.opened), now())
             self.count = count
             if not count:
                 self._forget(engine)
@@ -356,7 +358,7 @@ class Holding(Watched):
                     progress_within=self._progress_within,
                 )
                 if lease.is_short(now()) and not (yield from lengthened(lease)):
-                    self.later(calls.unlock(answer.token))
+                    self.later(calls.unlock(answer.token).issued_at(answer.sent))
                     return False
             with self.driver.inside() as engine:
                 if lease.is_lost:
@@ -375,7 +377,7 @@ class Holding(Watched):
                 else:
                     self._in_the_clients = session.is_the_clients
         except BaseException:
-            self.later(calls.unlock(answer.token))
+            self.later(calls.unlock(answer.token).issued_at(answer.sent))
             raise
         return True
 

@@ -42,6 +42,7 @@ class Lease:
         progress_within: seconds after the last progress() from which on it is not renewed.
         """
         self.ttl = ttl
+        self.opened = sent
         self.deadline = deadline
         self.token = token
         self.session_id = session_id
@@ -80,8 +81,8 @@ class Lease:
         """The call that renews it. After the deadline its answer is of no use."""
         timeout = max(0.0, self.deadline - time)
         if self.session_id:
-            return calls.keep_alive(self.session_id, timeout)
-        return calls.renew(self.token, self.ttl, timeout)
+            return calls.keep_alive(self.session_id, timeout).issued_at(self.opened)
+        return calls.renew(self.token, self.ttl, timeout).issued_at(self.opened)
 
     def renewed(self, answer: RenewAnswer, time: float) -> bool:
         """False where it is lost: the answer came too late, or says so."""

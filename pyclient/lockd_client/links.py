@@ -121,8 +121,15 @@ class HangUp:
     key: int
 
 
-Action = Link | Open | Close | Replace | Ask | HangUp
-"""What is to be done on the network. A link: there is something to be written to its stream."""
+@dataclass(frozen=True, slots=True)
+class Warn:
+    """Log a warning."""
+
+    message: str
+
+
+Action = Link | Open | Close | Replace | Ask | HangUp | Warn
+"""What a transport has to do. A link: there is something to be written to its stream."""
 
 
 class Links:

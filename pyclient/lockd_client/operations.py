@@ -261,11 +261,15 @@ class Operation:
         is_young = time - self.identified < NOT_AFTER_MS / 1000
         if self.call.request is not None or not is_young or self.ids >= REQUESTS_PER_CALL_MAX:
             return False
+        self.forget_request(requests)
+        return True
+
+    def forget_request(self, requests: Requests) -> None:
+        """Drop the request ID that this client made, so that the next attempt gets a new one."""
         if self.request is not None:
             requests.answered(self.request.sequence)
         self.request = self._doubt = None
         self.attempts = 0
-        return True
 
     def may_return(self) -> bool:
         """Whether the call may go to the same node once more without a pause."""

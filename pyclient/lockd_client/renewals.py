@@ -27,7 +27,7 @@ class Renewals(Upkeep):
         if not lease.is_lost:
             lease.lose()
             if lease.session_id:
-                self._in_background(calls.close_session(lease.session_id), time)
+                self._in_background(calls.close_session(lease.session_id).issued_at(lease.opened), time)
 
     def tend(self, time: float) -> None:
         """Does what is due."""
@@ -37,7 +37,7 @@ class Renewals(Upkeep):
                 continue
             lease.tell(time)
             for call in lease.end_forsaken(time):
-                self._in_background(call, time)
+                self._in_background(call.issued_at(lease.opened), time)
             if lease.wants_renewal(time):
                 self._renew(lease, time)
             else:

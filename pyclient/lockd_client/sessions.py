@@ -137,9 +137,9 @@ class SessionHold(Watched):
         if was_lost:
             return
         try:
-            yield calls.close_session(self.id)
+            yield calls.close_session(self.id).issued_at(self.lease.opened)
         except LockdError:
-            self.later(calls.close_session(self.id))
+            self.later(calls.close_session(self.id).issued_at(self.lease.opened))
             raise
 
 
@@ -175,7 +175,7 @@ class OwnSessions:
     def _end(self, engine: Engine, session: SessionHold) -> None:
         if session.lease is not None and not session.lease.is_lost:
             engine.leases.forget(session.lease)
-            engine.background(calls.close_session(session.id), now())
+            engine.background(calls.close_session(session.id).issued_at(session.lease.opened), now())
 
     def _living(self, ttl: float) -> SessionHold | None:
         session = self._sessions.get(ttl)
@@ -192,7 +192,7 @@ def lengthened(lease: Lease) -> Flow[bool]:
         if not lease.is_short(now()):
             return True
         call = calls.keep_alive(lease.session_id) if lease.session_id else calls.renew(lease.token, lease.ttl)
-        answer = yield call
+        answer = yield call.issued_at(lease.opened)
         if not answer.renewed:
             return False
         lease.report(answer)

@@ -20,6 +20,7 @@ from lockd_client.values import (
     Mode,
     Outcome,
     Peer,
+    Problem,
     Quota,
     QuotaBound,
     RenewAnswer,
@@ -217,6 +218,11 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         members_settled=message.members_settled,
         members_complaint=message.members_complaint,
         quotas=tuple(map(quota, message.quotas)),
+        cluster_id=message.cluster_id,
+        restored_from=tuple(message.restored_from),
+        problems=tuple(
+            Problem(kind=each.kind, node_id=each.node_id, message=each.message) for each in message.problems
+        ),
     )
 
 

@@ -8,6 +8,7 @@ callbacks.
 """
 
 import atexit
+import logging
 import math
 import random
 import threading
@@ -27,7 +28,7 @@ from lockd_client.engine import OPERATIONS_MAX, Engine
 from lockd_client.errors import ClientClosed
 from lockd_client.forks import Forkable
 from lockd_client.interrupts import put_off, refuse_inside
-from lockd_client.links import Action, Ask, Close, HangUp, Link, Open, Replace
+from lockd_client.links import Action, Ask, Close, HangUp, Link, Open, Replace, Warn
 from lockd_client.operations import Answer, Operation
 from lockd_client.proto import lockd_pb2
 
@@ -36,6 +37,8 @@ FEW = 3  # threads that ask at the same time
 NAP_S = 1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
 
 T = TypeVar("T")
+
+_log = logging.getLogger("lockd_client")
 
 
 class _Stream:
@@ -274,6 +277,8 @@ class Transport(Forkable):
                     future = self._unary.pop(key, None)
                     if future is not None:
                         self._todo.append(future.cancel)
+                case Warn(message):
+                    self._todo.append(partial(_log.warning, "%s", message))
 
     def _wake(self) -> None:
         if not (self._background is not None and self._background.is_alive()) and not self._engine.is_closed:

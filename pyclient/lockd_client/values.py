@@ -458,6 +458,21 @@ class Quota:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Problem:
+    """Something that is wrong with a node, and that an operator has to correct.
+
+    Attributes:
+        kind: ``foreign_node``, ``duplicate_node``, ``rolled_back`` or ``diverged``. Later versions may add more.
+        node_id: The node that has the problem.
+        message: What is wrong and what to do about it.
+    """
+
+    kind: str
+    node_id: int
+    message: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
     """One node's view of itself and the cluster. For a caller with prefixes, the cluster-wide totals are 0.
 
@@ -497,6 +512,9 @@ class Status:
         members_settled: Whether a quorum has the last membership change and no longer depends on a removed node.
         members_complaint: How the node's `cluster.yml` disagrees with the actual membership, if it does.
         quotas: The quotas visible to the caller that are nearly or completely used.
+        cluster_id: The ID of the node's cluster, as 16 hex digits. It is empty if the node has none yet.
+        restored_from: The IDs of the clusters from whose backups this one descends, newest first.
+        problems: What this node has noticed and an operator has to correct.
     """
 
     node_id: int
@@ -534,6 +552,9 @@ class Status:
     members_settled: bool = True
     members_complaint: str = ""
     quotas: tuple[Quota, ...] = ()
+    cluster_id: str = ""
+    restored_from: tuple[str, ...] = ()
+    problems: tuple[Problem, ...] = ()
 
 
 class Role(StrEnum):

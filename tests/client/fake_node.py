@@ -70,9 +70,13 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
         streams: bool = True,
         state: State | None = None,
         guard: Guard | None = None,
+        cluster_id: str = "",
     ) -> None:
         self.node_id, self.leader_id, self.clock_ms, self.streams = node_id, leader_id, clock_ms, streams
         self.leader_address = ""
+        self.cluster_id = cluster_id
+        self.restored_from: list[str] = []
+        self.problems: list[lockd_pb2.Problem] = []
         self.state = state or State()
         self.before: deque[Step] = deque()
         self.after: deque[Step] = deque()
@@ -173,6 +177,9 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
             applied_index=17,
             held_locks=len(self.holds),
             peers=self.peers,
+            cluster_id=self.cluster_id,
+            restored_from=self.restored_from,
+            problems=self.problems,
         )
 
     def Watch(self, request: lockd_pb2.WatchRequest, context: Any) -> Iterator[lockd_pb2.WatchResponse]:

@@ -34,6 +34,9 @@ let drawn = null;
 
 function show(seen) {
   put(byId("answer"), answer());
+  const problems = node.problems ?? [];
+  byId("problems-part").hidden = !problems.length;
+  put(byId("problems"), problems.map(problemItem));
   put(byId("nodes"), nodes().map(nodeRow));
   byId("lag").textContent =
     isLeader() || !node.leaderId ? "" : `Node ${node.leaderId} leads: its page says how far the others are behind.`;
@@ -45,6 +48,11 @@ function show(seen) {
     byId("charts"),
     CHARTS.map((chart) => chart.drawn()),
   );
+}
+
+function problemItem({ kind, nodeId, message }) {
+  const label = h("span", { class: "badge bad" }, `Node ${nodeId}: ${kind.replaceAll("_", " ")}`);
+  return h("li", { class: "card" }, label, h("p", {}, message));
 }
 
 const isLeader = () => node.leaderId === node.nodeId;
@@ -116,6 +124,8 @@ function own() {
   const refused = Object.entries(node.refused).sort(([one], [other]) => one.localeCompare(other));
   const expires = Number(node.certificateExpiresMs ?? 0);
   return [
+    row("Cluster ID", node.clusterId ? h("code", {}, node.clusterId) : "none yet"),
+    node.restoredFrom?.length ? row("Restored from", h("code", {}, node.restoredFrom.join(", "))) : [],
     row("lockd", node.version),
     row("Term", count(node.term)),
     row("Log", `entries ${count(node.firstLogIndex)} to ${count(node.lastLogIndex)}`),

@@ -1,0 +1,103 @@
+"""What the commands say about cluster IDs, about endpoints that lead to two clusters, and about nodes' problems."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from lockd_client.proto import lockd_pb2 as pb
+from tests.cli.command import run
+from tests.cli.test_backup_safety import Node
+from tests.client.fake_node import FakeNode
+
+A, B = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb"
+DIVERGED = pb.Problem(kind="diverged", node_id=2, message="Node 2 differs from the others. Empty its directory.")
+
+
+@pytest.fixture
+def nodes() -> Iterator[list[Node]]:
+    """A stray node, and two nodes of another cluster."""
+    with Node(3) as stray, Node(1) as first, Node(2) as second:
+        stray.cluster_id, first.cluster_id, second.cluster_id = B, A, A
+        yield [stray, first, second]
+
+
+def endpoints(*nodes: FakeNode) -> str:
+    return ",".join(node.endpoint for node in nodes)
+
+
+def test_lock_uses_the_cluster_of_most_endpoints_and_warns(nodes: list[Node]):
+    result = run(endpoints(*nodes), "lock", "x")
+    assert (result.exit_code, nodes[0].holds) == (0, {})
+    assert result.stderr.startswith(f"lockd: warning: the endpoints lead to cluster {B} at {nodes[0].endpoint} and")
+
+
+@pytest.mark.parametrize("command", [("lock", "x"), ("backup", "-")])
+def test_an_even_split_is_refused(nodes: list[Node], command: tuple[str, ...]):
+    result = run(endpoints(*nodes[:2]), *command)
+    assert (result.exit_code, result.stdout) == (69, "")
+    assert f"cluster {B} at {nodes[0].endpoint} and to cluster {A} at {nodes[1].endpoint}" in result.stderr
+
+
+def test_backup_leaves_out_a_stray_node(nodes: list[Node]):
+    result = run(endpoints(*nodes), "backup", "-")
+    assert (result.exit_code, result.stdout_bytes) == (0, nodes[1].backup)
+    assert f"the backup is of cluster {A}" in result.stderr
+
+
+def test_a_run_that_reaches_another_cluster_than_the_last_one_says_so(tmp_path: Path):
+    """Only one of the two nodes is up at a time, so neither run can see both clusters."""
+    state = {"XDG_STATE_HOME": str(tmp_path)}
+    with FakeNode(cluster_id=A) as first:
+        with FakeNode() as second:
+            both = endpoints(first, second)
+        assert run(both, "lock", "x", env=state).stderr == ""
+    with FakeNode(port=second.port, cluster_id=B):
+        result = run(endpoints(second, first), "lock", "x", env=state)
+        assert (result.exit_code, f"used cluster {B}, but the last one" in result.stderr) == (0, True)
+        assert A in result.stderr
+        assert run(both, "lock", "y", env=state).stderr == ""
+
+
+def test_commands_work_where_the_id_cannot_be_stored(nodes: list[Node], tmp_path: Path):
+    (tmp_path / "file").touch()
+    result = run(endpoints(*nodes[1:]), "lock", "x", env={"XDG_STATE_HOME": str(tmp_path / "file")})
+    assert (result.exit_code, result.stderr) == (0, "")
+
+
+def test_status_shows_the_ids_and_each_problem_once(nodes: list[Node]):
+    nodes[1].problems = nodes[2].problems = [DIVERGED]
+    nodes[1].restored_from = [B]
+    result = run(endpoints(*nodes), "status")
+    assert [line.split()[-1] for line in result.stdout.splitlines()] == ["CLUSTER", B, A, A]
+    assert (result.stderr.count(DIVERGED.message), f"cluster {B} at {nodes[0].endpoint}" in result.stderr) == (1, True)
+    (status,) = json.loads(run(nodes[1], "status", "-o", "json").stdout)
+    assert (status["cluster_id"], status["restored_from"]) == (A, [B])
+    assert status["problems"] == [{"kind": "diverged", "node_id": 2, "message": DIVERGED.message}]
+
+
+def test_a_cluster_with_a_stray_node_or_a_problem_is_not_whole(nodes: list[Node]):
+    assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 0
+    assert run(endpoints(*nodes), "status", "--wait", "0").exit_code == 1
+    nodes[1].problems = [DIVERGED]
+    assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 1
+
+
+def test_doctor_shows_the_id_of_a_healthy_cluster(nodes: list[Node]):
+    result = run(nodes[1], "doctor")
+    assert (result.exit_code, result.stdout.splitlines()[0]) == (0, f"Cluster {A}: {nodes[1].endpoint}")
+    assert json.loads(run(nodes[1], "doctor", "--json").stdout)["cluster_id"] == A
+
+
+def test_doctor_reports_clusters_and_problems_and_does_not_blame_the_firewall(nodes: list[Node]):
+    stray, first, second = nodes
+    first.problems = second.problems = [pb.Problem(kind="duplicate_node", node_id=2, message="Two claim it. Stop one.")]
+    first.peers = [pb.Peer(node_id=2, address=second.endpoint, connected=False)]
+    second.peers = [pb.Peer(node_id=1, address=first.endpoint, connected=False)]
+    result = run(endpoints(*nodes), "doctor", "--json")
+    said = json.loads(result.stdout)
+    assert (result.exit_code, said["cluster_id"]) == (1, None)
+    assert said["clusters"] == {A: [first.endpoint, second.endpoint], B: [stray.endpoint]}
+    assert [finding["about"] for finding in said["findings"]] == ["clusters", "duplicate_node"]
+    assert said["findings"][1] == {"about": "duplicate_node", "what": "Two claim it", "do": "Stop one."}
