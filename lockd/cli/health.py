@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from lockd_client import LockdClient, LockdError, Status
 
 _ASKED_AT_ONCE = 9
+_IGNORED = ("foreign_node", "rolled_back")  # A node with one of these problems does not count towards the quorum.
 EXPIRES_SOON_S = 30 * 24 * 3600
 _CONNECTING = re.compile(
     r"UNAVAILABLE: failed to connect to all addresses; last error: .*: Failed to connect to remote host: ([\w ]+)"
@@ -64,7 +65,8 @@ def _count(answers: tuple[Asked, ...]) -> tuple[int, int]:
     up = {status.node_id for status in known}
     linked = {peer.node_id for status in known for peer in status.peers if peer.connected}
     of = up | {peer.node_id for status in known for peer in status.peers}
-    return len(up | linked), len(of)
+    ignored = {problem.node_id for status in known for problem in status.problems if problem.kind in _IGNORED}
+    return len((up | linked) - ignored), len(of)
 
 
 def waiting_in(known: Iterable["Status"]) -> set[int]:
@@ -85,7 +87,7 @@ def no_majority(up: int, of: int) -> str:
 
 def why_no_leader(answers: tuple[Asked, ...]) -> str:
     up, of = _count(answers)
-    if not up:
+    if not of:
         return "no node answered: look whether lockd runs there, and whether these are its addresses"
     return no_majority(up, of) or f"no node knows a leader, and {_are_up(up, of)}: they elect one within seconds"
 

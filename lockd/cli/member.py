@@ -166,6 +166,7 @@ def _status(client: "LockdClient") -> "Status":
     status = client.status()
     if not status.leader_id or not status.members:
         known = [answer.status for answer in ask(client, client.endpoints) if answer.status]
+        known = [each for each in known if each.cluster_id in ("", client.cluster_id) or not client.cluster_id]
         status = max([status, *known], key=lambda each: (bool(each.members), each.leader_id > 0))
     if status.leader_id != status.node_id and status.leader_address:
         with suppress(LockdError):  # it may be gone, or not to be reached from here

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
-from lockd_client import channels, methods
+from lockd_client import calls, channels, methods
 from lockd_client.aio_transport import AioTransport
-from lockd_client.attempts import Failure
+from lockd_client.attempts import MISMATCH, Failure
 from lockd_client.channels import grpc
 from lockd_client.clock import now
 from lockd_client.elections import concerns
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 async def watch(transport: AioTransport, watching: Watching) -> AsyncIterator[Event]:
     route = watching.route
+    cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1)
     while True:
         await asyncio.sleep(max(0.0, route.not_before - now()))  # after a failure
         endpoint = route.endpoint
@@ -32,7 +33,7 @@ async def watch(transport: AioTransport, watching: Watching) -> AsyncIterator[Ev
                     methods.WATCH.path,
                     request_serializer=methods.WATCH.request.SerializeToString,
                     response_deserializer=methods.WATCH.answer.FromString,
-                )(watching.request(), metadata=metadata)
+                )(watching.request(), metadata=channels.for_cluster(metadata, cluster_id))
                 async for response in aio_until_silent(transport.responses(call), call, watching.silence_limit):
                     way.was_heard = True
                     for event in watching.took(response, endpoint):
@@ -48,9 +49,19 @@ async def watch(transport: AioTransport, watching: Watching) -> AsyncIterator[Ev
                 if call is not None:
                     call.cancel()
             failure = transport.judged(way, edition, failure)
+        if failure.reason == MISMATCH and await _cluster_id(transport, asks=True) != cluster_id:
+            raise Compacted(f"cluster {cluster_id} was restored or replaced", endpoints=(endpoint,))
         raised = watching.failed(failure, now())
         if raised is not None:
             raise raised
+
+
+async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:
+    """Return the ID of the client's cluster. `asks` makes a call first, which makes or checks the choice."""
+    if asks:
+        await transport.ask(calls.status())
+    with transport.inside() as engine:
+        return engine.clusters.id
 
 
 async def observe(client: "AsyncLockdClient", name: str) -> AsyncIterator[Leader | None]:

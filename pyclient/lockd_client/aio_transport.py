@@ -357,7 +357,11 @@ class AioTransport:
                     ask.method.path,
                     request_serializer=ask.method.request.SerializeToString,
                     response_deserializer=ask.method.answer.FromString,
-                )(ask.message, timeout=grpc_timeout(ask.timeout), metadata=metadata)
+                )(
+                    ask.message,
+                    timeout=grpc_timeout(ask.timeout),
+                    metadata=channels.for_cluster(metadata, ask.cluster_id),
+                )
                 try:
                     answer = await call
                     way.was_heard = True

@@ -61,7 +61,8 @@ CODES = dict(
 WITHDRAWN = "WITHDRAWN"  # the reason of a wait that ended with its node, or with its call; nothing is held
 RECONNECT = "RECONNECT"  # the reason of a node that is to be asked again, by another connection
 NO_LEADER = "NO_LEADER"  # the reason of a node that reaches no leader
-_UNDONE = frozenset({NO_LEADER, "STOPPING", RECONNECT})  # reasons by which a node says that nothing was done
+MISMATCH = "CLUSTER_MISMATCH"  # the reason of a node that belongs to another cluster than the client
+_UNDONE = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})  # by these a node says that nothing was done
 
 
 class Repeat(Enum):

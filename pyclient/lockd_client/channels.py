@@ -59,6 +59,14 @@ _CLOSED = ("Socket closed", "Connection reset by peer")
 _WORD_LOST = "Internal error from Core"
 
 
+def for_cluster(metadata: Any, cluster_id: str) -> Any:
+    """Return a call's metadata with the ID of the cluster that the call is meant for. Other nodes refuse such a call.
+
+    gRPC reconnects by itself, so only the stream that a node's ID was read from is certain to reach that node.
+    """
+    return (*(metadata or ()), ("lockd-cluster-id", cluster_id)) if cluster_id else metadata
+
+
 def failure_of(endpoint: str, error: Any, pem: Pem | None) -> Failure:
     """error: a grpc.RpcError, of either API. pem: what the connection was opened with.
 

@@ -110,6 +110,11 @@ class Clusters:
         return "" if self._chosen is None or self.is_provisional else self._chosen.id
 
     @property
+    def has_chosen(self) -> bool:
+        """Whether a cluster has been chosen, at least provisionally."""
+        return self._chosen is not None
+
+    @property
     def expects_id(self) -> bool:
         """Whether the chosen cluster has no ID, but may get one when a newer machine version takes effect."""
         chosen = self._chosen
@@ -213,8 +218,8 @@ class Clusters:
         self._started = math.inf
         self._waiting.clear()
         votes = self._votes()
-        if self._chosen is None or self.is_provisional:
-            decision = self._choose_first(votes)
+        if self._chosen is not None and self.is_provisional:
+            decision = self._choose_first(self._chosen, votes)
         else:
             decision = Decision.STAY if is_connected else self._choose_again(votes)
         majority = self._majority(votes)
@@ -230,12 +235,12 @@ class Clusters:
         if self.is_provisional:
             self._chosen, self.is_provisional = None, False
 
-    def _choose_first(self, votes: Mapping[str, Sequence[str]]) -> Decision:
-        first, self.is_provisional = self._chosen, False
+    def _choose_first(self, first: Report, votes: Mapping[str, Sequence[str]]) -> Decision:
+        self.is_provisional = False
         winners = self._majority(votes) if len(votes) > 1 else next(iter(votes.values()), None)
-        if first is None or (winners is None and votes):
+        if winners is None and votes:
             self._chosen = None
-            return Decision.UNDECIDED if winners is None else Decision.STAY
+            return Decision.UNDECIDED
         if winners is None or self._reports[winners[0]].id == first.id:
             return Decision.STAY
         self._chosen = self._reports[winners[0]]

@@ -310,7 +310,8 @@ class Engine(Surveying):
         if call.wait:
             operation.park()  # no word will tell that a node has queued it
         timeout = operation.unary_timeout(time, len(self.links.route.endpoints)) if link else operation.timeout
-        self.links.actions.append(Ask(key, link.endpoint if link else call.endpoint, call.method, message, timeout))
+        endpoint, cluster_id = (link.endpoint, self.clusters.id) if link else (call.endpoint, "")
+        self.links.actions.append(Ask(key, endpoint, call.method, message, timeout, cluster_id))
 
     # ---- answers
 

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from lockd_client import channels, methods
-from lockd_client.attempts import Failure
+from lockd_client import calls, channels, methods
+from lockd_client.attempts import MISMATCH, Failure
 from lockd_client.channels import grpc
 from lockd_client.clock import now
 from lockd_client.elections import concerns
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 def watch(transport: Transport, watching: Watching) -> Iterator[Event]:
     route = watching.route
+    cluster_id = _cluster_id(transport, asks=len(route.endpoints) > 1)
     while True:
         time.sleep(max(0.0, route.not_before - now()))  # after a failure
         endpoint = route.endpoint
@@ -34,7 +35,7 @@ def watch(transport: Transport, watching: Watching) -> Iterator[Event]:
                     methods.WATCH.path,
                     request_serializer=methods.WATCH.request.SerializeToString,
                     response_deserializer=methods.WATCH.answer.FromString,
-                )(watching.request(), metadata=metadata)
+                )(watching.request(), metadata=channels.for_cluster(metadata, cluster_id))
                 for response in until_silent(transport.responses(call), call, watching.silence_limit):
                     way.was_heard = True
                     yield from watching.took(response, endpoint)
@@ -49,9 +50,19 @@ def watch(transport: Transport, watching: Watching) -> Iterator[Event]:
                 if call is not None:
                     call.cancel()
             failure = transport.judged(way, edition, failure)
+        if failure.reason == MISMATCH and _cluster_id(transport, asks=True) != cluster_id:
+            raise Compacted(f"cluster {cluster_id} was restored or replaced", endpoints=(endpoint,))
         raised = watching.failed(failure, now())
         if raised is not None:
             raise raised
+
+
+def _cluster_id(transport: Transport, *, asks: bool) -> str:
+    """Return the ID of the client's cluster. `asks` makes a call first, which makes or checks the choice."""
+    if asks:
+        transport.ask(calls.status())
+    with transport.inside() as engine:
+        return engine.clusters.id
 
 
 def observe(client: "LockdClient", name: str) -> Iterator[Leader | None]:

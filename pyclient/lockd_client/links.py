@@ -105,13 +105,14 @@ class Replace:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Begin a unary call. timeout: seconds; None: as long as it takes."""
+    """Begin a unary call. timeout: seconds; None: as long as it takes. cluster_id: empty if any cluster will do."""
 
     key: int
     endpoint: str
     method: Method[Any, Any]
     message: Any
     timeout: float | None
+    cluster_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

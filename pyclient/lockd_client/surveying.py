@@ -4,15 +4,13 @@ from abc import abstractmethod
 from typing import Any
 
 from lockd_client import calls, methods
-from lockd_client.attempts import NO_LEADER, Failure
+from lockd_client.attempts import MISMATCH, NO_LEADER, Failure
 from lockd_client.clusters import Clusters, Decision, Fit, Report
 from lockd_client.errors import ClusterMismatch, LockdError, SessionLost, Unavailable
 from lockd_client.links import CONNECT_S, Link, LinkState, Warn
 from lockd_client.operations import Answer, Operation
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from lockd_client.recovery import Recovery
-
-MISMATCH = ClusterMismatch.default_reason
 
 _VOID_ANSWERS: dict[methods.Method[Any, Any], Any] = {
     methods.UNLOCK: lockd_pb2.UnlockResponse(outcome=lockd_pb2.NOT_HELD),
@@ -61,7 +59,8 @@ class Surveying(Recovery):
         if fit is Fit.FOREIGN:
             than = "its peers" if report.is_misplaced else "this client"
             reason, details = MISMATCH, f"the node belongs to another cluster ({report.id or 'no ID'}) than {than}"
-            self._survey({link.endpoint: report}, time)
+            if self.clusters.has_chosen:
+                self._survey({link.endpoint: report}, time)
         else:
             reason, details = NO_LEADER, "the node is not part of a working cluster yet"
         self._give_up(link, Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=reason, details=details), time)

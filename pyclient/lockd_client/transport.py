@@ -445,7 +445,9 @@ class Transport(Forkable):
                 ask.method.path,
                 request_serializer=ask.method.request.SerializeToString,
                 response_deserializer=ask.method.answer.FromString,
-            ).future(ask.message, timeout=grpc_timeout(ask.timeout), metadata=metadata)
+            ).future(
+                ask.message, timeout=grpc_timeout(ask.timeout), metadata=channels.for_cluster(metadata, ask.cluster_id)
+            )
         except (ValueError, RuntimeError) as error:
             self._returned(ask.key, way, channels.not_begun(way.endpoint, error))
             return

@@ -2,13 +2,17 @@
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from lockd.cli.health import Asked, health
+from lockd_client import Problem
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.command import run
 from tests.cli.test_backup_safety import Node
+from tests.cli.test_doctor import WELL
 from tests.client.fake_node import FakeNode
 
 A, B = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb"
@@ -82,6 +86,12 @@ def test_a_cluster_with_a_stray_node_or_a_problem_is_not_whole(nodes: list[Node]
     assert run(endpoints(*nodes), "status", "--wait", "0").exit_code == 1
     nodes[1].problems = [DIVERGED]
     assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 1
+
+
+def test_a_foreign_node_does_not_count_as_up():
+    foreign = Problem(kind="foreign_node", node_id=3, message="")
+    answers = tuple(Asked("", replace(status, problems=(foreign,))) for status in WELL)
+    assert health(answers).startswith("2 of 3 nodes are up; node 1 leads; if one more fails")
 
 
 def test_doctor_shows_the_id_of_a_healthy_cluster(nodes: list[Node]):

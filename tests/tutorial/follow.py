@@ -36,6 +36,7 @@ CHANGING = {
     r"\[\d\] \d+": "[JOB] PROCESS",
     r"(leader|follower) +\d+ +\d+ +\d+ ": "ROLE ",
     r"node \d leads": "node N leads",
+    r"\bcluster [0-9a-f]{16}: ": "",
     r"token \d+": "token N",
     r"^lockd [\d.]+$": "lockd VERSION",
     r"@web1:\d+": "@web1",

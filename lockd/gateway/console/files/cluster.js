@@ -57,6 +57,10 @@ function problemItem({ kind, nodeId, message }) {
 
 const isLeader = () => node.leaderId === node.nodeId;
 
+/** Whether the cluster ignores a node, which then does not count towards the quorum although it is connected. */
+const isIgnored = (id) =>
+  (node.problems ?? []).some(({ kind, nodeId }) => nodeId === id && ["foreign_node", "rolled_back"].includes(kind));
+
 /** Of this node and the others: {id, address, isHere, isUp, lag}. */
 function nodes() {
   const here = { id: node.nodeId, address: location.hostname, http: "", isHere: true, isUp: true, lag: null };
@@ -73,7 +77,7 @@ function nodes() {
 
 function answer() {
   const all = nodes();
-  const up = all.filter((each) => each.isUp).length;
+  const up = all.filter((each) => each.isUp && !isIgnored(each.id)).length;
   const majority = Math.floor(all.length / 2) + 1;
   const spare = up - majority;
   if (!node.leaderId) {
@@ -92,17 +96,15 @@ function answer() {
 
 function nodeRow({ id, address, http, isHere, isUp, lag }) {
   const part = id === node.leaderId ? "leads" : isHere ? ({ joining: "joins" }[node.role] ?? "follows") : "follows";
+  const works = isUp && !isIgnored(id);
+  const state = works ? "up" : isUp ? "ignored" : "not seen";
   const label = http ? h("a", { href: `${location.protocol}//${http}/ui/cluster` }, `Node ${id}`) : `Node ${id}`;
   return h(
     "tr",
     { key: id },
     h("th", { scope: "row" }, label, isHere && " (this one)"),
-    h(
-      "td",
-      { "data-label": "State" },
-      isUp ? h("span", { class: "badge good" }, "up") : h("span", { class: "badge bad" }, "not seen"),
-    ),
-    h("td", { "data-label": "Part" }, isUp ? part : ""),
+    h("td", { "data-label": "State" }, h("span", { class: `badge ${works ? "good" : "bad"}` }, state)),
+    h("td", { "data-label": "Part" }, works ? part : ""),
     h("td", { "data-label": "At" }, address),
     h("td", { "data-label": "Behind the leader" }, lag === null ? "" : lag <= 0 ? "no" : `${count(lag)} entries`),
   );
