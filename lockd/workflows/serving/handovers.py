@@ -23,6 +23,7 @@ from lockd.workflows.passwords import MASK, hidden
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.condition import Condition
 from lockd.workflows.serving.desk import PAGE_MAX, Desk, Reject, milliseconds, page_size, place, states_of
+from lockd.workflows.serving.paging import PageBuilder
 from lockd_client.proto import handover_pb2 as pb
 
 KIND = "handover"
@@ -93,8 +94,14 @@ class Handovers:
                     return Page(tuple(seen), 0)
                 start = page.before
 
-        page = await self._desk.look(visible_page)
-        return pb.ListResponse(handovers=map(shown, page.jobs), next_page_token=str(page.before or ""))
+        def response() -> pb.ListResponse:
+            found = visible_page()
+            page: PageBuilder[pb.Handover] = PageBuilder(size)
+            left_out = next((job for job in found.jobs if not page.add(shown(job))), None)
+            token = left_out.number + 1 if left_out else found.before
+            return pb.ListResponse(handovers=page.messages, next_page_token=str(token or ""))
+
+        return await self._desk.look(response)
 
     async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.LOCK)
@@ -130,12 +137,13 @@ class Handovers:
             await send(pb.WatchResponse(handover=shown(seen), reports=map(_report, reports)).SerializeToString())
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
+        counts = {} if self._callers.prefixes(caller) else self._condition.counts  # totals include others' handovers
         return pb.StatusResponse(
             version=__version__,
             identity=caller.identity,
             caller_role=self._callers.role(caller).name,
             trouble=self._condition.trouble,
-            jobs={state.name: count for state, count in self._condition.counts.items()},
+            jobs={state.name: count for state, count in counts.items()},
         )
 
     # ---- in threads

@@ -80,6 +80,7 @@ def test_prefixes_bound_what_is_submitted_and_seen(tmp_path: Path) -> None:
             assert [answer.status_code for answer in answers.values()] == [200, 403]
             for name, seen in (("ann", 2), ("root", 3)):
                 assert len((await call(service, "GET", "/v1/handovers", name)).json()["handovers"]) == seen
+                assert bool((await call(service, "GET", "/v1/status", name)).json()["jobs"]) is (name == "root")
 
             # The newest handover is not Ann's. It leaves no gap in her pages, and no call tells her about it.
             page = (await call(service, "GET", "/v1/handovers?pageSize=1", "ann")).json()

@@ -11,6 +11,7 @@ import pytest
 
 from lockd.gateway.openapi import document
 from lockd.workflows.jobs import Level
+from lockd.workflows.serving import paging
 from lockd.workflows.serving.rest_handovers import API
 from lockd_client.proto import handover_pb2 as pb
 from lockd_client.proto.handover_pb2_grpc import HandoverServiceStub
@@ -32,6 +33,23 @@ def request(folder: Path, **fields: Any) -> pb.SubmitRequest:
 
 def stub(service: Service) -> Any:
     return HandoverServiceStub(grpc.aio.insecure_channel(f"127.0.0.1:{service.server.grpc_port}"))
+
+
+def test_a_page_ends_before_it_exceeds_the_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(paging, "PAGE_BYTES", 5900)
+
+    async def go() -> None:
+        async with serving(tmp_path) as service:
+            calls, message = stub(service), request(tmp_path, comment="x" * 2000)
+            for token in "abc":
+                message.token = token
+                await calls.Submit(message)
+            first = await calls.List(pb.ListRequest())
+            second = await calls.List(pb.ListRequest(page_token=first.next_page_token))
+            assert [[each.token for each in page.handovers] for page in (first, second)] == [["c", "b"], ["a"]]
+            assert second.next_page_token == ""
+
+    run(go())
 
 
 def test_the_same_token_and_content_again_changes_nothing(tmp_path: Path) -> None:
