@@ -19,7 +19,7 @@ from lockd.workflows.steps import Failed, Stopped, TryAgain
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forecast:
-    """What a handover would do if it ran now. It would fail unless `problems` is empty."""
+    """Describes what a handover would do if it ran now. It would fail unless `problems` is empty."""
 
     source: Address
     target: Address

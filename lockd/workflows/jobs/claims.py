@@ -75,8 +75,9 @@ def _refs(
 
 
 def lost_to(database: Database, tokens: Mapping[int, int]) -> dict[int, bool]:
-    """Which of these jobs their workers may not go on with: True where the job was cancelled or deleted, False where
-    it is gone or another's. tokens: by the jobs' numbers.
+    """Returns the jobs that their workers must stop, given each job's number and its worker's fencing token.
+
+    The value is True if the job was cancelled or deleted, and False if it is gone or belongs to another worker.
     """
     query = select(_jobs.c.number, _jobs.c.fence, _jobs.c.state, _jobs.c.failure).where(_jobs.c.number.in_(tokens))
     with database.reading() as connection:

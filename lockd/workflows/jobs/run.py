@@ -31,7 +31,7 @@ class Halt(Enum):
 
 
 class Phase(Enum):
-    """Where a job is in its cycle of attempts. Only ACTIVE jobs count towards the `at_once` limit."""
+    """The phase of a job's cycle of attempts. Only ACTIVE jobs count towards the `at_once` limit."""
 
     ACTIVE = auto()
     BACKING_OFF = auto()
@@ -172,7 +172,7 @@ class JobRun:
         return self._tell(self._job, Said(level, storable(message)))
 
     def undoes(self) -> None:
-        """From now on it does not matter that the job was cancelled or deleted."""
+        """Starts the rollback, during which a cancellation or deletion no longer stops the run."""
         self._ignores.add(Halt.DELETED)
 
     @property
