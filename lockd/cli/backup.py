@@ -169,9 +169,8 @@ def restore_command(
         config = load(Flags(cluster=cluster, id=id, data_dir=data_dir, insecure=True))
         assert config.data_dir is not None
         refuse_if_used(config.data_dir)
-        change = go_ahead(
-            found.state, int(time.time() * 1000) - found.head.taken_unix_ms, keeps_tokens=not without_tokens
-        )
+        now_ms = int(time.time() * 1000)
+        change = go_ahead(found.state, now_ms - found.head.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
         grace_ms = change.longest_ttl_ms if grace is None else int(grace * 1000)
         make_directory(config.data_dir, found, config.me.id, grace_ms)
     except ConfigError as error:

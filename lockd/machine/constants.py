@@ -1,6 +1,6 @@
 """The machine's constants. They belong to its version: another value is another machine."""
 
-VERSION = 4
+VERSION = 5
 """Of these rules and constants. A node refuses an epoch with a version that it does not know."""
 
 RECORD_KEEP_MS = 300_000

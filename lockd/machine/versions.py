@@ -18,9 +18,12 @@ PACKED = 2
 
 QUOTAS = 4
 
-AUTOMATIC = 3
-"""Up to this version a leader raises by itself. To a later one it raises when somebody needs that: until then an
-upgrade can be undone.
+IDENTITY = 5
+"""The cluster has an ID, nodes hold a pre-vote before each election, and replicas compare digests of their state."""
+
+ON_DEMAND = frozenset({QUOTAS})
+"""A leader raises the version to one of these only when a caller needs it, so that an upgrade can be undone until then.
+It raises to any other version as soon as all members know it.
 """
 
 SINCE: Mapping[type[Command], int] = {ChangeMember: 3, SetQuota: QUOTAS, ListQuotas: QUOTAS}

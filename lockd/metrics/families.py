@@ -17,6 +17,7 @@ from lockd.access.authority import Authority
 from lockd.access.refusal import Reason
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
+from lockd.raft.problems import Kind
 from lockd.raft.replica import Replica
 
 from .calls import Calls
@@ -93,6 +94,14 @@ class Families(Collector):
         sources = self._sources
         about = {"version": __version__, "machine_version": str(VERSION), "node_id": str(sources.replica.me)}
         yield Info("lockd_node", "This node, and its version of lockd.", about)
+        if cluster_id := sources.replica.cluster_id:
+            yield Info("lockd_cluster", "The ID of the cluster that this node belongs to.", {"cluster_id": cluster_id})
+        problems = Gauge(
+            "lockd_problems", "Problems that this node has noticed in itself or in its peers, by kind.", labels=["kind"]
+        )
+        for kind in Kind:
+            problems.add_metric([kind.value], sum(each.kind is kind for each in sources.replica.monitor.problems))
+        yield problems
         yield Gauge(
             "lockd_ready", "1 while this node can serve, as /readyz says.", int(all_hold(sources.health.ready()))
         )

@@ -39,6 +39,8 @@ class Health:
 
     def _leader(self) -> str:
         replica = self._admission.replica
+        if replica.monitor.is_quarantined:
+            return " ".join(problem.message for problem in replica.monitor.problems if problem.node == replica.me)
         if not replica.reaches_leader:
             return "this node knows of no leader that it can reach"
         members = len(replica.others) + 1

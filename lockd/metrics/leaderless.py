@@ -18,6 +18,8 @@ class Member(Protocol):
     def others(self) -> Set[int]: ...
     @property
     def connected(self) -> Set[int]: ...
+    @property
+    def ignored(self) -> Set[int]: ...
 
 
 class Leaderless:
@@ -34,6 +36,8 @@ class Leaderless:
             log.warning(f"no leader, so no lock is granted or released: {self._why()}")
 
     def _why(self) -> str:
+        if ignored := ", ".join(map(str, sorted(self._member.ignored))):
+            return f"this node ignores node {ignored}, because one of them has the wrong data directory"
         reached, members = len(self._member.connected) + 1, len(self._member.others) + 1
         if 2 * reached <= members:
             down = ", ".join(map(str, sorted(self._member.others - self._member.connected)))

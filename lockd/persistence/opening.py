@@ -3,6 +3,7 @@
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 
 from lockd.persistence import leveldb, wal
@@ -63,6 +64,17 @@ def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> L
             store.begin_format(_IDENTITY_FIELDS.pack(FORMAT, node_id), before)
         undo.pop_all()
     return store
+
+
+def set_aside(path: Path, label: str) -> Path:
+    """Rename a closed store's directory, so that the next open_store() makes an empty one. Raises StoreFailed."""
+    aside = path.with_name(f"{path.name}.{label}-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}")
+    try:
+        path.rename(aside)
+        sync_directory(path.parent)
+    except OSError as error:
+        raise StoreFailed(path, error.strerror or str(error)) from error
+    return aside
 
 
 def _make_directory(path: Path) -> None:

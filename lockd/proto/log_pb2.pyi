@@ -44,7 +44,7 @@ BROKEN: End
 LEFT: End
 
 class Entry(_message.Message):
-    __slots__ = ("epoch", "stamp_ms", "commands", "begin", "machine_version", "wall_ms", "packed")
+    __slots__ = ("epoch", "stamp_ms", "commands", "begin", "machine_version", "wall_ms", "packed", "cluster_id", "cluster_since", "checkpoint")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     STAMP_MS_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
@@ -52,6 +52,9 @@ class Entry(_message.Message):
     MACHINE_VERSION_FIELD_NUMBER: _ClassVar[int]
     WALL_MS_FIELD_NUMBER: _ClassVar[int]
     PACKED_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_SINCE_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     stamp_ms: int
     commands: _containers.RepeatedScalarFieldContainer[bytes]
@@ -59,7 +62,10 @@ class Entry(_message.Message):
     machine_version: int
     wall_ms: int
     packed: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, epoch: _Optional[int] = ..., stamp_ms: _Optional[int] = ..., commands: _Optional[_Iterable[bytes]] = ..., begin: bool = ..., machine_version: _Optional[int] = ..., wall_ms: _Optional[int] = ..., packed: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    cluster_id: int
+    cluster_since: int
+    checkpoint: bool
+    def __init__(self, epoch: _Optional[int] = ..., stamp_ms: _Optional[int] = ..., commands: _Optional[_Iterable[bytes]] = ..., begin: bool = ..., machine_version: _Optional[int] = ..., wall_ms: _Optional[int] = ..., packed: _Optional[_Iterable[bytes]] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., checkpoint: bool = ...) -> None: ...
 
 class Call(_message.Message):
     __slots__ = ("node", "life", "number")
@@ -494,7 +500,7 @@ class Founder(_message.Message):
     def __init__(self, node: _Optional[int] = ..., disk: _Optional[int] = ...) -> None: ...
 
 class Scalars(_message.Message):
-    __slots__ = ("clock_ms", "epoch", "version", "last_token", "last_lease", "last_arrival", "last_entry_id", "revision", "last_credential", "member_changes")
+    __slots__ = ("clock_ms", "epoch", "version", "last_token", "last_lease", "last_arrival", "last_entry_id", "revision", "last_credential", "member_changes", "cluster_id", "cluster_since", "restored_from")
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -505,6 +511,9 @@ class Scalars(_message.Message):
     REVISION_FIELD_NUMBER: _ClassVar[int]
     LAST_CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
     MEMBER_CHANGES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_SINCE_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FROM_FIELD_NUMBER: _ClassVar[int]
     clock_ms: int
     epoch: int
     version: int
@@ -515,7 +524,10 @@ class Scalars(_message.Message):
     revision: int
     last_credential: int
     member_changes: int
-    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ...) -> None: ...
+    cluster_id: int
+    cluster_since: int
+    restored_from: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, clock_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ..., last_token: _Optional[int] = ..., last_lease: _Optional[int] = ..., last_arrival: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., revision: _Optional[int] = ..., last_credential: _Optional[int] = ..., member_changes: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., restored_from: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("id", "deadline_ms", "ttl_ms", "is_session", "caller", "owner", "ending", "closed", "closer")

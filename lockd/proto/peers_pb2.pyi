@@ -15,28 +15,34 @@ class Challenge(_message.Message):
     def __init__(self, nonce: _Optional[bytes] = ..., protocol: _Optional[int] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("protocol", "from_node", "to_node", "nonce", "proof", "purpose")
+    __slots__ = ("protocol", "from_node", "to_node", "nonce", "proof", "purpose", "process")
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     FROM_NODE_FIELD_NUMBER: _ClassVar[int]
     TO_NODE_FIELD_NUMBER: _ClassVar[int]
     NONCE_FIELD_NUMBER: _ClassVar[int]
     PROOF_FIELD_NUMBER: _ClassVar[int]
     PURPOSE_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     from_node: int
     to_node: int
     nonce: bytes
     proof: bytes
     purpose: str
-    def __init__(self, protocol: _Optional[int] = ..., from_node: _Optional[int] = ..., to_node: _Optional[int] = ..., nonce: _Optional[bytes] = ..., proof: _Optional[bytes] = ..., purpose: _Optional[str] = ...) -> None: ...
+    process: int
+    def __init__(self, protocol: _Optional[int] = ..., from_node: _Optional[int] = ..., to_node: _Optional[int] = ..., nonce: _Optional[bytes] = ..., proof: _Optional[bytes] = ..., purpose: _Optional[str] = ..., process: _Optional[int] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("proof", "refused")
+    __slots__ = ("proof", "refused", "process", "duplicate")
     PROOF_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATE_FIELD_NUMBER: _ClassVar[int]
     proof: bytes
     refused: str
-    def __init__(self, proof: _Optional[bytes] = ..., refused: _Optional[str] = ...) -> None: ...
+    process: int
+    duplicate: bool
+    def __init__(self, proof: _Optional[bytes] = ..., refused: _Optional[str] = ..., process: _Optional[int] = ..., duplicate: bool = ...) -> None: ...
 
 class LogEntry(_message.Message):
     __slots__ = ("index", "term", "data")
@@ -49,7 +55,7 @@ class LogEntry(_message.Message):
     def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("term", "sequence", "machine_version", "disk", "append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now", "propose", "ask", "report", "manifest", "gone", "wanted_version")
+    __slots__ = ("term", "sequence", "machine_version", "disk", "append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now", "propose", "ask", "report", "manifest", "gone", "pre_vote", "pre_vote_grant", "status", "wanted_version", "cluster_id", "cluster_since", "life", "writes", "writes_at_start")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     MACHINE_VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -64,7 +70,15 @@ class Envelope(_message.Message):
     REPORT_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     GONE_FIELD_NUMBER: _ClassVar[int]
+    PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
+    PRE_VOTE_GRANT_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
     WANTED_VERSION_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_SINCE_FIELD_NUMBER: _ClassVar[int]
+    LIFE_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    WRITES_AT_START_FIELD_NUMBER: _ClassVar[int]
     term: int
     sequence: int
     machine_version: int
@@ -79,8 +93,16 @@ class Envelope(_message.Message):
     report: Report
     manifest: Manifest
     gone: Gone
+    pre_vote: PreVote
+    pre_vote_grant: PreVoteGrant
+    status: PeerStatus
     wanted_version: int
-    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., machine_version: _Optional[int] = ..., disk: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., next_node_idx: _Optional[_Union[NextNodeIdx, _Mapping]] = ..., request_vote: _Optional[_Union[RequestVote, _Mapping]] = ..., response_vote: _Optional[_Union[ResponseVote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., report: _Optional[_Union[Report, _Mapping]] = ..., manifest: _Optional[_Union[Manifest, _Mapping]] = ..., gone: _Optional[_Union[Gone, _Mapping]] = ..., wanted_version: _Optional[int] = ...) -> None: ...
+    cluster_id: int
+    cluster_since: int
+    life: int
+    writes: int
+    writes_at_start: int
+    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., machine_version: _Optional[int] = ..., disk: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., next_node_idx: _Optional[_Union[NextNodeIdx, _Mapping]] = ..., request_vote: _Optional[_Union[RequestVote, _Mapping]] = ..., response_vote: _Optional[_Union[ResponseVote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., report: _Optional[_Union[Report, _Mapping]] = ..., manifest: _Optional[_Union[Manifest, _Mapping]] = ..., gone: _Optional[_Union[Gone, _Mapping]] = ..., pre_vote: _Optional[_Union[PreVote, _Mapping]] = ..., pre_vote_grant: _Optional[_Union[PreVoteGrant, _Mapping]] = ..., status: _Optional[_Union[PeerStatus, _Mapping]] = ..., wanted_version: _Optional[int] = ..., cluster_id: _Optional[int] = ..., cluster_since: _Optional[int] = ..., life: _Optional[int] = ..., writes: _Optional[int] = ..., writes_at_start: _Optional[int] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("commit_index", "prev_index", "prev_term", "entries")
@@ -119,6 +141,40 @@ class ResponseVote(_message.Message):
 class TimeoutNow(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class PreVote(_message.Message):
+    __slots__ = ("round", "last_index", "last_term")
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
+    LAST_TERM_FIELD_NUMBER: _ClassVar[int]
+    round: int
+    last_index: int
+    last_term: int
+    def __init__(self, round: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ...) -> None: ...
+
+class PreVoteGrant(_message.Message):
+    __slots__ = ("round",)
+    ROUND_FIELD_NUMBER: _ClassVar[int]
+    round: int
+    def __init__(self, round: _Optional[int] = ...) -> None: ...
+
+class PeerStatus(_message.Message):
+    __slots__ = ("commit_index", "heard_life", "rolled_back", "restoring", "digest_index", "digest", "voters")
+    COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    HEARD_LIFE_FIELD_NUMBER: _ClassVar[int]
+    ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
+    RESTORING_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_INDEX_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    commit_index: int
+    heard_life: int
+    rolled_back: bool
+    restoring: bool
+    digest_index: int
+    digest: bytes
+    voters: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, commit_index: _Optional[int] = ..., heard_life: _Optional[int] = ..., rolled_back: bool = ..., restoring: bool = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Propose(_message.Message):
     __slots__ = ("proposals",)

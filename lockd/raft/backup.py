@@ -15,16 +15,20 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
-from typing import IO, cast
+from typing import IO, Any, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
-from lockd.machine.tables import Scalars
+from lockd.machine.tables import RECORDED, Change, Scalars
+from lockd.machine.versions import IDENTITY, QUOTAS
+from lockd.proto import log_pb2
 
-from .codec import STATE, decode_records
+from .codec import QUOTAS_KNOWN, STATE, decode_records, encode_change
 from .errors import CodecError
+from .identity import format_id
 from .ports import View
 from .snapshot import chunks, unframed
 
@@ -41,6 +45,8 @@ _DIGITS = 64
 _END_BYTES = len(_END) + _DIGITS + 1
 
 _COUNTED = {"locks": b"h", "waiters": b"w", "leases": b"l", "tokens": b"c"}
+_SCALARS = STATE + b"s"
+_QUOTA_OUTCOMES = {RECORDED.index("OverQuota"), RECORDED.index("QuotaSet")}
 
 
 class BadBackup(Exception):
@@ -54,7 +60,7 @@ class Head:
     lockd: str
     """The version that wrote it."""
     machine: int
-    """The version of the rules that were in force."""
+    """The machine version that a lockd must know to restore it."""
     taken: str
     """UTC."""
     taken_unix_ms: int
@@ -74,6 +80,7 @@ class Head:
     tokens: int = 0
     """Of callers, that the cluster keeps."""
     records: int = 0
+    cluster_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,17 +89,44 @@ class Backup:
     state: State
 
 
-def measured(view: View) -> dict[str, int]:
+def measured(view: View) -> dict[str, Any]:
     """The fields of Head that the state itself says. Blocks."""
     found = {name: sum(1 for _ in view.scan(STATE + table)) for name, table in _COUNTED.items()}
-    scalars = next((cast(Scalars, each.value) for each in decode_records(view.scan(STATE + b"s"))), Scalars())
+    scalars = _scalars(view)
+    machine = _version_needed(view) if scalars.version == IDENTITY else scalars.version
     return {
-        "machine": scalars.version,
+        "machine": machine,
+        "cluster_id": format_id(scalars.cluster_id),
         "clock_ms": scalars.clock_ms,
         "last_token": scalars.last_token,
-        "records": sum(1 for _ in view.scan(STATE)),
+        "records": sum(1 for _ in _records(view, machine)),
         **found,
     }
+
+
+def _scalars(view: View) -> Scalars:
+    return next((cast(Scalars, each.value) for each in decode_records(view.scan(_SCALARS))), Scalars())
+
+
+def _version_needed(view: View) -> int:
+    """Return the oldest machine version that can hold a state of version 5.
+
+    That version added only the cluster ID, which every restore replaces. So earlier releases can still check and
+    restore the backup, which is also the way back to them after an upgrade.
+    """
+    outcomes = (log_pb2.Record.FromString(value).outcome for _, value in view.scan(STATE + b"r"))
+    uses_quotas = any(view.scan(STATE + b"q")) or not _QUOTA_OUTCOMES.isdisjoint(outcomes)
+    return QUOTAS if uses_quotas else QUOTAS - 1
+
+
+def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the records of the state, marked as being of this machine version."""
+    for key, value in view.scan(STATE):
+        if key == _SCALARS:
+            _, marked = encode_change(Change("scalars", None, replace(_scalars(view), version=machine)))
+            yield key, marked or b""
+        elif key != QUOTAS_KNOWN[0] or machine >= QUOTAS:
+            yield key, value
 
 
 def written(head: Head, view: View) -> Iterator[tuple[bytes, int]]:
@@ -101,7 +135,7 @@ def written(head: Head, view: View) -> Iterator[tuple[bytes, int]]:
 
     def passing() -> Iterator[tuple[bytes, bytes]]:
         nonlocal done
-        for record in view.scan(STATE):
+        for record in _records(view, head.machine):
             done += 1
             yield record
 

@@ -8,6 +8,7 @@ from .entering import Entering
 from .envelopes import Ask, Content, Manifest, Report
 from .founding import Founding, Say
 from .members import Members
+from .peer_monitor import PeerMonitor
 from .ports import Link
 from .snapshot import Body
 
@@ -18,6 +19,7 @@ class CatchingUp:
         members: Members,
         entering: Entering,
         compaction: Compaction,
+        monitor: PeerMonitor,
         link: Link,
         say: Say,
         tasks: Tasks,
@@ -27,7 +29,7 @@ class CatchingUp:
         self._members, self._engine, self._journal = members, members.engine, members.journal
         self._entering, self._snapshots = entering, compaction.snapshots
         self._link, self._say, self._tasks = link, say, tasks
-        self.founding = Founding(members, entering.reports, compaction, now)
+        self.founding = Founding(members, entering.reports, compaction, monitor, now)
         self.fetched: Body | None = None
         """A snapshot that waits for the replica to install it."""
 

@@ -20,6 +20,8 @@ from .errors import Fatal
 from .joining import ASK_EVERY_S, Joining
 from .journal import Restored
 from .members import Members
+from .peer_monitor import PeerMonitor
+from .problems import name_nodes
 
 log = structlog.get_logger(__name__)
 
@@ -28,7 +30,10 @@ Fetch = Callable[[int, Manifest], None]
 
 
 class Founding:
-    def __init__(self, members: Members, joining: Joining, compaction: Compaction, now: float) -> None:
+    def __init__(
+        self, members: Members, joining: Joining, compaction: Compaction, monitor: PeerMonitor, now: float
+    ) -> None:
+        self._monitor = monitor
         self._members, self._others, self._joining = members, joining.others, joining
         self._journal, self._engine, self._compaction = members.journal, members.engine, compaction
         journal = members.journal
@@ -60,6 +65,9 @@ class Founding:
 
         Raises Fatal where it never can.
         """
+        for peer in self._monitor.identity.foreign:
+            self._reports.pop(peer, None)
+            self._joining.forget(peer)
         restored = self._journal.restored
         if restored is None and not any(_waits(report) for _, report in self._reports.values()):
             return False
@@ -98,6 +106,10 @@ class Founding:
         return True
 
     def _begins(self, restored: Restored) -> bool:
+        # Only a peer that has heard this node counts, so that two restored nodes both stop.
+        foreign = self._monitor.identity.foreign & self._others & self._monitor.statuses.keys()
+        if foreign and not any(not report.blank and _origin(report) for _, report in self._reports.values()):
+            raise Fatal(self._why_not(sorted(foreign)))
         missing = sorted(self._others - self._reports.keys())
         if missing:
             self._tell(f"restored: waits for all members; missing: {_listed(missing)}")
@@ -119,8 +131,8 @@ class Founding:
         return True
 
     def _why_not(self, strangers: list[int]) -> str:
-        who = f"node{'s' if len(strangers) > 1 else ''} {_listed(strangers)}"
-        if all(_waits(self._reports[peer][1]) for peer in strangers):
+        who, statuses = name_nodes(strangers), self._monitor.statuses
+        if all(peer in statuses and statuses[peer].is_restoring for peer in strangers):
             return (
                 f"this node and {who} were restored each for itself. One is enough: empty the data directories of the "
                 "others, and start all nodes again"

@@ -4,7 +4,7 @@ A member with an older lockd does not know what a newer one brings. So a leader 
 said that it knows the next one, with a BeginEpoch of its own epoch that names it. A member that does not know it stops
 there, and says why. Until then any member may go back to the older release.
 
-Versions beyond AUTOMATIC wait for more: for somebody who needs them. A follower tells the leader with its envelopes.
+A version in ON_DEMAND also waits until a caller needs it. A follower tells the leader so in its envelopes.
 
 Each envelope says which version its sender knows. Releases that know only the first version say nothing.
 """
@@ -14,7 +14,7 @@ from contextlib import contextmanager
 
 from lockd.machine import commands as c
 from lockd.machine.state import State
-from lockd.machine.versions import AUTOMATIC, FIRST
+from lockd.machine.versions import FIRST, ON_DEMAND
 
 from .errors import Fatal
 
@@ -59,7 +59,10 @@ class Gate:
         wanted. 0 while one of them has not said what it knows.
         """
         known = min([self.knows, *map(self.known_by, others)])
-        return min(known, max(AUTOMATIC, self.wanted, *[wanted for _, wanted in self.said.values()]))
+        wanted = max([self.wanted, *[wanted for _, wanted in self.said.values()]])
+        while known in ON_DEMAND and known > wanted:
+            known -= 1
+        return known
 
     def check_entry(self, index: int, entry: c.Entry) -> None:
         """Raises Fatal for one that raises the version to a newer one than this node knows."""

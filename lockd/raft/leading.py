@@ -1,5 +1,6 @@
 """What a leader does: commands gather in lanes, and it closes them into entries that its clock stamps."""
 
+import random
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -56,7 +57,10 @@ def allow(_credential: str, _command: Command | None) -> None:
 class Leading:
     """A node has one for all its life. It does nothing while `reign` is None."""
 
-    def __init__(self, members: Members, gate: Gate, clock: Clock, settings: Settings, judge: Judge) -> None:
+    def __init__(
+        self, members: Members, gate: Gate, clock: Clock, rng: random.Random, settings: Settings, judge: Judge
+    ) -> None:
+        self._rng = rng
         self._members, self._engine, self._journal = members, members.engine, members.journal
         self._gate, self._clock, self._settings, self._judge = gate, clock, settings, judge
         self.reign: Reign | None = None
@@ -66,6 +70,8 @@ class Leading:
         self.hands_over_to = frozenset[int]()
         self.looks_around = False
         """Set at each tick: before the next entry it is asked whether a newer version, or a lost disk, is due."""
+        self.wants_checkpoint = False
+        """Set at each tick: whether the next entry is to be a checkpoint (digests.py)."""
         self.answered: set[int] = set()
         """Other nodes whose callers were answered by entries since tell_commit()."""
 
@@ -100,15 +106,23 @@ class Leading:
         looks, self.looks_around = self.looks_around, False
         if looks and (agreed := self._gate.agreed(members.followers)) > version:
             log.info("a newer machine version takes effect", version=agreed)
-            reign.in_flight = self._engine.append(codec.encode_begin(reign.term, agreed))
+            reign.in_flight = self._engine.append(self._version_entry(reign.term, agreed, state))
             return
         # A learner of a busy leader has caught up only at some entries, so each entry asks.
         change = members.next_change() if looks or members.roster.learners else None
-        if not (self.open.lanes or change or members.is_due or is_due(state, stamp_ms)):
+        if not (self.open.lanes or change or members.is_due or self.wants_checkpoint or is_due(state, stamp_ms)):
             return
         taken = self._decided(change, self.open.take(BATCH_BYTES, BATCH_WEIGHT))
-        self.closed = entry_of(taken, reign.term, stamp_ms, int(1000 * self._settings.wall()), version)
+        wall_ms = int(1000 * self._settings.wall())
+        self.closed = entry_of(taken, reign.term, stamp_ms, wall_ms, version, is_checkpoint=self.wants_checkpoint)
+        self.wants_checkpoint = False
         reign.in_flight = self._engine.append(self.closed[0])
+
+    def _version_entry(self, epoch: int, version: int, state: State) -> bytes:
+        """Return the entry that raises the machine version. From version 5 on it gives the cluster its ID."""
+        if version < versions.IDENTITY or state.scalars.cluster_id:
+            return codec.encode_begin(epoch, version)
+        return codec.encode_begin(epoch, version, self._rng.randrange(1, 2**64), self._journal.last + 1)
 
     def _decided(self, own: ChangeMember | None, taken: list[Proposal]) -> list[Proposal]:
         """At most one change of the members is in an entry."""
@@ -138,7 +152,9 @@ class Leading:
             self._engine.tell_commit(self._members.followers if is_idle else answered)
 
 
-def entry_of(taken: Sequence[Proposal], epoch: int, stamp_ms: int, wall_ms: int, version: int) -> tuple[bytes, Batch]:
+def entry_of(
+    taken: Sequence[Proposal], epoch: int, stamp_ms: int, wall_ms: int, version: int, *, is_checkpoint: bool = False
+) -> tuple[bytes, Batch]:
     """What a leader closes with these: as the log has it, and as it is applied. version: the one in force."""
     commands: list[Command] = []
     packed: list[bytes] = []
@@ -146,10 +162,14 @@ def entry_of(taken: Sequence[Proposal], epoch: int, stamp_ms: int, wall_ms: int,
         commands += proposal.commands
         packed += proposal.encoded
     if version >= versions.PACKED:
-        data = pb.Entry(epoch=epoch, stamp_ms=stamp_ms, packed=packed, wall_ms=wall_ms).SerializeToString()
+        data = pb.Entry(
+            epoch=epoch, stamp_ms=stamp_ms, packed=packed, wall_ms=wall_ms, checkpoint=is_checkpoint
+        ).SerializeToString()
     else:
         data = codec.encode_batch(epoch, stamp_ms, list(map(codec.encode_command, commands)), wall_ms)
-    return data, Batch(epoch=epoch, stamp_ms=stamp_ms, commands=tuple(commands), wall_ms=wall_ms)
+    return data, Batch(
+        epoch=epoch, stamp_ms=stamp_ms, commands=tuple(commands), wall_ms=wall_ms, is_checkpoint=is_checkpoint
+    )
 
 
 # -- its clock

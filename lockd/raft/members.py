@@ -32,13 +32,14 @@ from lockd.clock import Clock
 from lockd.machine import commands as c
 from lockd.machine.members import DRAWN, Roster
 from lockd.machine.state import State
-from lockd.machine.tables import GONE, LEARNS, VOTES
+from lockd.machine.tables import GONE, LEARNS, VOTES, Scalars
 
 from .engine import Engine
 from .envelopes import Ask, Content, Envelope, Gone, Report
-from .errors import Removed
+from .errors import Removed, VotersDropped
 from .joining import ASK_EVERY_S
 from .journal import Journal
+from .problems import name_nodes
 from .settings import Timing
 
 log = structlog.get_logger(__name__)
@@ -94,7 +95,7 @@ class Members:
         self._applicants: dict[int, Applicant] = {}
         """By node."""
         self._told_gone = 0
-        self._is_noted = False
+        self._is_noted = self._is_file_checked = False
         self.settled = Roster({})
         """The members by whom an entry was committed last: most of them know it, and need nobody who left."""
         self.hands_over_until = float("-inf")
@@ -119,6 +120,11 @@ class Members:
         return self._state.scalars.epoch
 
     @property
+    def scalars(self) -> Scalars:
+        """The scalars of the applied state."""
+        return self._state.scalars
+
+    @property
     def is_member(self) -> bool:
         """Whether the log names this disk, or this node while there is no table."""
         return self._is(self.me, self.disk, self.roster.voters) or self._is(self.me, self.disk, self.roster.learners)
@@ -139,8 +145,8 @@ class Members:
         self.engine.may_stand = self._is(self.me, self.disk, now.voters)
         if now.is_listed:
             log.info("members", votes=[*now.voters], learns=[*now.learners])
-            if self.complaint:
-                log.warning(self.complaint)
+        if self.complaint:
+            log.warning(self.complaint)
         if now.is_listed and self.is_member and not self.journal.joined:
             self.engine.join()
         has_old_votes = self.engine.role == "candidate" and now.voters != before.voters
@@ -163,6 +169,11 @@ class Members:
     def complaint(self) -> str:
         """Where cluster.yml and the log disagree about the members. Empty: they do not."""
         members = self.roster.voters.keys() | self.roster.learners.keys()
+        if not self.roster.is_listed and (unnamed := members - self.file):
+            return (
+                f"cluster.yml does not name {name_nodes(unnamed)}, which this node still counts among the voters: "
+                "name all members in the file, and take nodes out with `lockd member remove`"
+            )
         if not self.roster.is_listed or self.file == members:
             return ""
         if strange := sorted(self.file - members):
@@ -182,8 +193,18 @@ class Members:
         if self._is_noted or not self.journal.joined or self.roster.is_listed:
             return
         self._is_noted = True
-        if self.journal.founders != self.roster.voters.keys():
+        if self.roster.voters.keys() - self.journal.founders:
             self.journal.set_founders(frozenset(self.roster.voters))
+
+    def note_voters(self, voters_of_peers: Mapping[int, frozenset[int]]) -> None:
+        """Forget a voter that cluster.yml leaves out, once all remaining voters count without it.
+
+        Until then the file may be a stale one, and the next stale file must be compared with the real voters.
+        """
+        voters = frozenset(self.roster.voters)
+        is_smaller = self.journal.joined and not self.roster.is_listed and voters < self.journal.founders
+        if is_smaller and all(voters_of_peers.get(peer) == voters for peer in self.others):
+            self.journal.set_founders(voters)
 
     # -- what peers say
 
@@ -235,12 +256,29 @@ class Members:
             self._say(peer, Ask(applies, committed=commit, committed_term=self.journal.term_of(commit)))
 
     def check(self) -> None:
-        """Raises Removed where the others said that this disk is gone."""
+        """Raise Removed if the others said that this disk is gone, and VotersDropped for a wrong cluster.yml."""
         if self._told_gone == self.disk:
             raise Removed(
                 f"node {self.me} was removed from the cluster, or another disk took its place. "
                 "Empty its data directory to let it join anew"
             )
+        if not self._is_file_checked and not self.engine.has_backlog:  # the backlog may hold changes of the members
+            self._is_file_checked = True
+            self._check_file()
+
+    def _check_file(self) -> None:
+        voters = self.roster.voters.keys()
+        if not self.journal.joined or 2 * len(voters & self.file) > len(voters):
+            return
+        if self.roster.is_listed and (not self.is_member or self.file - voters - self.roster.learners.keys()):
+            return  # the members may have changed while this node was down; it cannot win an election by this file
+        raise VotersDropped(
+            f"cluster.yml names only {name_nodes(self.file)}, but the data directory of node {self.me} belongs to a "
+            f"cluster in which {name_nodes(voters)} vote. Starting without a majority of them could give a lock two "
+            "holders. Start this node with a file that names all members. To make the cluster smaller, use `lockd "
+            "member remove`. If the other nodes are lost for good, take a backup from this node (`lockd backup`) and "
+            "make a new cluster from it (`lockd restore`)"
+        )
 
     # -- a leader's changes
 
@@ -347,10 +385,15 @@ class Members:
 
 
 def voters_at_first(journal: Journal, file: frozenset[int]) -> frozenset[int]:
-    """Who votes while there is no table.
+    """Return who votes while the log does not list the members.
 
-    cluster.yml says so as long as most of those that it names have voted before: the others ask all of them, and join
-    by their numbers. It may name more new nodes than that. Then those that voted go on, and the new ones wait.
+    cluster.yml may add voters as long as most of the nodes that it names have voted before. The new nodes ask all of
+    them, and join by their numbers. If it names more new nodes than that, the old voters go on and the new ones wait.
+
+    It may drop one voter of three or more, because any quorum of the rest overlaps any quorum of all. If it drops more,
+    the voters that the store remembers still count: otherwise two of five nodes could form a quorum of their own.
     """
     known = journal.founders & file
-    return known if known and 2 * len(known) <= len(file) else file
+    if len(journal.founders - file) > 1 or 2 * len(known) <= len(journal.founders):
+        return journal.founders or file
+    return known if 2 * len(known) <= len(file) else file

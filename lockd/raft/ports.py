@@ -59,6 +59,9 @@ class LinkEvents(Protocol):
     def link_refused(self, peer: int) -> None:
         """Peer's address answers and nothing listens there: its process is dead."""
 
+    def duplicate(self, node: int, detail: str) -> None:
+        """Two running processes claim this node ID. `detail` says where they are."""
+
     def frame(self, peer: int, connection: int, data: bytes) -> None:
         """A frame from peer. A later connection of the same peer has a higher number."""
 

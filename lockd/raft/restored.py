@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
+from lockd.machine.versions import IDENTITY
 
 from .codec import encode_change, newer_rules
 from .journal import NO_OP, Journal, OpenBatch, Restored
@@ -20,12 +21,10 @@ from .ports import Store
 
 AHEAD = 10_000_000_000
 AHEAD_PER_S = 100_000
-"""Tokens, sessions and revisions go on so far above the backup's, and so much further for each second since it was
-taken: no cluster gives out numbers as fast, so none that went on from the same backup has come so far, either.
+"""Tokens, session IDs and revisions of a restored cluster start from the wall clock: AHEAD_PER_S for each second since
+1970, plus AHEAD for each restore in the cluster's ancestry. No cluster hands out numbers that fast. So a later restore
+starts above all numbers of an earlier one, from whichever backup of the same cluster that was made.
 """
-
-ROUND_TO = 1_000_000_000
-"""Numbers that begin so are known at sight."""
 
 IDS_AHEAD = 100_000
 """Of callers' tokens and of the registry, which people type and programs page through."""
@@ -52,20 +51,26 @@ class Change:
     """Of the leases: so long may somebody believe to hold what the old cluster granted last."""
 
 
-def go_ahead(state: State, age_ms: int, *, keeps_tokens: bool) -> Change:
-    """Makes a backup's state that of a new cluster. age_ms: since the backup was taken. Raises ClockBehind.
+def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> Change:
+    """Turn a backup's state into that of a new cluster with a new ID. Raises ClockBehind.
 
-    What was held stays held, with its token. Each lease begins anew, so that it outlives what its holder believes.
+    `age_ms` is the time since the backup was taken, and `now_ms` is the Unix time. What was held stays held, with its
+    token. Each lease begins anew, so that it outlives what its holder believes.
     """
     if age_ms < 0:
         raise ClockBehind
     scalars = state.scalars
-    ahead = AHEAD + AHEAD_PER_S * age_ms // 1000
+    ancestors = (scalars.cluster_id, *scalars.restored_from)
+    by_clock = AHEAD * len(ancestors) + AHEAD_PER_S * now_ms // 1000
 
     def further(number: int) -> int:
-        return (number + ahead) // ROUND_TO * ROUND_TO
+        """The second term is the greater one only if the clock was wrong at this restore or at an earlier one."""
+        return max(by_clock, number + AHEAD + AHEAD_PER_S * age_ms // 1000)
 
     state.set_scalars(
+        version=max(scalars.version, IDENTITY),
+        cluster_id=1 + secrets.randbelow(2**64 - 1),
+        restored_from=ancestors,
         last_token=min(further(scalars.last_token), TOKEN_MAX),
         last_lease=further(scalars.last_lease),
         revision=further(scalars.revision),
@@ -94,6 +99,7 @@ def founding_records(state: State, blank: Store, index: int, quiet_ms: int) -> d
     journal = Journal(blank, batch)
     term = (state.scalars.epoch // GENERATION + 1 + secrets.randbelow(_GENERATIONS)) * GENERATION
     index = max(index, 2)  # a log that ends at 1 is an empty one
+    state.set_scalars(cluster_since=index)
     journal.add(NO_OP, index, term)
     journal.setCurrentTerm(term, None)
     journal.setRaftCommitIndex(index)

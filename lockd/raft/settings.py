@@ -23,6 +23,8 @@ class Settings:
     timing: Timing = field(default_factory=Timing)
     compact_entries: int = 10_000
     compact_bytes: int = 64 * 1024 * 1024
+    checkpoint_gap_s: float = 10.0
+    """The shortest time between two comparisons of the replicas' state."""
     history: Bounds = field(default_factory=Bounds)
     wall: Callable[[], float] = time.time
     """For people who read the history. Nothing is decided by it."""

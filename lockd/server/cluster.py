@@ -11,6 +11,7 @@ from lockd.access.caller import Caller
 from lockd.machine.apply import VERSION
 from lockd.metrics.disk import Disk, Room
 from lockd.metrics.writes import Writes
+from lockd.raft.identity import format_id
 from lockd.raft.replica import Replica
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -95,6 +96,11 @@ class ClusterService:
             members=listed(replica.members, replica.connected, self.addresses),
             members_settled=not replica.members.is_due,
             members_complaint=replica.members.complaint,
+            cluster_id=replica.cluster_id,
+            restored_from=[format_id(each) for each in scalars.restored_from if each],
+            problems=[
+                pb.Problem(kind=kind, node_id=node, message=message) for kind, node, message in replica.monitor.problems
+            ],
             quotas=nearly_used(self._authority, caller.credential),
             **totals,
         )

@@ -34,6 +34,25 @@ groups:
             Ask it for the check that fails: curl http://{{ $labels.instance }}/readyz. If that is "leader", the node
             does not reach the others: look at the network between them, at their peer_port and at their certificates.
 
+      - alert: LockdReplicasDiverged
+        expr: max by (job) (lockd_problems{kind="diverged"}) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} have different state after the same log entry"
+          description: >-
+            They may disagree about who holds a lock. Run lockd doctor, which names the node that differs from the
+            majority. Stop that node, move its data directory aside, and start it again.
+
+      - alert: LockdWrongNode
+        expr: max by (job, kind) (lockd_problems{kind!="diverged"}) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "A node of {{ $labels.job }} is ignored by the others: {{ $labels.kind }}"
+          description: >-
+            It runs on the data directory of another cluster or on an old copy of its own, or two processes use one
+            node ID. The cluster may tolerate one failure less. Run lockd doctor, which says what to do.
+
       - alert: LockdCallsFail
         expr: >-
           sum by (job) (rate(lockd_calls_total{outcome=~"NO_LEADER|NO_ANSWER|OUTCOME_UNKNOWN|INTERNAL"}[5m]))

@@ -25,6 +25,9 @@ from tests.simulation.world import Process, World
 HOP_S = 0.001
 WRITE_S = 0.001
 
+worlds: list[World] = []
+"""The worlds of the clusters that the current test has made."""
+
 
 class Disk:
     """A store that survives its process. While it is held, writes do not end."""
@@ -92,13 +95,16 @@ class Member:
         self.judge: Judge = allow
         self.machine_version = VERSION
         """That it knows from its next start on."""
+        self.file = frozenset[int]()
+        """The nodes that its cluster.yml names, if they are not all nodes of the cluster."""
         self.states: dict[int, list[object]] = {}
 
     def boot(self) -> None:
+        self.failure = None
         self.process = Process(self.cluster.world, f"node{self.id}")
         self.replica = Watched(
             self.id,
-            frozenset(self.cluster.members),
+            self.file or frozenset(self.cluster.members),
             store=self.disk,
             shelf=self.disk.shelf,
             link=self,
@@ -176,6 +182,7 @@ class Proposal:
 class Cluster:
     def __init__(self, size: int = 3, *, seed: int = 1, compact_entries: int = 10_000, boot: bool = True) -> None:
         self.world = World(seed)
+        worlds.append(self.world)
         self.settings = Settings(timing=Timing(), compact_entries=compact_entries, wall=lambda: 1e9 + self.world.now)
         self.members: dict[int, Member] = {}
         self.cut: set[tuple[int, int]] = set()
@@ -248,7 +255,8 @@ class Cluster:
     # -- the link
 
     def is_cut(self, source: int, target: int) -> bool:
-        return (source, target) in self.cut
+        files = [self.members[id].file for id in (source, target) if id in self.members]
+        return (source, target) in self.cut or any(file and not {source, target} <= file for file in files)
 
     def carry(self, source: int, target: int, data: bytes) -> None:
         envelope = envelopes.decode(data)

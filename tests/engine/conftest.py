@@ -3,6 +3,7 @@
 import pytest
 
 from lockd.raft import engine
+from tests.engine.cluster import worlds
 from tests.engine.rig import HandClock, running
 
 
@@ -18,3 +19,12 @@ def _end_plain_nodes():
     yield
     while running:
         running.pop().destroy()
+
+
+@pytest.fixture(autouse=True)
+def _end_clusters():
+    """End the tasks of simulated nodes. One that never got to run would cause a warning in some later test."""
+    yield
+    while worlds:
+        for process in worlds.pop().processes:
+            process.bury()

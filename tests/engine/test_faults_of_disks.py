@@ -88,7 +88,7 @@ def test_02_ours_promises_what_its_disk_has():
     cluster.do(range(10, 20))
     killed.boot()
     cluster.do(range(20, 30))
-    assert seen == {"append_entries", "next_node_idx", "request_vote", "response_vote"}
+    assert seen == {"append_entries", "next_node_idx", "pre_vote", "pre_vote_grant", "request_vote", "response_vote"}
 
 
 def test_02_a_damaged_vote_is_forgotten_by_the_plain_library(clock: HandClock, tmp_path: Path):

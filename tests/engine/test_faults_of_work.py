@@ -459,9 +459,8 @@ def test_19_a_node_that_stood_still_does_not_wait_for_a_leader_that_is_known_dea
     cluster = Cluster()
     leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)
     cluster.settle()
-    term = leader.replica.engine.term
     first.process.pause(5.0)
     first.process.call(first.replica.link_refused, leader.id)
     cluster.isolate(first)
     cluster.run(5.05)
-    assert first.replica.engine.term > term
+    assert first.replica.engine.role == "candidate"

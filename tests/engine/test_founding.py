@@ -1,12 +1,17 @@
 """A cluster that begins with the state of a backup: whole, on all nodes, and never over the locks of others."""
 
+from dataclasses import replace
+
 import pytest
 from structlog.testing import capture_logs
 
+from lockd.machine import commands as c
+from lockd.machine.constants import TOKEN_MAX
+from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.backup import Head, read, written
+from lockd.raft.backup import Head, measured, read, written
 from lockd.raft.errors import Fatal
-from lockd.raft.restored import GENERATION, founding_records, go_ahead
+from lockd.raft.restored import AHEAD_PER_S, GENERATION, founding_records, go_ahead
 from tests.engine.cluster import Cluster, Member
 
 HEAD = Head(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
@@ -15,12 +20,13 @@ HEAD = Head(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
 def backup_of(member: Member) -> bytes:
     member.replica.compaction.wanted = True  # the coming write has the whole state
     member.cluster.run(0.1)
-    return b"".join(part for part, _ in written(HEAD, member.disk.view()))
+    view = member.disk.view()
+    return b"".join(part for part, _ in written(replace(HEAD, **measured(view)), view))
 
 
 def restore(member: Member, backup: bytes, quiet_ms: int = 0) -> None:
     state = read(backup).state
-    go_ahead(state, age_ms=0, keeps_tokens=True)
+    go_ahead(state, age_ms=0, now_ms=0, keeps_tokens=True)
     member.lose_disk()
     member.disk.records = founding_records(state, MemoryStore(), index=7, quiet_ms=quiet_ms)
 
@@ -146,6 +152,53 @@ def test_a_node_that_was_copied_back_later_joins_as_if_its_disk_was_lost(backup:
     assert len(again.replica.state.holds) == 9
 
 
+def restored_state(backup: bytes, *, taken_ms: int, now_ms: int) -> State:
+    state = read(backup).state
+    go_ahead(state, now_ms - taken_ms, now_ms, keeps_tokens=True)
+    return state
+
+
+@pytest.mark.parametrize(("quotas", "needed"), [([], 3), ([1], 4), ([1, None], 4)], ids=["none", "set", "removed"])
+def test_a_backup_asks_for_no_newer_lockd_than_its_content_needs(quotas: list[int | None], needed: int):
+    cluster = Cluster(1)
+    cluster.do(range(2))
+    for number, most in enumerate(quotas):
+        request = c.Request(c.Key("test", c.FREE_ID + b"quota %010d" % number), b"asked", 240_000)
+        bounds = (c.Bound(c.Counted.HOLDS, most),) if most else ()
+        cluster.leader.propose(lambda call, r=request, b=bounds: c.SetQuota(call=call, request=r, prefix="x", bounds=b))  # type: ignore[misc]
+        cluster.run(0.1)
+    backup = read(backup_of(cluster.leader))
+    assert backup.head.machine == backup.state.scalars.version == needed
+    assert backup.head.cluster_id == cluster.leader.replica.cluster_id
+
+
+def test_every_restore_has_a_new_id_and_names_the_cluster_that_it_came_from(backup: bytes):
+    old = read(backup).state.scalars.cluster_id
+    one, other = (restored_state(backup, taken_ms=0, now_ms=0).scalars for _ in range(2))
+    assert len({old, one.cluster_id, other.cluster_id} - {0}) == 3
+    assert one.restored_from == other.restored_from == (old,)
+
+
+@pytest.mark.parametrize("second_taken_s", [0, -86_400, 86_400], ids=["same backup", "older one", "newer one"])
+@pytest.mark.parametrize("was_restored_before", [False, True])
+def test_a_later_restore_starts_above_all_numbers_of_an_earlier_one(
+    backup: bytes, second_taken_s: int, was_restored_before: bool
+):
+    day_ms, taken_ms = 86_400_000, 1_800_000_000_000
+    if was_restored_before:
+        store = MemoryStore()
+        state = restored_state(backup, taken_ms=0, now_ms=taken_ms - day_ms)
+        view = MemoryStore(founding_records(state, store, index=7, quiet_ms=0)).view()
+        backup = b"".join(part for part, _ in written(HEAD, view))
+    first = restored_state(backup, taken_ms=taken_ms, now_ms=taken_ms + 2 * day_ms).scalars
+    second = restored_state(
+        backup, taken_ms=taken_ms + 1000 * second_taken_s, now_ms=taken_ms + 2 * day_ms + 1000
+    ).scalars
+    for number in ("last_token", "last_lease", "revision"):
+        assert getattr(second, number) - getattr(first, number) > AHEAD_PER_S * 0.99
+        assert getattr(second, number) < TOKEN_MAX // 10
+
+
 def test_an_old_disk_has_no_voice_in_the_new_cluster(backup: bytes):
     old = Cluster()
     old.do(range(9))
@@ -160,6 +213,6 @@ def test_an_old_disk_has_no_voice_in_the_new_cluster(backup: bytes):
         stranger.boot()
         cluster.do(range(6, 8))
         cluster.run(1.0)
-    assert [line["log_level"] for line in logs if "empty its data directory" in line["event"]] == ["warning"]
+    assert [line["node"] for line in logs if "does not belong here" in line["event"]] == [stranger.id]
     assert stranger.replica.engine.term < GENERATION < cluster.leader.replica.engine.term
     assert len(cluster.leader.replica.state.holds) == 8

@@ -12,7 +12,8 @@ from tests.engine.cluster import Cluster, Member
 FIRST, NEXT = versions.FIRST, versions.FIRST + 1
 """Two releases: what they know."""
 
-ON_DEMAND = versions.AUTOMATIC + 1
+ON_DEMAND = versions.QUOTAS
+AUTOMATIC = ON_DEMAND - 1
 
 
 def cluster_of(*known: int, compact_entries: int = 10_000) -> Cluster:
@@ -57,24 +58,24 @@ def entries(member: Member) -> list[c.Entry]:
 
 def test_one_that_only_a_feature_needs_waits_until_somebody_wants_it():
     cluster = cluster_of(*[ON_DEMAND] * 3)
-    cluster.until(lambda: in_force(cluster) == {versions.AUTOMATIC})
+    cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     cluster.run(2.0)
-    assert in_force(cluster) == {versions.AUTOMATIC}
+    assert in_force(cluster) == {AUTOMATIC}
     with cluster.followers[0].replica.gate.wanting(ON_DEMAND):
         cluster.until(lambda: in_force(cluster) == {ON_DEMAND})
 
 
 def test_who_wanted_it_in_vain_does_not_bring_it_later():
     """Nobody may go back from then on, and nobody needed it."""
-    cluster = cluster_of(ON_DEMAND, ON_DEMAND, versions.AUTOMATIC)
-    cluster.until(lambda: in_force(cluster) == {versions.AUTOMATIC})
+    cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
+    cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     for member in cluster.alive:
         with member.replica.gate.wanting(ON_DEMAND):
             cluster.run(1.0)
     cluster.run(1.0)
     change(cluster.members[3], ON_DEMAND)
     cluster.run(2.0)
-    assert in_force(cluster) == {versions.AUTOMATIC}
+    assert in_force(cluster) == {AUTOMATIC}
 
 
 def test_one_that_does_not_know_it_holds_it_back_until_it_is_upgraded():

@@ -272,16 +272,6 @@ def test_a_lost_disk_rejoins_beside_a_node_that_waits():
     cluster.until(lambda: lost.replica.journal.joined)
 
 
-def test_a_file_takes_members_out():
-    cluster = Cluster(3)
-    cluster.do(range(3))
-    for member in cluster.members.values():
-        member.kill()
-    del cluster.members[2], cluster.members[3]
-    cluster.members[1].boot()
-    cluster.do(range(3, 5))
-
-
 def test_a_store_of_an_earlier_release_does_not_know_that_it_was_alone():
     cluster = Cluster(1)
     cluster.do(range(3))

@@ -133,7 +133,6 @@ def test_a_follower_that_lags_stands_at_once_when_the_leader_is_known_dead(monke
     while not first.replica.engine.has_backlog:
         number += 1
         cluster.do(range(number, number + 1), through=leader)
-    term = leader.replica.engine.term
     cluster.isolate(leader)
     cluster.run(TICK_S / 8)
     assert first.replica.engine.has_backlog
@@ -141,4 +140,4 @@ def test_a_follower_that_lags_stands_at_once_when_the_leader_is_known_dead(monke
     clock, readings = first.monotonic, itertools.count()
     monkeypatch.setattr(first, "monotonic", lambda: clock() + 1e-9 * next(readings))  # as a real clock goes on
     cluster.run(TICK_S / 4)
-    assert first.replica.engine.term > term
+    assert first.replica.engine.role == "candidate"

@@ -8,6 +8,8 @@ tests:
     input_series:
       - {series: 'up{job="lockd", instance="db1"}', values: '1x120'}
       - {series: 'lockd_ready{job="lockd", instance="db1"}', values: '1x120'}
+      - {series: 'lockd_problems{job="lockd", instance="db1", kind="diverged"}', values: '0x120'}
+      - {series: 'lockd_problems{job="lockd", instance="db1", kind="rolled_back"}', values: '0x118 1 0'}
       - {series: 'lockd_raft_role{job="lockd", instance="db1", role="leader"}', values: '1x120'}
       - {series: 'lockd_raft_role{job="lockd", instance="db2", role="leader"}', values: '0x120'}
       - {series: 'lockd_raft_term{job="lockd", instance="db1"}', values: '3x60 4x60'}
@@ -38,6 +40,8 @@ tests:
       - {series: 'up{job="lockd", instance="db1"}', values: '0x120'}
       - {series: 'lockd_ready{job="lockd", instance="db2"}', values: '0x120'}
       - {series: 'lockd_raft_role{job="lockd", instance="db2", role="leader"}', values: '0x120'}
+      - {series: 'lockd_problems{job="lockd", instance="db2", kind="diverged"}', values: '1x120'}
+      - {series: 'lockd_problems{job="lockd", instance="db2", kind="foreign_node"}', values: '1x120'}
       - {series: 'lockd_raft_term{job="lockd", instance="db2"}', values: '0+1x120'}
       - {series: 'lockd_raft_peer_lag_entries{job="lockd", instance="db2", peer="1"}', values: '5000x120'}
       - {series: 'lockd_calls_total{job="lockd", instance="db2", method="Lock", outcome="GRANTED"}', values: '0+300x120'}
@@ -73,6 +77,8 @@ tests:
           - {labels: '{alertname="LockdNotReady"}', value: 1}
           - {labels: '{alertname="LockdPeerLags"}', value: 1}
           - {labels: '{alertname="LockdQuotaNearlyUsed"}', value: 1}
+          - {labels: '{alertname="LockdReplicasDiverged"}', value: 1}
           - {labels: '{alertname="LockdSlowCalls"}', value: 1}
           - {labels: '{alertname="LockdSlowDisk"}', value: 1}
           - {labels: '{alertname="LockdStateFull"}', value: 1}
+          - {labels: '{alertname="LockdWrongNode"}', value: 1}

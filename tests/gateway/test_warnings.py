@@ -50,6 +50,7 @@ class Member:
     reaches_leader: bool = False
     others: frozenset[int] = frozenset({2, 3})
     connected: frozenset[int] = field(default_factory=frozenset)
+    ignored: frozenset[int] = frozenset()
 
 
 def said(member: Member, *moments: float) -> list[str]:
@@ -74,3 +75,8 @@ def test_the_time_in_which_a_node_joins_does_not_count():
         leaderless.look(5 * FIRST_S, votes=False)
         leaderless.look(5 * FIRST_S + 1)
     assert logs == []
+
+
+def test_a_peer_that_is_ignored_is_not_blamed_on_the_network():
+    (line,) = said(Member(connected=frozenset({2, 3}), ignored=frozenset({3})), 10.0)
+    assert "ignores node 3, because one of them has the wrong data directory" in line

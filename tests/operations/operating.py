@@ -8,7 +8,7 @@ import shutil
 import signal
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from random import Random
 
@@ -18,6 +18,7 @@ from tests.integration.checks import held_through, milliseconds
 from tests.integration.cluster import Cluster, free_port
 from tests.operations.callers import KEPT, PROCESSES, SHARED, SHARED_LOCKS, TASKS
 from tests.operations.hosts import Clock, Detour
+from tests.promises.data import wire_to
 from tests.promises.released import as_released
 
 LEAST, MOST = 3, 5
@@ -33,15 +34,15 @@ SLOW_S = (0.02, 0.15)
 CLOCK_BACK_S, CLOCK_AHEAD_S = 240, 30 * 86_400
 """How far a clock jumps, at most. Certificates are valid from five minutes before they were made."""
 
-RELEASES = {"ba60fd5": 3, "c82624f": 4}
-"""To which nodes go back, each with the newest machine version that it knows."""
+RELEASE = "ba8620c"
+"""The release that the cluster runs at first."""
 
 QUOTAS = {KEPT: PROCESSES, SHARED: SHARED_LOCKS + 1, "0/": TASKS + 1}
 """For prefixes, how many holds there may be. Callers have at most as many of the first, and one less of the others: if
 a hold that has ended still counts, they are refused.
 """
 
-SET_QUOTA = "set a quota"
+UPGRADE = "upgrade"
 
 Operation = Callable[[], str]
 """Returns what it was done to."""
@@ -52,8 +53,8 @@ class Operator:
     that nodes move to.
     """
 
-    def __init__(self, folder: Path, chance: Random, released: Mapping[str, Path]) -> None:
-        """The cluster has MOST nodes, none of which was started. released: the code of RELEASES."""
+    def __init__(self, folder: Path, chance: Random, released: Path) -> None:
+        """The cluster has MOST nodes, none of which was started. released: the code of RELEASE."""
         self._under = defaultdict[int, list[str]](list)
         self.cluster = Cluster(folder, MOST, tls="none", under=self._under.__getitem__)
         self.chance, self.nodes, self._released = chance, dict(self.cluster.nodes), released
@@ -62,9 +63,7 @@ class Operator:
         self._backups = 0
         self._has_changed_members = False
         """Until then, a new disk is not let in: it joins by itself."""
-
-        self.may_set_quotas = False
-        """The first one ends the way back to releases that do not know them."""
+        self._is_upgraded = False
         self.operations: dict[str, Operation] = {
             "add": self.add,
             "remove": self.remove,
@@ -79,20 +78,21 @@ class Operator:
             "back up and restore": self.back_up,
             "renew certificates": self.renew_certificates,
             "fill a disk": self.fill_disk,
-            "go back to a release": self.go_back,
+            UPGRADE: self.upgrade,
             "let a clock jump": self.let_clock_jump,
             "slow the network": self.slow_network,
-            SET_QUOTA: self.set_quota,
+            "set a quota": self.set_quota,
         }
 
     def begin(self) -> None:
         self._name(*range(1, LEAST + 1))
+        self._under.update({id: as_released(self._released) for id in self.cluster.nodes})
         self.cluster.start()
         self.cluster.wait_until_whole()
 
     def can(self, name: str) -> bool:
         size = len(self.cluster.nodes)
-        return {"add": size < MOST, "remove": size > LEAST, SET_QUOTA: self.may_set_quotas}.get(name, True)
+        return {"add": size < MOST, "remove": size > LEAST, UPGRADE: not self._is_upgraded}.get(name, True)
 
     # -- members
 
@@ -175,14 +175,25 @@ class Operator:
             self._restart(id)
         return nodes(self.cluster.nodes)
 
-    def go_back(self) -> str:
-        """Node by node, and upgrades them again."""
-        in_force = max(status.version_in_force for status in self.cluster.statuses().values())
-        release = self.chance.choice([commit for commit, version in RELEASES.items() if version >= in_force])
-        for under in (as_released(self._released[release]), []):
-            for id in self.cluster.nodes:
-                self._restart(id, under)
-        return f"all nodes ran {release}"
+    def upgrade(self) -> str:
+        """Upgrade node by node from the release. One node goes back to it before the last one is upgraded."""
+        first, *others = self.chance.sample([*self.cluster.nodes], len(self.cluster.nodes))
+        self._restart(first)
+        self._restart(first, as_released(self._released))
+        for id in (first, *others):
+            self._restart(id)
+        self._is_upgraded = True
+        eventually(lambda: all(self._cluster_ids()), WITHIN_S)
+        (cluster_id,) = set(self._cluster_ids())
+        return f"from {RELEASE}, to cluster {cluster_id}"
+
+    def _cluster_ids(self) -> list[str]:
+        """Return the ID that each node states, or an empty string for a node that has none."""
+        ids = []
+        for id in self.cluster.nodes:
+            with wire_to(self.cluster, id) as wire:
+                ids.append(wire.ask("Status").cluster_id)
+        return ids
 
     def kill(self) -> str:
         killed = self._one()

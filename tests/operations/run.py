@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
@@ -22,7 +22,7 @@ import click
 from tests.integration.checks import held_through, milliseconds
 from tests.operations.callers import Callers
 from tests.operations.hosts import Clock
-from tests.operations.operating import RELEASES, SET_QUOTA, Operator
+from tests.operations.operating import RELEASE, UPGRADE, Operator
 from tests.promises.released import unpack_code
 
 
@@ -41,12 +41,9 @@ class Trial:
         return time.monotonic() - self._began
 
     def run(self, seconds: float = 0.0) -> None:
-        """For so long, and at least until each operation was done once. Quotas come in the second half."""
-        every = self.operator.operations.keys()
-        while self.took_s < seconds / 2 or self.done.keys() < every - {SET_QUOTA}:
-            self.do(self._choose())
-        self.operator.may_set_quotas = True
-        while self.took_s < seconds or self.done.keys() != every:
+        """Upgrade the cluster, and then go on for so long, and at least until each operation was done once."""
+        self.do(UPGRADE)
+        while self.took_s < seconds or self.done.keys() != self.operator.operations.keys():
             self.do(self._choose())
 
     def _choose(self) -> str:
@@ -94,8 +91,8 @@ class Trial:
 
 
 @contextmanager
-def made(folder: Path, seed: int, a_second: float, released: Mapping[str, Path]) -> Iterator[Trial]:
-    """released: the code of operating.RELEASES."""
+def made(folder: Path, seed: int, a_second: float, released: Path) -> Iterator[Trial]:
+    """released: the code of operating.RELEASE."""
     chance = Random(seed)
     operator = Operator(folder, chance, released)
     with operator.cluster as cluster:
@@ -120,7 +117,7 @@ def main(minutes: float, seed: int | None, rate: float) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that no node goes on without us
     folder = Path(tempfile.mkdtemp(prefix="lockd-trial-"))
     click.echo(f"seed {seed}, logs in {folder}")
-    released = {commit: unpack_code(commit, folder / commit) for commit in RELEASES}
+    released = unpack_code(RELEASE, folder / RELEASE)
     with made(folder / "cluster", seed, rate, released) as trial:
         trial.run(60 * minutes)
         trial.end()

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from tests.operations.hosts import Clock
-from tests.operations.operating import RELEASES
+from tests.operations.operating import RELEASE
 from tests.operations.run import made
 
 
 def test_no_lock_is_lost_whatever_operators_do(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")
-    with made(tmp_path, seed=1, a_second=100, released={commit: code_of(commit) for commit in RELEASES}) as trial:
+    with made(tmp_path, seed=1, a_second=100, released=code_of(RELEASE)) as trial:
         trial.run()
         trial.end()
     assert trial.callers.ledger.locks

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lockd.machine.versions import AUTOMATIC
+from lockd.machine.constants import VERSION
 from tests.eventually import eventually
 from tests.integration.cluster import Cluster
 from tests.promises import rich
@@ -75,7 +75,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_goes_back(commit: str, tmp_path:
                 fleet.change(id, to_released=True, loses_disk=id == 2)
             for id in cluster.nodes:
                 fleet.change(id, to_released=False)
-            eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) >= AUTOMATIC, SOON_S)
+            eventually(lambda: min(each.version_in_force for each in cluster.statuses().values()) == VERSION, SOON_S)
             fleet.work()
             lock.check()
         with wire_to(cluster, cluster.wait_until_whole()) as wire:

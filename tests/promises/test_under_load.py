@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from lockd.machine.commands import ChangeMember
+from lockd.machine.constants import VERSION
 from lockd.machine.versions import SINCE
 from tests.cli.command import run
 from tests.eventually import eventually
@@ -17,7 +18,7 @@ from tests.promises.data import Kept, cluster_for
 from tests.promises.released import as_released
 
 COMMITS = ("aaf61ce", "ba60fd5")
-"""The first release, and the last one that does not know quotas. `make trial` goes back to the later ones."""
+"""The first release, and the last one that does not know quotas. `make trial` begins with the newest one."""
 
 A_SECOND = 60
 HELD = 100
@@ -76,15 +77,11 @@ def test_nodes_are_upgraded_and_go_back_while_callers_work(
         with Callers(cluster, cluster.endpoints(), A_SECOND) as callers:
             upgrade = Upgrade(cluster, callers, released)
             upgrade.change(1, 2, to_released=False)
-            upgrade.change_members(gone=3)
-            before = upgrade.version
+            upgrade.change_members(gone=2)
             upgrade.change(2, 1, to_released=True)
             upgrade.change(1, 2, 3, to_released=False)
-            eventually(lambda: upgrade.version >= SINCE[ChangeMember], WITHIN_S)
-            upgrade.change_members(gone=2)
-            if before == upgrade.version:
-                upgrade.change(1, 2, 3, to_released=True)
-                upgrade.change(3, 2, 1, to_released=False)
+            eventually(lambda: upgrade.version == VERSION, WITHIN_S)
+            upgrade.change_members(gone=3)
             callers.stop()
             for id in cluster.nodes:
                 assert held_through(cluster, id) == {**stored, **held, **callers.kept}

@@ -1,4 +1,4 @@
-"""Quotas need all nodes to know them, and until the first one is set a cluster goes back to the release before them."""
+"""Quotas need all nodes to know them. A cluster can go back to a release until its last node is upgraded."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -34,7 +34,7 @@ def why_not(client: LockdClient) -> str:
     return f"{refusal.value.reason}: {refusal.value.last_error}"
 
 
-def test_quotas_wait_for_all_nodes_and_the_first_one_ends_the_way_back(
+def test_quotas_wait_for_all_nodes_and_the_last_upgrade_ends_the_way_back(
     tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:
     fleet = Fleet(tmp_path, code_of(BEFORE))
@@ -48,12 +48,9 @@ def test_quotas_wait_for_all_nodes_and_the_first_one_ends_the_way_back(
         with cluster.client(1, timeout=EXIT_WITHIN_S) as client:
             assert "node 3 runs an older lockd, which does not know quotas" in why_not(client)
             assert client.list_quotas() == ()
-        fleet.change(3, to_released=False)
-        cluster.wait_until_whole()
-        fleet.change(1, to_released=True)
-        cluster.wait_until_whole()
-        fleet.change(1, to_released=False)
-        cluster.wait_until_whole()
+        for id, to_released in ((1, True), (1, False), (3, False)):
+            fleet.change(id, to_released=to_released)
+            cluster.wait_until_whole()
         with cluster.client(timeout=EXIT_WITHIN_S) as client:
             assert client.set_quota(prefix="ci/", holds=1).prefix == "ci/"
         fleet.change(1, to_released=True)

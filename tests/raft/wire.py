@@ -41,6 +41,9 @@ class Events:
     def link_refused(self, peer: int) -> None:
         self.told.append(("refused", peer))
 
+    def duplicate(self, node: int, detail: str) -> None:
+        self.told.append(("duplicate", node))
+
     def frame(self, peer: int, connection: int, data: bytes) -> None:
         self.frames.append((peer, connection, data))
 

@@ -17,6 +17,7 @@ from lockd.access.feed import Feed
 from lockd.access.freshness import Freshness
 from lockd.clock import SystemClock
 from lockd.config import Auth, Limits
+from lockd.machine.constants import VERSION
 from lockd.persistence.memory import MemoryShelf, MemoryStore
 from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
@@ -57,7 +58,9 @@ class Refusal(Exception):
 class Node:
     """lock, unlock, …: the calls of LockService, with the fields of their requests as keywords."""
 
-    def __init__(self, limits: Limits, *, leads: bool = True, auth: Auth | None = None) -> None:
+    def __init__(
+        self, limits: Limits, *, leads: bool = True, auth: Auth | None = None, machine_version: int = VERSION
+    ) -> None:
         """leads: else it is one of two nodes, and never sees the other."""
         self.authority = Authority(auth, lambda: self.replica.state)
         self.replica = Replica(
@@ -69,7 +72,7 @@ class Node:
             clock=SystemClock(),
             rng=random.Random(1),
             offload=asyncio.to_thread,
-            settings=Settings(timing=Timing()),
+            settings=Settings(timing=Timing(), machine_version=machine_version),
             judge=self.authority.judge,
         )
         self.admission = Admission(self.replica, limits, self.authority)
@@ -212,8 +215,10 @@ class Talk:
 
 
 @asynccontextmanager
-async def running(*, leads: bool = True, auth: Auth | None = None, **limits: int) -> AsyncIterator[Node]:
-    node = Node(Limits(**limits), leads=leads, auth=auth)
+async def running(
+    *, leads: bool = True, auth: Auth | None = None, machine_version: int = VERSION, **limits: int
+) -> AsyncIterator[Node]:
+    node = Node(Limits(**limits), leads=leads, auth=auth, machine_version=machine_version)
     replica = asyncio.ensure_future(node.replica.run())
     await node.start()
     try:

@@ -8,7 +8,6 @@ import grpc
 import pytest
 
 from lockd.machine.constants import VERSION
-from lockd.machine.versions import AUTOMATIC
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import async_eventually
@@ -309,7 +308,7 @@ def test_status_counts():
         status = await node.cluster.Status(pb.StatusRequest())
         assert (status.held_locks, status.waiters, status.sessions, status.revision) == (1, 1, 1, 2)
         assert (status.role, status.leader_id, status.leader_address) == ("leader", 1, "127.0.0.1:2080")
-        assert (status.version_in_force, status.machine_version) == (AUTOMATIC, VERSION)
+        assert (status.version_in_force, status.machine_version) == (VERSION, VERSION)
         await node.ask("CloseSession", session_id=session)
         assert (await refusal(waiting)).reason == "SESSION_ENDED"
 

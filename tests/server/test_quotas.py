@@ -106,6 +106,7 @@ def test_where_nobody_is_asked_there_are_no_identities():
 
 def test_before_the_first_quota_there_are_none_and_the_machine_version_is_as_it_was():
     async def scenario(node: Node) -> None:
+        await node.replica.calls.pass_barrier(None)  # by then the version has been raised as far as it rises by itself
         before = (await ask(node, "Status")).version_in_force
         assert not (await ask(node, "ListQuotas")).quotas
         assert not (await ask(node, "RemoveQuota", prefix="ci/")).removed
@@ -114,7 +115,7 @@ def test_before_the_first_quota_there_are_none_and_the_machine_version_is_as_it_
         assert (await ask(node, "Status")).version_in_force == 4
         assert (await ask(node, "RemoveQuota", prefix="ci/")).removed
 
-    on_a_node(scenario)
+    on_a_node(scenario, machine_version=4)
 
 
 def test_status_names_those_that_are_nearly_used_up():

@@ -16,6 +16,9 @@ write into a TCP stream, that is TLS's work (`Security`). With TLS both ends sho
 and each must name the member that its owner says it is: who has a certificate and no secret stays out, and so does
 who has the secret and no certificate, or another member's.
 
+Both ends also name their process by a random number. While a node is connected to the process at a peer's address, it
+refuses every other process that dials under that peer's ID.
+
 Order: TCP keeps frames of one connection in order and delivers none twice. A peer's new raft connection closes
 its previous one at the moment it is authenticated, and whatever of the old one was still unread is dropped. One
 that takes over (`RAFT_NEXT`) is not read before the previous one has ended: its dialler has sent the rest there and

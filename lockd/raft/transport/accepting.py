@@ -26,13 +26,16 @@ class Accepted(Framed):
         super().__init__(node.limits, self._greeted)
         self._door = door
         self._node = node
-        self._handshake = Accepting(me=node.me, members=frozenset(node.addresses), secret=node.secret)
+        self._handshake = Accepting(
+            me=node.me, members=frozenset(node.addresses), secret=node.secret, process=node.process
+        )
         self._loop = asyncio.get_running_loop()
         self._deadline: asyncio.TimerHandle | None = None
         self._writable = asyncio.Event()
         self._writable.set()
         self._serving: asyncio.Task[None] | None = None
         self._host = "?"
+        self._is_duplicate = False
         self.claim: Claim | None = None
         """Who it is, once that is proven."""
         self.security = node.security
@@ -127,7 +130,7 @@ class Accepted(Framed):
             return
         self._node.complaints.say("peer refused", peer=error.node, host=self._host, reason=str(error))
         self._over = True
-        self._write(peers_pb2.Welcome(refused=str(error)))
+        self._write(peers_pb2.Welcome(refused=str(error), duplicate=self._is_duplicate))
         self._transport.close()  # the handshake's deadline ends one who does not read it
 
     def _write(self, message: Message) -> None:
@@ -140,6 +143,7 @@ class Accepted(Framed):
         claim = self._handshake.judge(frame)
         if not certified(self._transport, claim.from_node):
             raise RefusedError(f"the certificate does not name node {claim.from_node}", claim.from_node)
+        self._refuse_second_process(claim)
         snapshot = claim.purpose == SNAPSHOT
         if snapshot and self._door.served(claim.from_node) >= self._node.limits.snapshots_per_peer_max:
             raise RefusedError("too many snapshots at once", claim.from_node)
@@ -148,6 +152,18 @@ class Accepted(Framed):
         trust(self._transport)
         self._next = self._asked if snapshot else self._too_early
         self._door.admit(self, claim)
+
+    def _refuse_second_process(self, claim: Claim) -> None:
+        """Raise RefusedError if another process has the dialler's node ID and listens at that node's address."""
+        node, claimed = self._node, claim.from_node
+        known = node.process if claimed == node.me else node.process_of(claimed)
+        if not claim.process or known in (0, claim.process):
+            return
+        if claimed == node.me or self._door.outlasts_restart(claim):
+            self._is_duplicate = True
+            host, port = node.addresses[claimed]
+            node.events.duplicate(claimed, f"one at {host}:{port}, and another that connects from {self._host}")
+        raise RefusedError(f"another process is running as node {claimed}", claimed)
 
     def _stop_deadline(self) -> None:
         if self._deadline is not None:
@@ -212,6 +228,8 @@ class Door:
         self._admitted: set[Accepted] = set()
         self._raft: dict[int, Accepted] = {}
         self._numbers = itertools.count(1)
+        self._refused_since: dict[int, tuple[int, float]] = {}
+        """For each node, the last process that was refused in favour of another one, and when that began."""
         self._shut = False
         self._closings: list[asyncio.TimerHandle] = []
 
@@ -255,6 +273,17 @@ class Door:
                 other.begin()
         if connection.claim and self._raft.get(connection.claim.from_node) is connection:
             del self._raft[connection.claim.from_node]
+
+    def outlasts_restart(self, claim: Claim) -> bool:
+        """Return whether this process has been refused for longer than a connection to a dead host can stay open.
+
+        Until then it may be the successor of a process whose host vanished without closing its connections.
+        """
+        now = asyncio.get_running_loop().time()
+        process, since = self._refused_since.get(claim.from_node, (0, now))
+        if process != claim.process:
+            self._refused_since[claim.from_node] = process, since = claim.process, now
+        return now - since > 1.5 * self.node.limits.silence_s
 
     def served(self, peer: int) -> int:
         claims = (connection.claim for connection in self._admitted)

@@ -10,7 +10,7 @@ from typing import Any, cast
 from lockd.raft.errors import LinkError
 
 from .frames import Framed, Outlets, framed
-from .handshake import RAFT, RAFT_NEXT, Dialling
+from .handshake import RAFT, RAFT_NEXT, Dialling, DuplicateError
 from .node import Address, Limits, Node, describe, report_failure, tune
 from .secured import Secured, demand_certified, trust
 from .tls import DistrustError, Security
@@ -76,8 +76,8 @@ class Dialled(Framed):
 
     def __init__(self, node: Node, peer: int, purpose: str = RAFT) -> None:
         super().__init__(node.limits, self._challenged)
-        self._peer = peer
-        self._handshake = Dialling(me=node.me, peer=peer, secret=node.secret, purpose=purpose)
+        self._node, self._peer = node, peer
+        self._handshake = Dialling(me=node.me, peer=peer, secret=node.secret, purpose=purpose, process=node.process)
         self._loop = asyncio.get_running_loop()
         self._why = ""
         self._deadline: asyncio.TimerHandle | None = None
@@ -89,6 +89,11 @@ class Dialled(Framed):
         """Done when another connection is to take over."""
         self.distrusts = False
         """Whether it ended because the peer's certificate is not believed."""
+
+    @property
+    def peer_process(self) -> int:
+        """The process that accepted this connection, or 0 if it did not say."""
+        return self._handshake.peer_process
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -129,6 +134,8 @@ class Dialled(Framed):
 
     def _refuse(self, error: LinkError) -> None:
         self.distrusts = isinstance(error, DistrustError)
+        if isinstance(error, DuplicateError):
+            self._node.events.duplicate(self._node.me, "this one, and another that its peers are connected to")
         self.fail(str(error))
 
     def _challenged(self, frame: bytes) -> None:

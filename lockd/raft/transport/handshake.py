@@ -34,9 +34,13 @@ class RefusedError(LinkError):
         self.node = node
 
 
+class DuplicateError(LinkError):
+    """A peer refuses this process, because another one is running with the same node ID."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Claim:
-    """All that both proofs of one handshake cover."""
+    """What a dialler says about itself. Both proofs of a handshake cover all of it except `process`."""
 
     from_node: int
     to_node: int
@@ -44,6 +48,8 @@ class Claim:
     acceptor_nonce: bytes
     dialler_nonce: bytes
     protocol: int = PROTOCOL
+    process: int = 0
+    """A random number that tells the dialler from other processes with its node ID. Earlier releases send 0."""
 
     def proof(self, secret: bytes, tag: bytes) -> bytes:
         fields = (
@@ -62,8 +68,10 @@ class Claim:
 class Dialling:
     """The dialler's half of one handshake. Both methods raise LinkError at what they cannot accept."""
 
-    def __init__(self, *, me: int, peer: int, secret: bytes, purpose: str) -> None:
-        self._me = me
+    def __init__(self, *, me: int, peer: int, secret: bytes, purpose: str, process: int = 0) -> None:
+        self._me, self._process = me, process
+        self.peer_process = 0
+        """The process that answered, once verify() has passed."""
         self._peer = peer
         self._secret = secret
         self._purpose = purpose
@@ -89,23 +97,25 @@ class Dialling:
             purpose=claim.purpose,
             nonce=claim.dialler_nonce,
             proof=claim.proof(self._secret, _DIALLER_TAG),
+            process=self._process,
         ).SerializeToString()
 
     def verify(self, welcome_frame: bytes) -> None:
         welcome = parse(peers_pb2.Welcome, welcome_frame)
         if welcome.refused:
-            raise LinkError(f"peer refuses: {welcome.refused}")
+            raise (DuplicateError if welcome.duplicate else LinkError)(f"peer refuses: {welcome.refused}")
         if self._claim is None or not hmac.compare_digest(
             welcome.proof, self._claim.proof(self._secret, _ACCEPTOR_TAG)
         ):
             raise LinkError("peer does not know the secret")
+        self.peer_process = welcome.process
 
 
 class Accepting:
     """The dialled node's half of one handshake."""
 
-    def __init__(self, *, me: int, members: frozenset[int], secret: bytes) -> None:
-        self._me = me
+    def __init__(self, *, me: int, members: frozenset[int], secret: bytes, process: int = 0) -> None:
+        self._me, self._process = me, process
         self._members = members
         self._secret = secret
         self._nonce = secrets.token_bytes(_NONCE_BYTES)
@@ -114,21 +124,26 @@ class Accepting:
         return peers_pb2.Challenge(nonce=self._nonce, protocol=PROTOCOL).SerializeToString()
 
     def judge(self, hello_frame: bytes) -> Claim:
-        """Raises RefusedError, or LinkError where there is nobody to talk to."""
+        """Check a Hello and return its claim. Raises RefusedError, or LinkError if the frame is no Hello.
+
+        A claim may name this node itself as the dialler. It then comes from another process with this node's ID.
+        """
         hello = parse(peers_pb2.Hello, hello_frame)
         node = hello.from_node if hello.from_node in self._members else None
         if hello.protocol != PROTOCOL:
             raise RefusedError(f"protocol {hello.protocol}, this node speaks {PROTOCOL}", node)
-        if node is None or node == self._me:
+        is_twin = node == self._me and hello.process not in (0, self._process)
+        if node is None or (node == self._me and not is_twin):
             raise RefusedError("not a member", None)
-        if hello.to_node != self._me:
+        if hello.to_node != self._me and not is_twin:
             raise RefusedError("this is another node", node)
         if hello.purpose not in (RAFT, RAFT_NEXT, SNAPSHOT):
             raise RefusedError("unknown purpose", node)
         claim = Claim(
             from_node=node,
-            to_node=self._me,
+            to_node=hello.to_node,
             purpose=hello.purpose,
+            process=hello.process,
             acceptor_nonce=self._nonce,
             dialler_nonce=hello.nonce,
         )
@@ -138,4 +153,5 @@ class Accepting:
         return claim
 
     def welcome(self, claim: Claim) -> bytes:
-        return peers_pb2.Welcome(proof=claim.proof(self._secret, _ACCEPTOR_TAG)).SerializeToString()
+        proof = claim.proof(self._secret, _ACCEPTOR_TAG)
+        return peers_pb2.Welcome(proof=proof, process=self._process).SerializeToString()

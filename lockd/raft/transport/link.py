@@ -70,6 +70,7 @@ class TcpLink:
             security=self._security,
             events=events,
             complaints=Complaints(log),
+            process_of=lambda peer: self._outlets[peer].peer_process if self.connected(peer) else 0,
         )
         self._door = Door(node)
         self._server = await self._listen(self._door)

@@ -3,8 +3,9 @@
 import asyncio
 import contextlib
 import random
+import secrets
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 import structlog
@@ -63,6 +64,10 @@ class Node:
     security: Security | None
     events: LinkEvents
     complaints: Complaints
+    process_of: Callable[[int], int]
+    """Returns the process that this node is connected to at a peer's address, or 0."""
+    process: int = field(default_factory=lambda: 1 + secrets.randbits(63))
+    """A random number that tells this process from others with the same node ID."""
     resolver: Resolver = field(default_factory=Resolver)
 
 

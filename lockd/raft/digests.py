@@ -1,0 +1,155 @@
+"""Finds replicas whose state has diverged, by comparing digests of the state at the same log index.
+
+From time to time the leader marks an entry as a checkpoint. A node that applies it takes a view of its store, adds the
+changes that are not stored yet, and hashes the result in small slices in the worker thread. It keeps serving meanwhile.
+The digest goes to all peers with the next status message.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+from hashlib import blake2b
+from itertools import islice
+from typing import NamedTuple, cast
+
+from lockd.machine.state import State
+from lockd.machine.tables import TABLES
+
+from . import codec
+from .background import Tasks
+from .journal import OpenBatch
+from .members import Members
+from .ports import Offload, Store, View
+from .problems import Kind, Problem, name_nodes
+
+SLICE_RECORDS, SLICE_PAUSE_S = 500, 0.005
+"""The worker hashes this many records at a time, and then leaves the interpreter to the event loop for a while."""
+
+RECORDS_PER_GAP_S = 20_000
+"""A large state is compared less often: checkpoints are at least one second apart for each so many records."""
+
+ROUTINE_GAPS = 6
+"""If all followers have answered the last checkpoint, the next one comes after this many of the shortest gaps."""
+
+DIGESTS_KEPT = 4
+"""A node keeps its last digests, so that it can compare them with those of a slower peer."""
+
+_DIGEST_BYTES = 16
+
+
+class Digest(NamedTuple):
+    """The hash of a node's state after one log entry."""
+
+    log_index: int = 0
+    value: bytes = b""
+
+
+class Digests:
+    """Computes this node's digests, and compares them with those of its peers."""
+
+    def __init__(
+        self, members: Members, store: Store, batch: OpenBatch, offload: Offload, tasks: Tasks, gap_s: float, now: float
+    ) -> None:
+        self._members, self._store, self._batch = members, store, batch
+        self._offload, self._tasks, self._gap_s = offload, tasks, gap_s
+        self._own: dict[int, bytes] = {}
+        self._of_peers: dict[int, Digest] = {}
+        self._checkpoint, self._checkpoint_at = 0, now
+        self._is_hashing = False
+        self.latest = Digest()
+        """This node's newest digest."""
+        self.mismatches: dict[int, Digest] = {}
+        """The peers whose digest differed from this node's at the last comparison, each with that digest."""
+        self.is_outvoted = False
+        """Whether a majority of the voters agrees on a state that this node does not have."""
+
+    def is_due(self, state: State, followers: Iterable[int], now: float) -> bool:
+        """Return whether the leader should mark its next entry as a checkpoint, given its connected followers."""
+        answered = [self._of_peers.get(peer, Digest()).log_index for peer in followers]
+        if not answered or self._is_hashing or now - self._checkpoint_at < self._gap_s:
+            return False
+        records = sum(len(getattr(state, table)) for table in TABLES[1:])
+        gaps = (now - self._checkpoint_at) / max(self._gap_s, records / RECORDS_PER_GAP_S)
+        if not self._checkpoint or any(index != self._checkpoint for index in answered):
+            return gaps >= 1
+        return gaps >= ROUTINE_GAPS and self._members.journal.applied > self._checkpoint
+
+    def start(self, index: int, state: State, now: float) -> None:
+        """Begin to hash the state. Call this right after the checkpoint at `index` was applied."""
+        self._checkpoint, self._checkpoint_at = index, now
+        if self._is_hashing:
+            return
+        unstored = {key: value for key, value in self._batch.records.items() if key.startswith(codec.STATE)}
+        unstored.update(map(codec.encode_change, state.pending_changes()))
+        unstored.update(dict.fromkeys(codec.newer_rules(state.scalars.version)))  # markers are not part of the state
+        self._is_hashing = True
+        self._tasks.start(self._hash(index, self._store.view(), unstored))
+
+    async def _hash(self, index: int, view: View, unstored: Mapping[bytes, bytes | None]) -> None:
+        records, total = _overlaid(view, unstored), 0
+        try:
+            while part := cast(int, await self._offload(partial(_sum_of_hashes, islice(records, SLICE_RECORDS)))):
+                total += part
+                await asyncio.sleep(SLICE_PAUSE_S)
+        finally:
+            self._is_hashing = False
+            view.close()
+        self.latest = Digest(index, (total % 256**_DIGEST_BYTES).to_bytes(_DIGEST_BYTES, "big"))
+        self._own[index] = self.latest.value
+        if len(self._own) > DIGESTS_KEPT:
+            del self._own[min(self._own)]
+        self._compare()
+
+    def note(self, peer: int, digest: Digest) -> None:
+        """Compare a peer's newest digest with this node's, now or when this node has computed its own."""
+        if digest != self._of_peers.get(peer):
+            self._of_peers[peer] = digest
+            self._compare()
+
+    def _compare(self) -> None:
+        voters, matching = self._members.roster.voters, {self._members.me}
+        for peer, digest in self._of_peers.items():
+            own = self._own.get(digest.log_index)
+            if own == digest.value:
+                self.mismatches.pop(peer, None)
+                matching.add(peer)
+            elif own is not None:
+                self.mismatches[peer] = digest
+        others = Counter(digest for peer, digest in self.mismatches.items() if peer in voters)
+        if 2 * max(others.values(), default=0) > len(voters):
+            self.is_outvoted = True
+        elif 2 * len(matching & voters.keys()) > len(voters):
+            self.is_outvoted = False
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem for this node if the majority disagrees with it, and else one for each peer that does."""
+        me, mismatches = self._members.me, sorted(self.mismatches.keys() & self._members.followers)
+        if self.is_outvoted:
+            yield Problem(
+                Kind.DIVERGED,
+                me,
+                f"The state of node {me} has diverged from that of the majority ({name_nodes(mismatches)}). It serves "
+                "no clients. Stop it, move its data directory aside, and start it again: it copies the state from the "
+                "others.",
+            )
+            return
+        for peer in mismatches:
+            yield Problem(
+                Kind.DIVERGED,
+                peer,
+                f"The state of node {peer} has diverged from that of node {me}, although both applied the same log. "
+                "`lockd doctor` shows which nodes agree.",
+            )
+
+
+def _overlaid(view: View, unstored: Mapping[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the records of the state as they would be stored after the next write, in no particular order."""
+    yield from (record for record in view.scan(codec.STATE) if record[0] not in unstored)
+    yield from ((key, value) for key, value in unstored.items() if value is not None)
+
+
+def _sum_of_hashes(records: Iterable[tuple[bytes, bytes]]) -> int:
+    """Return the sum of the records' hashes, which does not depend on their order. It is 0 if there are none."""
+    hashes = (blake2b(b"%d %b%b" % (len(key), key, value), digest_size=_DIGEST_BYTES) for key, value in records)
+    return sum(int.from_bytes(each.digest(), "big") for each in hashes)

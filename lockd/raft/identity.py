@@ -1,0 +1,165 @@
+"""The cluster ID, and the rules that keep nodes of different clusters apart.
+
+A leader draws the ID when machine version 5 takes effect, and commits it in a BeginEpoch entry. From then on it is part
+of the replicated state, and so of every store, snapshot and backup. Each envelope carries its sender's ID.
+
+An ID is *settled* on a node that knows that this entry is committed. Until then the node claims the ID in its log,
+if there is one, although another leader may still replace the entry. A peer is *foreign* in these cases:
+
+- Both IDs are settled, and they differ.
+- One ID is settled, and the other node has committed past the index that set it without getting it. This finds data
+  directories that another cluster wrote before it had an ID.
+- This node has no settled ID, and its peers have several. It trusts only the ID that most of them have.
+
+A peer that does not claim this node's settled ID, and is not foreign, is new or lags behind. It may follow and vote,
+but it cannot lead: every legitimate leader has all committed entries, and so it has the one with the ID.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from lockd.machine.commands import BeginEpoch
+
+from . import codec
+from .engine import REGULAR
+from .envelopes import Ask, Envelope, Gone, Manifest, PeerStatus
+from .errors import CodecError
+from .members import Members
+from .problems import Kind, Problem, name_nodes
+
+_BEGIN_BYTES_MAX = 64
+"""No BeginEpoch entry is longer, so longer entries need not be decoded in the search for an ID."""
+
+_FOLLOWER_MESSAGES = ("next_node_idx", "response_vote", "pre_vote_grant")
+
+
+def format_id(cluster_id: int) -> str:
+    """Return a cluster ID as people and clients see it: 16 hex digits, or an empty string for none."""
+    return f"{cluster_id:016x}" if cluster_id else ""
+
+
+class Claim(NamedTuple):
+    """What a node says about its cluster."""
+
+    cluster_id: int
+    since: int
+    """The log index that set the ID, or 0 if the ID is not settled on that node."""
+    commit: int = 0
+    """The node's commit index, as far as it is known. It matters only while the ID is not settled."""
+
+
+class Identity:
+    """Tracks which cluster this node and each of its peers belong to."""
+
+    def __init__(self, members: Members) -> None:
+        self._members, self._journal = members, members.journal
+        self._claims: dict[int, Claim] = {}
+        self._judged_with = Claim(0, 0)
+        self.foreign = frozenset[int]()
+        """The peers that belong to another cluster."""
+
+    @property
+    def own(self) -> Claim:
+        """This node's claim."""
+        scalars = self._members.scalars
+        if scalars.cluster_id:
+            return Claim(scalars.cluster_id, scalars.cluster_since)
+        journal = self._journal
+        for index in range(journal.applied + 1, journal.last + 1):
+            data = journal.entry(index)[0]
+            if len(data) <= _BEGIN_BYTES_MAX and data[:1] == REGULAR:
+                try:
+                    entry = codec.decode_entry(data[1:])
+                except CodecError:
+                    continue  # the replica reports it, if it is ever committed
+                if isinstance(entry, BeginEpoch) and entry.cluster_id:
+                    is_settled = index <= journal.commit
+                    return Claim(entry.cluster_id, index) if is_settled else Claim(entry.cluster_id, 0, journal.commit)
+        return Claim(0, 0, journal.commit)
+
+    def admit(self, peer: int, envelope: Envelope) -> Envelope | None:
+        """Note the peer's claim, and return as much of its envelope as may be handled, or None."""
+        origin, content, own = envelope.origin, envelope.content, self.own
+        before = self._claims.get(peer)
+        claim = Claim(origin.cluster_id, origin.cluster_since, content.commit if type(content) is PeerStatus else 0)
+        if claim.since:
+            claim = Claim(claim.cluster_id, claim.since)
+        elif before and type(content) is not PeerStatus and peer in self.foreign and origin.life:
+            claim = claim._replace(commit=before.commit)  # only the next status can show that it has another store
+        if claim != before or own != self._judged_with:
+            self._claims[peer], self._judged_with = claim, own
+            self.foreign = frozenset(node for node, each in self._claims.items() if self._is_foreign(own, each))
+        if peer in self.foreign:
+            return None
+        if own.since and claim.cluster_id != own.cluster_id:
+            return _as_follower(envelope)
+        return envelope
+
+    def _is_foreign(self, own: Claim, claim: Claim) -> bool:
+        if claim.cluster_id == own.cluster_id:
+            return False
+        if own.since:
+            return bool(claim.since) or claim.commit >= own.since
+        if not claim.since:
+            return False
+        is_sole_voter = self._journal.joined and not self._members.others and not self._members.roster.is_listed
+        if own.commit >= claim.since or is_sole_voter:
+            return True
+        counts = Counter(each.cluster_id for each in self._claims.values() if each.since)
+        counts[own.cluster_id] += bool(own.cluster_id)
+        return counts.pop(claim.cluster_id) <= max(counts.values())
+
+    def confirmed(self, peers: set[int]) -> set[int]:
+        """Return those of the peers that are known to be of this cluster, or all if nobody has an ID."""
+        own = self.own.cluster_id
+        return {peer for peer in peers - self.foreign if self._claims.get(peer, Claim(0, 0)).cluster_id == own}
+
+    @property
+    def outnumbered_by(self) -> int:
+        """The ID of another cluster to which most nodes in cluster.yml belong, or 0 if there is none."""
+        file = self._members.file
+        counts = Counter(self._claims[peer].cluster_id for peer in self.foreign & file if self._claims[peer].since)
+        return next((cluster_id for cluster_id, count in counts.items() if 2 * count > len(file)), 0)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield a problem for this node if it is the one that does not belong, and else one for each foreign peer."""
+        if not self.foreign:
+            return
+        me, own, foreign = self._members.me, self.own, sorted(self.foreign & self._members.file)
+        if other := self.outnumbered_by:
+            nodes = name_nodes(peer for peer in foreign if self._claims[peer].cluster_id == other)
+            yield Problem(
+                Kind.FOREIGN_NODE,
+                me,
+                f"Node {me} does not belong here: its data directory is from {_describe(own)}, but {nodes} are "
+                f"cluster {format_id(other)}. It serves no clients. Restart it with the right data directory, or with "
+                "an empty one to let it rejoin.",
+            )
+            return
+        for peer in foreign:
+            theirs = _describe(self._claims[peer])
+            if self._journal.last > 1:
+                message = f"Node {peer} is from {theirs}, but node {me} is from {_describe(own)}."
+            else:
+                message = f"Node {peer} is from {theirs}, and other nodes are not, so node {me} cannot join it."
+            advice = "They ignore each other. Check which data directory each node was started with."
+            yield Problem(Kind.FOREIGN_NODE, peer, f"{message} {advice}")
+
+
+def _describe(claim: Claim) -> str:
+    return f"cluster {format_id(claim.cluster_id)}" if claim.since else "a cluster that had no ID yet"
+
+
+def _as_follower(envelope: Envelope) -> Envelope | None:
+    """Remove what only a node with the cluster's ID may say: that it leads, campaigns, or knows what is committed."""
+    match envelope.content:
+        case dict() as message if message["type"] not in _FOLLOWER_MESSAGES:
+            return None
+        case Manifest() | Gone():
+            return None
+        case Ask(applies, reaches):
+            return replace(envelope, content=Ask(applies, reaches))
+    return envelope

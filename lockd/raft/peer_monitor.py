@@ -1,0 +1,170 @@
+"""Screens every message from a peer for operators' mistakes, and keeps the list of what is wrong.
+
+The checks themselves are in identity.py (a node of another cluster), rollback.py (a store that went back in time) and
+digests.py (diverged state). This module sends the status messages that they need, and acts on what they find.
+"""
+
+import structlog
+
+from lockd.machine.versions import IDENTITY
+
+from .digests import Digest, Digests
+from .envelopes import Envelope, Origin, PeerStatus
+from .errors import RolledBack
+from .gate import Gate
+from .identity import Identity
+from .members import Members
+from .problems import Kind, Problem
+from .rollback import RollbackDetector
+from .settings import Timing
+
+log = structlog.get_logger(__name__)
+
+STATUS_EVERY_S = 1.0
+
+LOG_AGAIN_S = 60.0
+"""A problem that lasts is logged again after this time."""
+
+DUPLICATE_FOR_S = 5.0
+"""A second process with a node's ID counts as gone if it has not tried to connect for this long."""
+
+
+class PeerMonitor:
+    """Decides which peers this node listens to, and whether the node itself may vote and serve."""
+
+    def __init__(
+        self,
+        members: Members,
+        gate: Gate,
+        digests: Digests,
+        life: int,
+        timing: Timing,
+    ) -> None:
+        """`life` is a random number that identifies this process."""
+        self._members, self._journal, self._timing = members, members.journal, timing
+        self._life = life if gate.knows >= IDENTITY else 0
+        self.identity, self.digests, self._rollbacks = Identity(members), digests, RollbackDetector()
+        self.statuses: dict[int, PeerStatus] = {}
+        """The last status of each peer that has heard this process."""
+        self.ignored = set[int]()
+        """The peers that are foreign or rolled back. This node exchanges only status messages with them."""
+        self.problems: list[Problem] = []
+        self.is_quarantined = False
+        """Whether this node is the one that is wrong, so that it must not answer clients."""
+        self._started_at: float | None = None
+        self._status_at: dict[int, float] = {}
+        self._duplicates: dict[int, tuple[float, str]] = {}
+        self._logged_at: dict[Problem, float] = {}
+
+    def origin(self) -> Origin:
+        """Return what this node's envelopes say about it."""
+        own, journal = self.identity.own, self._journal
+        return Origin(own.cluster_id, own.since, self._life, journal.writes, journal.writes_at_start)
+
+    def admit(self, peer: int, envelope: Envelope) -> Envelope | None:
+        """Return as much of the envelope as Raft may handle, or None. Raises RolledBack."""
+        if not self._life:
+            return envelope
+        rollbacks, content = self._rollbacks, envelope.content
+        if envelope.origin.life != rollbacks.life_of(peer):
+            self.link_up(peer)
+        admitted = self.identity.admit(peer, envelope)
+        is_foreign = peer in self.identity.foreign
+        if is_foreign:
+            rollbacks.note_foreign(peer, envelope.origin.life)
+        else:
+            has_our_id = envelope.origin.cluster_id == self.identity.own.cluster_id
+            rollbacks.note(peer, envelope.disk or peer, envelope.origin, has_our_id=has_our_id)
+        if self.ignored or self.identity.foreign or rollbacks.rolled_back:
+            self._update_ignored()
+        if type(content) is PeerStatus:
+            self._note_status(peer, content)
+            return None
+        return None if peer in self.ignored else admitted
+
+    def _update_ignored(self) -> None:
+        ignored = self.identity.foreign | self._rollbacks.rolled_back
+        for peer in ignored - self.ignored:
+            self._members.engine.forget(peer)
+            self.link_up(peer)
+        self.ignored.clear()  # the outbox shares this set
+        self.ignored |= ignored
+
+    def _note_status(self, peer: int, status: PeerStatus) -> None:
+        if status.heard_life == self._life:
+            self.statuses[peer] = status
+            if status.is_rolled_back and peer not in self.identity.foreign:
+                raise RolledBack(
+                    f"the data directory of node {self._members.me} has gone back in time: node {peer} has seen later "
+                    "writes of it. It may come from a snapshot or a copy of the disk"
+                )
+        if peer not in self.ignored:
+            self.digests.note(peer, Digest(status.digest_index, status.digest))
+            self._members.note_voters({node: each.voters for node, each in self.statuses.items()})
+
+    def link_up(self, peer: int) -> None:
+        """Send this peer a status at the next step."""
+        self._status_at.pop(peer, None)
+
+    def note_duplicate(self, node: int, detail: str, now: float) -> None:
+        """Record that two processes claim this node ID, which may be this node's own."""
+        self._duplicates[node] = now, detail
+
+    def step(self, now: float, connected: set[int]) -> list[tuple[int, PeerStatus]]:
+        """Act on what the checks have found, and return the status messages that are due. Call this once a tick."""
+        due: list[tuple[int, PeerStatus]] = []
+        if not self._life:
+            return due
+        has_id = bool(self._members.scalars.cluster_id)
+        for peer in sorted(connected):
+            is_understood = has_id or self._rollbacks.life_of(peer)  # an earlier release would log each one as an error
+            if is_understood and now - self._status_at.get(peer, float("-inf")) >= STATUS_EVERY_S:
+                self._status_at[peer] = now
+                due.append((peer, self._status_for(peer)))
+        self._members.engine.abstains = self._is_unchecked(now)
+        self.is_quarantined = self.digests.is_outvoted or bool(self.identity.foreign and self.identity.outnumbered_by)
+        if self.digests.is_outvoted:
+            self._members.hands_over_until = now + STATUS_EVERY_S
+        self._report(now)
+        return due
+
+    def _status_for(self, peer: int) -> PeerStatus:
+        journal, digest = self._journal, Digest() if peer in self.ignored else self.digests.latest
+        return PeerStatus(
+            commit=journal.commit,
+            heard_life=self._rollbacks.life_of(peer),
+            is_rolled_back=peer in self._rollbacks.rolled_back,
+            is_restoring=journal.restored is not None and not journal.joined,
+            digest_index=digest.log_index,
+            digest=digest.value,
+            voters=frozenset(self._members.roster.voters),
+        )
+
+    def _is_unchecked(self, now: float) -> bool:
+        """Return whether this node has just started, and a running peer may still tell it that its store is wrong.
+
+        Until then it takes part in no election. It waits no longer than one election timeout, since peers may be down.
+        """
+        members = self._members
+        if self._started_at is None:
+            is_checkable = self._journal.joined and (self.identity.own.cluster_id or not members.others)
+            self._started_at = now if is_checkable else float("-inf")
+        if now - self._started_at >= self._timing.election_max:
+            return False
+        return bool(members.file - {members.me} - self.statuses.keys())
+
+    def _report(self, now: float) -> None:
+        problems = [*self.identity.problems(), *self.digests.problems()]
+        for peer in sorted(self._rollbacks.rolled_back):
+            message = f"The data directory of node {peer} has gone back in time. It is ignored until it rejoins empty."
+            problems.append(Problem(Kind.ROLLED_BACK, peer, message))
+        for node, (seen_at, detail) in sorted(self._duplicates.items()):
+            if now - seen_at < DUPLICATE_FOR_S:
+                message = f"Two processes claim to be node {node}: {detail}. Stop one, or give it its own node ID."
+                problems.append(Problem(Kind.DUPLICATE_NODE, node, message))
+        self.problems = problems
+        self._logged_at = {problem: at for problem, at in self._logged_at.items() if now - at < LOG_AGAIN_S}
+        for problem in problems:
+            if problem not in self._logged_at:
+                self._logged_at[problem] = now
+                log.error(problem.message, problem=problem.kind.value, node=problem.node)

@@ -1,0 +1,81 @@
+"""Pre-vote (Ongaro, Consensus: Bridging Theory and Practice, section 9.6).
+
+Before a node raises its term and campaigns, it asks the voters whether they would elect it. They say no while they hear
+a leader. So a node that is cut off, or that can send but not receive, cannot depose a healthy leader.
+
+A pre-vote promises nothing and is never stored. Safety rests on the real election alone.
+"""
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from .guard import Message
+from .journal import Journal
+from .settings import Timing
+
+
+class _Request(NamedTuple):
+    round: int
+    log_end: tuple[int, int]
+    """The term and the index of the candidate's last entry."""
+    received_at: float
+
+
+class PreVote:
+    """Holds this node's own pre-vote, and the requests of its peers."""
+
+    def __init__(self, me: int, journal: Journal, timing: Timing) -> None:
+        self._me, self._journal, self._timing = me, journal, timing
+        self._round = 0
+        self._grants = set[int]()
+        self._requests: dict[int, _Request] = {}
+        self._leader_heard_at = float("-inf")
+        self.is_running = False
+        """Whether this node is waiting for answers."""
+
+    @property
+    def _log_end(self) -> tuple[int, int]:
+        return self._journal.term_of(self._journal.last), self._journal.last
+
+    def start(self) -> Message:
+        """Begin a new round, and return the request that goes to every other voter."""
+        self._round += 1
+        self._grants.clear()
+        self.is_running = True
+        term, index = self._log_end
+        return {"type": "pre_vote", "round": self._round, "last_log_index": index, "last_log_term": term}
+
+    def note_grant(self, peer: int, message: Message) -> None:
+        if message["round"] == self._round:
+            self._grants.add(peer)
+
+    def is_won(self, others: Collection[int]) -> bool:
+        """Return whether this node and the voters that granted its request are a quorum."""
+        return self.is_running and 2 * (1 + len(self._grants.intersection(others))) > len(others) + 1
+
+    def note_leader(self, now: float) -> None:
+        """Record that a leader is alive, which ends this node's own round."""
+        self._leader_heard_at, self.is_running = now, False
+
+    def forget_leader(self) -> None:
+        """Record that the leader's process is dead, so that no election timeout has to pass first."""
+        self._leader_heard_at = float("-inf")
+
+    def note_request(self, peer: int, message: Message, now: float) -> None:
+        self._requests[peer] = _Request(message["round"], (message["last_log_term"], message["last_log_index"]), now)
+
+    def grants(self, now: float) -> Iterator[tuple[int, Message]]:
+        """Yield each peer whose request can be granted now, with the answer.
+
+        A request waits for one heartbeat interval before it is dropped: the peer may only have been a moment quicker to
+        learn that the leader is dead. If two nodes ask at once, the one with the shorter log or the higher ID gives up
+        its own round, so that they do not split the real vote.
+        """
+        if not self._requests or now - self._leader_heard_at < self._timing.election_min:
+            return
+        requests, self._requests = self._requests, {}
+        for peer, request in sorted(requests.items()):
+            if now - request.received_at <= self._timing.heartbeat and request.log_end >= self._log_end:
+                if request.log_end > self._log_end or peer < self._me:
+                    self.is_running = False
+                yield peer, {"type": "pre_vote_grant", "round": request.round}

@@ -1,0 +1,28 @@
+"""Mistakes that a node notices in itself or in a peer, and that an operator has to correct."""
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import NamedTuple
+
+
+class Kind(StrEnum):
+    """The kinds of problems, as Status and the metrics name them."""
+
+    FOREIGN_NODE = "foreign_node"
+    DUPLICATE_NODE = "duplicate_node"
+    ROLLED_BACK = "rolled_back"
+    DIVERGED = "diverged"
+
+
+class Problem(NamedTuple):
+    """One thing that is wrong with one node. The message says what it is and what to do."""
+
+    kind: Kind
+    node: int
+    message: str
+
+
+def name_nodes(nodes: Iterable[int]) -> str:
+    """Return "node 1" or "nodes 1, 2", for a message."""
+    ids = sorted(nodes)
+    return f"node{'s' if len(ids) > 1 else ''} {', '.join(map(str, ids))}"

@@ -1,0 +1,75 @@
+"""Real nodes that are started on the wrong data directory, or with the wrong cluster.yml."""
+
+import asyncio
+import json
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from lockd.machine import commands as c
+from lockd.machine.tables import Change, Entry
+from lockd.persistence.opening import open_store
+from lockd.raft import codec
+from tests.eventually import eventually
+from tests.integration.checks import held_through
+from tests.integration.cluster import Cluster, running
+from tests.promises.data import wire_to
+
+WITHIN_S = 60.0
+EXIT_CONFIG = 78
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with running(tmp_path_factory.mktemp("mistakes")) as cluster:
+        yield cluster
+
+
+def problems(cluster: Cluster, id: int) -> list[tuple[str, int]]:
+    with wire_to(cluster, id) as wire:
+        return [(problem.kind, problem.node_id) for problem in wire.ask("Status").problems]
+
+
+def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
+    assert cluster.stop(3) == [0]
+    store = open_store(cluster.nodes[3].data / "store", node_id=3)
+    asyncio.run(store.write(dict([codec.encode_change(Change("registry", 7, Entry(7, c.Kind.CLIENT, "stray")))])))
+    store.close()
+    cluster.start(3)
+    eventually(lambda: cluster.nodes[3].said("The state of node 3 has diverged from that of the majority"), WITHIN_S)
+    eventually(lambda: all(problems(cluster, id) == [("diverged", 3)] for id in cluster.nodes), WITHIN_S)
+    cluster.stop(3)
+    cluster.empty_data_directory(3)
+    cluster.start(3)
+    cluster.wait_until_whole()
+
+
+def test_a_node_on_an_old_copy_of_its_directory_sets_it_aside_and_rejoins(cluster: Cluster):
+    data, copy = cluster.nodes[2].data, cluster.folder / "snapshot"
+    cluster.stop(2)
+    shutil.copytree(data, copy)
+    cluster.start(2)
+    cluster.wait_until_whole()
+    with cluster.client(2) as client:
+        token = client.try_lock("after the snapshot", ttl=600).token
+    cluster.stop(2)
+    cluster.empty_data_directory(2)
+    copy.rename(data)
+    cluster.start(2)
+    cluster.wait_for_log(2, "rejoined with an empty store")
+    (line,) = cluster.nodes[2].said("the data directory of node 2 has gone back in time")
+    assert [str(path) for path in data.glob("store.rolled-back-*")] == [line["moved_to"]]
+    cluster.wait_until_whole()
+    assert held_through(cluster, 2) == {"after the snapshot": token}
+
+
+def test_a_file_that_names_the_node_alone_is_refused(cluster: Cluster):
+    node, alone = cluster.nodes[1], cluster.folder / "alone.yml"
+    alone.write_text(json.dumps({"nodes": [{"id": 1, "host": node.host, "port": node.port}]}))
+    cluster.stop(1)
+    ended = cluster.run_to_its_end(1, "--cluster", str(alone))
+    assert ended.returncode == EXIT_CONFIG
+    assert "lockd member remove" in ended.stderr
+    cluster.start(1)
+    cluster.wait_until_whole()
