@@ -27,6 +27,7 @@ from lockd.raft.replica import Replica
 from lockd.raft.snapshot import Body
 
 from .disk import CarelessDisk
+from .mutants_of_mistakes import MISTAKES
 from .mutants_of_rules import RULES
 
 Mutant = Callable[[], AbstractContextManager[None]]
@@ -303,6 +304,7 @@ MUTANTS: Mutants = {
     "stale": (a_stale_entry_moves_the_clock, 3),
     "propose": (the_base_is_taken_at_propose, 3),
     **RULES,
+    **MISTAKES,
 }
 
 HARMLESS: Mutants = {"late": (_a_beginning_waits_to_be_appended, 3)}

@@ -80,7 +80,7 @@ class Network:
                 self._world.later(self._rng.uniform(0.001, 0.2), self._disconnect, peer, node)
 
     def _connect(self, node: "SimNode", peer: "SimNode") -> None:
-        if node.process.alive and peer.process.alive:
+        if node.process.alive and peer.process.alive and node.knows(peer) and peer.knows(node):
             node.link.connections[peer.id] = self.next_connection()
             node.process.call(node.replica.link_up, peer.id)
 
@@ -97,6 +97,8 @@ class Network:
             self._world.later(self._rng.uniform(0.1, 2.0), self._connect, source, target)
 
     def arrive(self, source: "SimNode", target: "SimNode", connection: int, data: bytes) -> None:
+        if not target.knows(source):
+            return
         stalled = self._stalled.get((source.id, target.id))
         if stalled and stalled.connection == connection:
             stalled.frames.append(data)

@@ -24,14 +24,15 @@ from lockd.raft import codec
 from lockd.raft.journal import NO_OP
 
 from .client import Operator, SimClient
+from .mistakes import Mistakes
 from .mutants import HARMLESS, MUTANTS, Mutants
+from .mutants_of_mistakes import MISTAKES
 from .network import Network
 from .node import SimNode
 from .quota_operator import QuotaOperator
 from .referee import Referee, Violation
-from .world import World
+from .world import Process, World
 
-TROUBLE_S = 25.0
 SETTLE_S = 16.0
 PATIENCE_S = 60.0
 WITH_QUOTAS = 5
@@ -85,14 +86,14 @@ TROUBLES = (
 class Simulation:
     """A cluster with its clients and its troubles, all from one seed."""
 
+    trouble_s = 25.0
+
     def __init__(self, seed: int, nodes: int = 3) -> None:
         self.seed, self.world = seed, World(seed)
         self.rng = self.world.rng
         self.weather = Weather.drawn(self.rng)
         self.network = Network(self.world)
-        self.network.loss, self.network.repeats = self.weather.loss, self.weather.repeats
-        self.network.lateness, self.network.late_s = self.weather.lateness, self.weather.late_s
-        self.network.late_kind = self.weather.late_kind
+        self._trouble_network()
         self.referee = Referee(self.world)
         members = frozenset(range(1, nodes + 1))
         self.nodes = [
@@ -108,6 +109,8 @@ class Simulation:
         self.calm = False
         self.quiet_until = 0.0
         """No other trouble begins before this time, because one of several steps is under way."""
+        self.is_truce = False
+        """While this is true, the later steps of earlier troubles are left out too."""
 
     def run(self) -> Counter[str]:
         """Runs the simulation. Returns how often each thing happened. Raises Violation, or what a node failed with."""
@@ -119,9 +122,9 @@ class Simulation:
         if self.seed % WITH_QUOTAS == 0:
             operators.append(QuotaOperator(self.world, self.network, self.referee))
         self.world.later(2.0, self._begin_trouble)
-        self.world.run(TROUBLE_S)
+        self.world.run(self.trouble_s)
         self._end_trouble()
-        self.world.run(TROUBLE_S + SETTLE_S / 2)
+        self.world.run(self.trouble_s + SETTLE_S / 2)
         for client in [*self.clients, *operators]:
             client.stopping = True
         self._await_clients([*self.clients, *operators])
@@ -133,15 +136,19 @@ class Simulation:
         client = SimClient(self.world, self.network, self.referee, f"client{len(self.clients) + 1}")
         self.clients.append(client)
 
-    def _begin_trouble(self) -> None:
+    def _trouble_network(self) -> None:
+        self.network.loss, self.network.repeats = self.weather.loss, self.weather.repeats
+        self.network.lateness, self.network.late_s = self.weather.lateness, self.weather.late_s
+        self.network.late_kind = self.weather.late_kind
+
+    def bring_weather(self) -> None:
+        """Let the network and the disks fail as often as this seed says."""
+        self._trouble_network()
         for node in self.nodes:
             node.disk.deadly = self.weather.deadly_writes
-        self._trouble()
-        if self.weather.unlucky_leaders:
-            self._watch_leaders(0)
 
-    def _end_trouble(self) -> None:
-        self.calm = True
+    def clear_weather(self) -> None:
+        """Repair the network and the disks, and start the nodes that are down."""
         self.network.cut.clear()
         self.network.loss = self.network.repeats = self.network.lateness = 0.0
         self.network.late_kind = ""
@@ -149,6 +156,16 @@ class Simulation:
             node.disk.slowness, node.disk.deadly = 1.0, 0.0
             if not node.process.alive:
                 node.boot()
+
+    def _begin_trouble(self) -> None:
+        self.bring_weather()
+        self._trouble()
+        if self.weather.unlucky_leaders:
+            self._watch_leaders(0)
+
+    def _end_trouble(self) -> None:
+        self.calm = True
+        self.clear_weather()
 
     def _await_clients(self, clients: list[SimClient]) -> None:
         """Waits until each client has released what it holds. What remains has no TTL, or no living client."""
@@ -196,7 +213,7 @@ class Simulation:
         return max(leaders, key=lambda node: node.replica.engine.term, default=None)
 
     def _crash_node(self, node: SimNode) -> None:
-        if node.process.alive:
+        if node.process.alive and not self.is_truce:
             node.kill()
             self.world.later(self.rng.choice((0.05, 1.0, 6.0)) * self.rng.random(), self._reboot, node)
 
@@ -217,11 +234,22 @@ class Simulation:
 
     def _restart(self, node: SimNode | None = None) -> None:
         """Restarts a node as an operator does: it hands over its leadership first."""
+        if self.is_truce:
+            return
         node = node or self.rng.choice(self.nodes)
         node.process.call(node.replica.hand_over)
-        self.world.later(self.rng.uniform(0.05, 0.5), self._crash_node, node)
+        self.world.later(self.rng.uniform(0.05, 0.5), self._end_restart, node, node.process)
+
+    def _end_restart(self, node: SimNode, handing_over: Process) -> None:
+        if not self.is_truce:
+            self._crash_node(node)
+        elif handing_over.alive:
+            node.kill()
+            node.boot()
 
     def _pause(self, node: SimNode | None = None) -> None:
+        if self.is_truce:
+            return
         node = node or self.rng.choice(self.nodes)
         node.process.pause(self.rng.choice((0.3, 1.5, 5.0)) * self.rng.random())
 
@@ -239,6 +267,8 @@ class Simulation:
 
     def _cut_off(self, one: str = "") -> None:
         """Cuts one process off from all others, in one direction or both."""
+        if self.is_truce:
+            return
         one = one or self.rng.choice(self._names())
         others = [name for name in self._names() if name != one]
         ways = self.rng.randint(1, 3)
@@ -297,7 +327,7 @@ class Simulation:
             self.world.later(0.002, self._replace_once_synced, witness, index, until)
 
     def _replace_disk(self, node: SimNode) -> None:
-        if all(other.has_joined for other in self.nodes):
+        if all(other.has_joined for other in self.nodes) and not self.is_truce:
             node.kill()
             node.disk.lose()
             node.boot()
@@ -326,7 +356,8 @@ class Simulation:
 
         def pause() -> None:
             replica.on_close = None
-            leader.process.pause(self.rng.uniform(0.7, 1.5))
+            if not self.is_truce:
+                leader.process.pause(self.rng.uniform(0.7, 1.5))
 
         replica.on_close = pause
 
@@ -396,6 +427,16 @@ def is_granting(node: SimNode) -> bool:
     return any(isinstance(command, Acquire) and command.call.node == node.id for command in commands)
 
 
+class SimulationWithMistakes(Simulation):
+    """Also has an operator who makes mistakes. It lasts longer, since other troubles pause for some of them."""
+
+    trouble_s = 35.0
+
+    def __init__(self, seed: int, nodes: int = 3) -> None:
+        super().__init__(seed, nodes)
+        Mistakes(self)
+
+
 @dataclass
 class Result:
     seed: int
@@ -404,10 +445,13 @@ class Result:
 
 
 def simulate(seed: int, nodes: int = 3, mutant: str = "") -> Result:
-    """Runs one seed. mutant: the fault whose defences are switched off."""
+    """Runs one seed. mutant: the fault whose defences are switched off.
+
+    Mistakes take time from the other troubles, so they are left out of the search for any other fault.
+    """
     off = {**MUTANTS, **HARMLESS}[mutant][0]() if mutant else contextlib.nullcontext()
     with off:
-        return played(Simulation, seed, nodes)
+        return played(Simulation if mutant and mutant not in MISTAKES else SimulationWithMistakes, seed, nodes)
 
 
 def played(kind: type[Simulation], seed: int, nodes: int) -> Result:

@@ -11,7 +11,7 @@ from . import members, mutants_of_members
 from .mutants import MUTANTS
 from .run import Simulate, many, silence, simulate
 
-SEEDS = range(1, 16)
+SEEDS = range(1, 21)
 SEEDS_OF_FIVE_NODES = range(1, 3)
 SEEDS_TO_MISS_IT = 100
 """Looked at until one of them notices that a defence is off."""
@@ -61,6 +61,8 @@ def test_no_seed_breaks_a_promise() -> None:
     # A simulation in which nothing happens finds nothing.
     happened = ("granted", "released", "expired", "epochs", "crash", "lose_disk", "restart", "stall", "depose_leader")
     assert min(totals[what] for what in happened) > 20
+    mistakes = ("foreign directory", "rolled back", "stale file", "one-way link", "diverged", "upgraded")
+    assert min(totals[what] for what in mistakes) > 0
 
 
 def test_nor_with_five_nodes() -> None:

@@ -1,0 +1,106 @@
+"""Switches off the defences against operators' mistakes, one at a time."""
+
+import contextlib
+from collections.abc import Iterator
+from unittest.mock import patch
+
+from lockd.raft.digests import Digests
+from lockd.raft.engine import Engine
+from lockd.raft.identity import Claim, Identity
+from lockd.raft.journal import Journal
+from lockd.raft.peer_monitor import PeerMonitor
+
+Off = Iterator[None]
+
+
+@contextlib.contextmanager
+def cluster_ids_are_not_compared() -> Off:
+    with patch.object(Identity, "admit", lambda _self, _peer, envelope: envelope):
+        yield
+
+
+@contextlib.contextmanager
+def a_node_without_an_id_is_trusted() -> Off:
+    """Only two IDs that differ keep nodes apart."""
+    is_foreign = Identity._is_foreign
+
+    def if_both_have_one(self: Identity, own: Claim, claim: Claim) -> bool:
+        return bool(own.since and claim.since) and is_foreign(self, own, claim)
+
+    with (
+        patch.object(Identity, "_is_foreign", if_both_have_one),
+        patch("lockd.raft.identity._as_follower", lambda envelope: envelope),
+    ):
+        yield
+
+
+@contextlib.contextmanager
+def an_outnumbered_node_serves() -> Off:
+    with patch.object(Identity, "outnumbered_by", 0):
+        yield
+
+
+@contextlib.contextmanager
+def a_node_votes_before_it_is_checked() -> Off:
+    """A node that has just started does not wait for its peers' verdict on its store."""
+    with patch.object(PeerMonitor, "_is_unchecked", lambda *_: False):
+        yield
+
+
+@contextlib.contextmanager
+def writes_are_not_compared() -> Off:
+    with patch.object(Journal, "count_write", lambda _: None), patch.object(Journal, "writes", _Zero(), create=True):
+        yield
+
+
+class _Zero:
+    """An attribute that stays 0."""
+
+    def __get__(self, *_: object) -> int:
+        return 0
+
+    def __set__(self, *_: object) -> None:
+        pass
+
+
+@contextlib.contextmanager
+def _voters_by_file(*, only_a_minority: bool) -> Off:
+    def by_file(journal: Journal, file: frozenset[int]) -> frozenset[int]:
+        is_refused = only_a_minority and 2 * len(file) <= len(journal.founders)
+        return journal.founders if is_refused else file
+
+    with patch("lockd.raft.members.voters_at_first", by_file), patch("lockd.raft.replica.voters_at_first", by_file):
+        yield
+
+
+def the_file_drops_a_majority() -> contextlib.AbstractContextManager[None]:
+    return _voters_by_file(only_a_minority=False)
+
+
+def the_file_drops_two_of_five() -> contextlib.AbstractContextManager[None]:
+    return _voters_by_file(only_a_minority=True)
+
+
+@contextlib.contextmanager
+def there_is_no_pre_vote() -> Off:
+    with patch.object(Engine, "uses_pre_vote", _Zero(), create=True):
+        yield
+
+
+@contextlib.contextmanager
+def digests_are_not_compared() -> Off:
+    with patch.object(Digests, "_compare", lambda _: None):
+        yield
+
+
+MISTAKES = {
+    "foreign": (cluster_ids_are_not_compared, 3),
+    "no-id": (a_node_without_an_id_is_trusted, 3),
+    "serves": (an_outnumbered_node_serves, 3),
+    "unchecked": (a_node_votes_before_it_is_checked, 3),
+    "rollback": (writes_are_not_compared, 3),
+    "majority": (the_file_drops_a_majority, 3),
+    "minority": (the_file_drops_two_of_five, 5),
+    "pre-vote": (there_is_no_pre_vote, 3),
+    "digest": (digests_are_not_compared, 3),
+}
