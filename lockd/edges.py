@@ -143,6 +143,7 @@ class Edges:
             limits.message_bytes,
             room,
             calls,
+            lambda: replica.cluster_id,
         )
         names = tuple(descriptor.full_name for descriptor in services)
         self.health = Health(names, limits.watchers_max)

@@ -31,6 +31,7 @@ class Reason(Enum):
     UNAUTHENTICATED = "the caller is not known"
     PERMISSION_DENIED = "the caller may not do this; nothing was done"
     RECONNECT = "this node's certificates have changed: connect again; nothing was done"
+    CLUSTER_MISMATCH = "this node is not part of the cluster that the call is meant for; nothing was done"
     UNKNOWN_SERVICE = "this node has no service of that name"
     NOT_FOUND = "there is no such thing here"
     BUSY = "it is being worked on; nothing was done"

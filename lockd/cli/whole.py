@@ -50,4 +50,13 @@ class Whole:
             return f"node {status.node_id} does not know yet that node {leader.node_id} leads"
         if status.applied_index < self._goal:
             return f"node {status.node_id} has {self._goal - status.applied_index} entries of the log to apply"
+        if not status.cluster_id and _all_know_cluster_ids(leader):
+            return f"node {status.node_id} does not have the cluster ID yet"
         return ""
+
+
+def _all_know_cluster_ids(leader: "Status") -> bool:
+    """Return whether every member is new enough for the cluster to have an ID, which it then gets within moments."""
+    from lockd.machine.versions import IDENTITY
+
+    return min([leader.machine_version, *(peer.machine_version for peer in leader.peers)]) >= IDENTITY

@@ -30,6 +30,7 @@ STATUS = {
     Reason.UNAUTHENTICATED: 401,
     Reason.PERMISSION_DENIED: 403,
     Reason.RECONNECT: 503,
+    Reason.CLUSTER_MISMATCH: 503,
     Reason.UNKNOWN_SERVICE: 404,
     Reason.NOT_FOUND: 404,
     Reason.BUSY: 409,

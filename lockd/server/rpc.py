@@ -18,7 +18,7 @@ from lockd.access.refusal import FULL, Reason, Refused
 from lockd.metrics.calls import Calls, label
 
 from .callers import Callers, Context
-from .status import CODES, LEADER_TRAILER, REASON_TRAILER, number
+from .status import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
 from .translate import decoded
 
 log = structlog.get_logger(__name__)
@@ -54,6 +54,8 @@ class Edge:
     """The longest request that is looked at."""
     room: Room
     calls: Calls = field(default_factory=Calls)
+    cluster_id: Callable[[], str] = str
+    """Returns this node's cluster ID, which is empty while it has none."""
 
 
 def generic_handler(
@@ -93,6 +95,13 @@ def _decoded(request: Any) -> Any:
     return request
 
 
+def _check_cluster(context: Context, edge: Edge) -> None:
+    """Raise Refused if the call says that it is meant for another cluster."""
+    for key, value in context.invocation_metadata() or ():
+        if key == CLUSTER_HEADER and value != edge.cluster_id():
+            raise Refused(Reason.CLUSTER_MISMATCH)
+
+
 def _answering(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any:
     name = label(method.containing_service, method.name)
 
@@ -100,6 +109,7 @@ def _answering(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any
         try:
             with edge.calls.caused_by(context.invocation_metadata), edge.calls.one(name) as call:
                 caller = await edge.callers.caller(context, _timeout_s(context))
+                _check_cluster(context, edge)
                 edge.room.unsent.check(caller.key)
                 await edge.room.turns.take(caller.key)
                 found = call.answer(await implementation(_decoded(request), caller))
@@ -130,6 +140,7 @@ def _streaming(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any
         try:
             with edge.calls.one(name, grpc.aio.InternalError):
                 caller = await edge.callers.caller(context)
+                _check_cluster(context, edge)
                 message = context.read if method.client_streaming else _decoded(request)
                 await implementation(message, caller, context.write)
         except Refused as refused:

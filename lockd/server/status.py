@@ -28,6 +28,7 @@ CODES = {
     Reason.UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
     Reason.PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
     Reason.RECONNECT: grpc.StatusCode.UNAVAILABLE,
+    Reason.CLUSTER_MISMATCH: grpc.StatusCode.UNAVAILABLE,
     Reason.UNKNOWN_SERVICE: grpc.StatusCode.NOT_FOUND,
     Reason.NOT_FOUND: grpc.StatusCode.NOT_FOUND,
     Reason.BUSY: grpc.StatusCode.FAILED_PRECONDITION,
@@ -37,6 +38,9 @@ CODES = {
 
 REASON_TRAILER = "lockd-reason"
 """ASCII; what lockd's own client reads."""
+
+CLUSTER_HEADER = "lockd-cluster-id"
+"""Optional request metadata with the ID of the cluster that a call is meant for."""
 
 LEADER_TRAILER = "lockd-leader"
 """Where the leader serves clients, as this node knows."""

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from lockd.cli.health import Asked, health
+from lockd.cli.whole import Whole
+from lockd.machine.versions import IDENTITY
 from lockd_client import Problem
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.command import run
@@ -86,6 +88,13 @@ def test_a_cluster_with_a_stray_node_or_a_problem_is_not_whole(nodes: list[Node]
     assert run(endpoints(*nodes), "status", "--wait", "0").exit_code == 1
     nodes[1].problems = [DIVERGED]
     assert run(endpoints(*nodes[1:]), "status", "--wait", "0").exit_code == 1
+
+
+def test_a_cluster_is_not_whole_until_it_has_the_id_that_it_is_about_to_get():
+    alone = replace(WELL[0], peers=(), machine_version=IDENTITY)
+    assert Whole().lacks((Asked("", alone),)) == ["node 1 does not have the cluster ID yet"]
+    assert Whole().lacks((Asked("", replace(alone, cluster_id=A)),)) == []
+    assert Whole().lacks((Asked("", replace(alone, peers=WELL[0].peers)),)) == []  # Its peers run an older lockd.
 
 
 def test_a_foreign_node_does_not_count_as_up():

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 
 from lockd_client import LockdClient
 from tests.console.browsing import Nodes, browser, looking, nodes
-from tests.eventually import stretched
+from tests.eventually import eventually, stretched
 
 FIRST_PAGE_BYTES_MAX = 200_000
 
@@ -158,6 +158,25 @@ def test_a_token_opens_what_it_is_for(chromium: Browser, tmp_path: Path) -> None
             expect(page.get_by_role("row", name="backup")).to_be_visible()
             assert secret.startswith("lockd_")
             assert [each.name for each in client.list_tokens()] == ["backup"]
+
+
+def test_the_cluster_page_shows_the_id_and_a_foreign_node(chromium: Browser, node: Nodes) -> None:
+    def with_foreign_peer(route: Route) -> None:
+        peer = {"nodeId": 2, "address": "db2:2080", "connected": True}
+        problem = {"kind": "foreign_node", "nodeId": 2, "message": "Node 2 is from <b>another</b> cluster."}
+        route.fulfill(json=route.fetch().json() | {"peers": [peer], "problems": [problem]})
+
+    cluster_id = eventually(lambda: node.statuses()[1].cluster_id, 30)
+    with looking(chromium, node.url()) as page:
+        page.goto("/ui/cluster")
+        expect(page.get_by_text(cluster_id)).to_be_visible()
+        expect(page.get_by_role("heading", name="Problems")).to_be_hidden()
+        page.route("**/status", with_foreign_peer)
+        page.reload()
+        expect(page.get_by_text("Node 2 is from <b>another</b> cluster.")).to_be_visible()
+        expect(page.get_by_role("row", name="Node 2")).to_contain_text("ignored")
+        expect(page.get_by_text("1 of 2 nodes")).to_be_visible()
+        page.unroute_all(behavior="ignoreErrors")
 
 
 def test_a_node_dies(chromium: Browser, tmp_path: Path) -> None:
