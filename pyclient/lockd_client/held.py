@@ -13,12 +13,12 @@ class _Lock:
 
     @property
     def owned(self) -> bool:
-        """Whether this object holds the lock, by this client's clock. No node is asked."""
+        """Whether this object holds the lock, judged by the client's own clock."""
         return self._holding.is_owned
 
     @property
     def token(self) -> int:
-        """The fencing token; 0 if nothing is held."""
+        """The fencing token, or 0 if the lock is not held."""
         return self._holding.token
 
     @property
@@ -34,35 +34,44 @@ class _Lock:
         return self._agent()
 
     def remaining(self) -> float:
-        """Seconds until the lock is lost if no renewal succeeds; infinite with ttl=0; 0 if it is not held."""
+        """Return the seconds until the lock is lost unless it is renewed: infinity without a TTL, or 0 if not held."""
         return self._holding.remaining()
 
     @property
     def state(self) -> State | None:
-        """What the holder may believe, by this client's clock; None if nothing is held. No node is asked."""
+        """The state of the hold, judged by the client's own clock, or None if nothing is held."""
         return self._holding.state()
 
     def check(self) -> None:
-        """Raises LockLost, or NotOwned if it was not acquired. No node is asked: call it as often as you like."""
+        """Check that the lock is still held. This makes no network call, so you can call it often.
+
+        Raises:
+            LockLost: The lock has been lost.
+            NotOwned: The lock has not been acquired.
+        """
         self._holding.check()
 
     def progress(self) -> None:
-        """Says that the work goes on. A lock that was made with `progress_within` needs that: if this is not called for
-        so many seconds, the client stops to renew the lock, which is lost at most a ttl later. Raises what check()
-        raises. No node is asked.
+        """Report that the work is progressing, and then do what `check()` does.
+
+        A lock created with `progress_within` is renewed only while this is called at least that often.
         """
         self._holding.progress()
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Calls `callback` each time the lock is lost, and at once if it is lost now. It runs where the client renews
-        locks, in its background thread or on the event loop: so it must not take long, and in that thread it must not
-        call the client.
+        """Register a function to call whenever the lock is lost. It is called immediately if the lock is lost now.
+
+        Args:
+            callback: A function without arguments. It runs on the event loop or in the client's background thread, so
+                it must be quick. In the background thread, it must not call the client.
         """
         self._holding.on_lost(callback)
 
     def on_state(self, callback: Callable[[State], object]) -> None:
-        """Calls `callback` with each new state of the hold: SUSPENDED, CONNECTED again, LOST. It is not called for the
-        state that the hold has now. The same rules as for on_lost() hold.
+        """Register a function to call whenever the state of the hold changes.
+
+        Args:
+            callback: A function that takes the new `State`. The restrictions of `on_lost()` apply.
         """
         self._holding.on_state(callback)
 
@@ -79,20 +88,28 @@ class _Session:
         return self.hold.id
 
     def remaining(self) -> float:
-        """Seconds until the session is called lost if no keep-alive succeeds; 0 once it is lost or closed."""
+        """Return the seconds until the session is lost unless it is renewed, or 0 if it is lost or closed."""
         return self.hold.remaining()
 
     @property
     def state(self) -> State | None:
-        """As a lock's; None once it is closed."""
+        """The state of the session, judged by the client's own clock, or None if it is closed."""
         return self.hold.state()
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """As a lock's."""
+        """Register a function to call when the session is lost.
+
+        Args:
+            callback: A function without arguments. The restrictions of `Lock.on_lost()` apply.
+        """
         self.hold.on_lost(callback)
 
     def on_state(self, callback: Callable[[State], object]) -> None:
-        """As a lock's."""
+        """Register a function to call whenever the state of the session changes.
+
+        Args:
+            callback: A function that takes the new `State`. The restrictions of `Lock.on_lost()` apply.
+        """
         self.hold.on_state(callback)
 
     def __repr__(self) -> str:

@@ -15,12 +15,26 @@ from lockd_client.values import EventKind, Mode
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryEntry:
-    """One hold of one lock, or, without a token, a wait for it that ended without a grant.
+    """One hold on one lock, or a wait that ended without a grant.
 
-    began: when it was granted, or when the wait began, as time.time(); None where the cluster does not know. lasted:
-    seconds, up to now if it is still held. waited: seconds before the grant. end: RELEASED, EXPIRED, BROKEN or LEFT,
-    and `why`; None: it is still held. others: the locks that the same grant spanned besides. `by`, by_identity and
-    by_credential: who broke it, as in an Event; revision: that of the event that ended it.
+    Attributes:
+        name: The name of the lock.
+        mode: Whether the hold was exclusive or shared.
+        others: The other locks in the same set, each with its mode.
+        token: The fencing token, or 0 for a wait.
+        owner: The holder's label.
+        identity: The authenticated caller, if any.
+        session_id: The session, or 0.
+        reason: The reason that the holder gave.
+        began: When the lock was granted or the wait began, in Unix time, or None if unknown.
+        lasted: How many seconds it lasted, or has lasted so far.
+        waited: How many seconds the request waited for the grant.
+        end: How it ended, or None if the lock is still held.
+        why: Why it ended.
+        by: The label of whoever broke the hold.
+        by_identity: The authenticated identity of whoever broke the hold.
+        by_credential: The access token or certificate that they used.
+        revision: The revision of the event that ended it.
     """
 
     name: str
@@ -44,9 +58,13 @@ class HistoryEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class History:
-    """entries: what is held first, then the newest first; of several locks in the order of their names. is_whole:
-    there are no others. complete_since: nothing is missing that ended since then, as time.time(); None: nothing at all.
-    news_age: how many seconds the node that answered had not heard from a leader.
+    """The result of `LockdClient.history()`.
+
+    Attributes:
+        entries: Current holds, then past ones, newest first. Entries for several locks are sorted by name.
+        is_whole: Whether all matching entries were returned.
+        complete_since: The Unix time from which the history is complete, or None if nothing is missing.
+        news_age: The seconds since the responding node last heard from a leader.
     """
 
     entries: tuple[HistoryEntry, ...]
