@@ -181,7 +181,7 @@ def _follow_up(events: Events, run: Run) -> None:
         id = str(uuid.uuid5(_NAMESPACE, f"{run.job_id} {type}"))  # beginning again, it is the same event
         try:
             if events.settings.event_uri:
-                post(events.settings.event_uri, event, id)
+                post(events.settings.event_uri, event, id, events.settings.credentials)
             else:
                 events.submit(event, id=id)
         except (Rejected, OtherJob) as error:

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from lockd.config.values import ConfigError
+from lockd.workflows.credentials import ServiceCredentials
 from lockd.workflows.event import lookups
 from lockd.workflows.event.lookups import Lookups
 from lockd.workflows.settings import BadSetting, count, text
@@ -18,6 +19,8 @@ NAMES: Final[Mapping[str, str]] = {
     "process_lookup": "older name of process_lookup_file",
     "commands_at_once": "how many commands run at a time in a service or worker (default: one for each processor)",
     "event_uri": "event service that gets the events that follow, http://HOST:PORT/ (default: this one)",
+    "event_token_file": "file with the token for event_uri (default: this service's own lockd token)",
+    "services_cacert": "CA certificate file (PEM) for event_uri, besides the system's CAs and lockd_cacert",
 }
 
 
@@ -26,6 +29,7 @@ class Settings:
     lookups: Lookups
     event_uri: str = ""
     commands_at_once: int = 1
+    credentials: ServiceCredentials = ServiceCredentials()
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "Settings":
@@ -38,7 +42,8 @@ class Settings:
         except ConfigError as error:
             raise BadSetting(str(error)) from None
         at_once = count(values, "commands_at_once", os.cpu_count() or 1, 1, 1000)
-        return cls(lookups=found, event_uri=event_uri, commands_at_once=at_once)
+        credentials = ServiceCredentials.of(values)
+        return cls(lookups=found, event_uri=event_uri, commands_at_once=at_once, credentials=credentials)
 
     @property
     def warnings(self) -> tuple[str, ...]:

@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 import httpx
 
+from lockd.workflows.credentials import ServiceCredentials, is_local
 from lockd.workflows.databases import Address
-from lockd.workflows.handover.credentials import ServiceCredentials, is_local
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, TryAgain
 

@@ -1,6 +1,5 @@
 """What a site says of its handovers. Every setting may be left out."""
 
-import os
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
@@ -8,12 +7,12 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from lockd.workflows.credentials import ServiceCredentials
 from lockd.workflows.databases import Address, BadAddress, datachecks
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions
-from lockd.workflows.handover.credentials import ServiceCredentials
 from lockd.workflows.handover.names import SPECIES_TYPES, TYPES
 from lockd.workflows.passwords import encoded
-from lockd.workflows.settings import BadSetting, Lockd, count, seconds, text
+from lockd.workflows.settings import BadSetting, count, seconds, text
 
 NAMES: Final[Mapping[str, str]] = {
     "ens_release": "release that is handed over, such as 100; none: the one in the database's name",
@@ -122,7 +121,7 @@ class Settings:
             targets=_allowed_places(values, "allowed_targets"),
             job_store=_job_store(text(values, "jobs_uri"), folder),
             read_only_user=text(values, "read_only_user"),
-            credentials=_credentials(values),
+            credentials=ServiceCredentials.of(values),
             dispatch=_dispatch(values),
             dispatch_species=_listed(values, "dispatch_species"),
             copy_user=text(values, "copy_job_user", COPY_JOB_USER),
@@ -172,16 +171,6 @@ def _job_store(uri: str, folder: Path) -> Address | None:
         return Address.parse(encoded(uri).partition("?")[0] or f"sqlite:///{folder.absolute()}/jobs.db")
     except BadAddress:
         return None
-
-
-def _credentials(values: Mapping[str, Any]) -> ServiceCredentials:
-    files = {name: text(values, name) for name in ("services_cacert", "event_token_file")}
-    for name, path in files.items():
-        if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
-            raise BadSetting(f"{name} does not name a readable file")
-    return ServiceCredentials(
-        lockd=Lockd.of(values), cacert=files["services_cacert"], token_file=files["event_token_file"]
-    )
 
 
 def _dispatch(values: Mapping[str, Any]) -> dict[str, Address]:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lockd.config import Auth
-from lockd.workflows.handover.credentials import ServiceCredentials
+from lockd.workflows.credentials import ServiceCredentials
 from lockd.workflows.handover.services import Service, ask
 from lockd.workflows.serving.callers import Holders
 from lockd.workflows.settings import Lockd

@@ -1,14 +1,16 @@
-"""The TLS settings and the token with which the handover service calls other services."""
+"""The TLS settings and the token with which a workflow service calls other services."""
 
 import os
 import ssl
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import httpx
 
-from lockd.workflows.settings import Lockd
+from lockd.workflows.settings import BadSetting, Lockd, text
 from lockd.workflows.steps import Failed
 from lockd_client import saved
 from lockd_client.credentials import Credentials
@@ -24,6 +26,15 @@ class ServiceCredentials:
     lockd: Lockd = Lockd()
     cacert: str = ""
     token_file: str = ""
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> "ServiceCredentials":
+        """Reads and validates the settings. Raises BadSetting."""
+        files = {name: text(values, name) for name in ("services_cacert", "event_token_file")}
+        for name, path in files.items():
+            if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
+                raise BadSetting(f"{name} does not name a readable file")
+        return cls(lockd=Lockd.of(values), cacert=files["services_cacert"], token_file=files["event_token_file"])
 
     def tls_context(self) -> ssl.SSLContext:
         """Returns a context that trusts the system's CAs, the lockd cluster's CA and services_cacert. Raises Failed."""
