@@ -6,7 +6,8 @@ access, servers     which databases may be used, under any of their names
 submission          the job that results from a request
 flow                the steps, each in a module: datachecks, copying, loading, superseding, announcing
 retrying, dry_run   resuming a handover, and predicting one
-services            Ensembl's services, which may do some of the steps; credentials has their TLS and tokens
+upgrading           verifies the copies of a handover that an earlier version began
+services            Ensembl's services, which may do some of the steps
 """
 
 from lockd.workflows.handover.dry_run import Forecast, dry_run

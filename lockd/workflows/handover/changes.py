@@ -31,6 +31,11 @@ def has_changed(before: State | None, now: State) -> bool:
     return before != now
 
 
+def is_from_earlier_version(state: State | None) -> bool:
+    """Returns whether a state holds the timestamps that lockd 0.4 stored instead of a fingerprint."""
+    return state is not None and state[:1] != [_FORMAT]
+
+
 def fingerprint_in(state: State) -> Fingerprint:
     """Returns the fingerprint that state_of() has encoded."""
     version, definitions, *tables = map(str, state)

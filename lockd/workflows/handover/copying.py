@@ -11,7 +11,7 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
 from lockd.workflows.databases.preflight import check_copy
-from lockd.workflows.handover.changes import fingerprint_in
+from lockd.workflows.handover.changes import fingerprint_in, is_from_earlier_version
 from lockd.workflows.handover.copy_progress import CopyProgress
 from lockd.workflows.handover.datachecks import CHECKED, check_data, is_as_checked
 from lockd.workflows.handover.plan import Plan
@@ -34,7 +34,9 @@ def copy_to_target(settings: Settings, run: Run) -> None:
     is_checked = is_as_checked(run, plan)
     for attempt in range(1, TRIES + 1):
         if not is_checked:
-            run.report(f"{plan.source} has changed meanwhile: datachecks are done again", "WARN")
+            is_old = is_from_earlier_version(run.recall(CHECKED))
+            reason = "was checked by an earlier version of lockd" if is_old else "has changed meanwhile"
+            run.report(f"{plan.source} {reason}: datachecks are done again", "WARN")
             check_data(settings, run)
         try:
             _place(settings, run, COPY, plan.source, plan.target)
@@ -132,6 +134,21 @@ def keep(run: Run, key: str, target: Address) -> None:
     """Drops the target's former content, which makes the new content final."""
     databases.settle(target, run.job_id, run.check)
     run.remember(**{_begun(key): False})
+
+
+def was_attempted(run: Run, key: str) -> bool:
+    """Returns whether this handover has ever started the copy with this key."""
+    return run.recall(_begun(key)) is not None
+
+
+def is_verified(run: Run, key: str) -> bool:
+    """Returns whether a finished copy was verified. Only lockd 0.4 and earlier placed copies that were not."""
+    return run.recall(_content(key)) is not None
+
+
+def mark_verified(run: Run, key: str) -> None:
+    """Records that a copy which is already in place has the content that passed the datachecks."""
+    run.remember(**{_content(key): digest(run.recall(CHECKED))})
 
 
 def _begun(key: str) -> str:

@@ -21,12 +21,19 @@ UNDER_WAY = ("incomplete", "running", "submitted")
 
 
 def check_data(settings: Settings, run: Run) -> None:
-    """Locks the source against writers and runs the datachecks.
+    """Runs the datachecks before a copy, and reports their outcome."""
+    plan = Plan.of(settings, run.spec)
+    outcome = check_content(settings, run, plan)
+    run.progress(1, plan.total)
+    run.report(f"{outcome}, starting copy")
+
+
+def check_content(settings: Settings, run: Run, plan: Plan) -> str:
+    """Locks the source against writers, runs the datachecks, and describes the outcome.
 
     CHECKED is cleared first and set last. However this is interrupted, the source does not count as checked until the
     checks have passed on its present content.
     """
-    plan = Plan.of(settings, run.spec)
     run.lock(shared=[plan.source.resource])
     check_access(settings, plan)
     state = state_of(plan.source, run.check, settings.copy_options.threads)
@@ -36,8 +43,7 @@ def check_data(settings: Settings, run: Run) -> None:
     check_source(settings, plan.source, plan.name)  # it may have changed since it was submitted
     outcome = run_checks(settings, run, plan)
     run.remember(**{CHECKING: None, CHECKED: state})
-    run.progress(1, plan.total)
-    run.report(f"{outcome}, starting copy")
+    return outcome
 
 
 def run_checks(settings: Settings, run: Run, plan: Plan) -> str:

@@ -4,16 +4,16 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
-from lockd.workflows.databases import metadata
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.announcing import send_events
 from lockd.workflows.handover.checks import check_access
-from lockd.workflows.handover.copying import COPY, DISPATCH, copy_to_target, dispatch, give_back
+from lockd.workflows.handover.copying import DISPATCH, copy_to_target, dispatch, give_back
 from lockd.workflows.handover.datachecks import check_data
-from lockd.workflows.handover.loading import LOADED, keep_if_loaded, load_metadata
+from lockd.workflows.handover.loading import LOADED, keep_if_loaded, load_metadata, roll_back_target
 from lockd.workflows.handover.plan import Plan
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.superseding import drop_superseded
+from lockd.workflows.handover.upgrading import verify_earlier_copies
 from lockd.workflows.steps import Run, Step, TryAgain, Workflow
 
 KIND = "handover"
@@ -40,9 +40,20 @@ def _copy(settings: Settings, run: Run) -> None:
 def _dispatch(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     if plan.dispatch:
+        verify_earlier_copies(settings, run, has_dispatched=False)
         run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
         check_access(settings, plan, plan.dispatch)
         dispatch(settings, run)
+
+
+def _drop_superseded(settings: Settings, run: Run) -> None:
+    verify_earlier_copies(settings, run, has_dispatched=True)
+    drop_superseded(settings, run)
+
+
+def _send_events(settings: Settings, run: Run) -> None:
+    verify_earlier_copies(settings, run, has_dispatched=True)
+    send_events(settings, run)
 
 
 _STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
@@ -50,8 +61,8 @@ _STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
     "copy": _copy,
     "metadata": load_metadata,
     "dispatch": _dispatch,
-    "superseded": drop_superseded,
-    "events": send_events,
+    "superseded": _drop_superseded,
+    "events": _send_events,
 }
 
 
@@ -63,13 +74,8 @@ def workflow(settings: Settings) -> Workflow:
 def _give_back(settings: Settings, run: Run, _reason: str) -> None:
     """A handover that has ended before its metadata were loaded leaves its target as it was."""
     plan = Plan.of(settings, run.spec)
-
-    def withdraw() -> None:
-        """Else the next handover is compared with content that is gone."""
-        metadata.withdraw(settings.metadata_store, run.job_id)
-
     keep_if_loaded(settings, run, plan)
-    give_back(settings, run, COPY, plan.source, plan.target, withdraw)
+    roll_back_target(settings, run, plan)
     if plan.dispatch:
         give_back(settings, run, DISPATCH, plan.source, plan.dispatch)
     if run.recall(LOADED, False):

@@ -5,6 +5,7 @@ former one comes back.
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from lockd.workflows import databases
@@ -28,7 +29,11 @@ def load_metadata(settings: Settings, run: Run) -> None:
     if not run.recall(LOADED, False):
         run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
         if not databases.is_placed(plan.target, run.job_id):
-            _begin_again(settings, run, plan)
+            _begin_again(settings, run, plan, f"{plan.target} was free for others meanwhile")
+        elif not copying.is_verified(run, copying.COPY) and not run.recall(f"{KEY}_asked"):
+            # A job in the metadata service cannot be stopped. If there is one, `upgrading` verifies the copy later.
+            roll_back_target(settings, run, plan)
+            _begin_again(settings, run, plan, f"An earlier version of lockd did not verify its copy to {plan.target}")
         _load_and_keep(settings, run, plan)
     run.unlock(plan.target.resource)
     if plan.has_metadata:
@@ -36,9 +41,15 @@ def load_metadata(settings: Settings, run: Run) -> None:
         run.report("Metadata load complete")
 
 
-def _begin_again(settings: Settings, run: Run, plan: Plan) -> None:
-    """While this handover was held up, another one may have had the target, and the source was free to change."""
-    run.report(f"{plan.target} was free for others meanwhile: datachecks and copy are done again", "WARN")
+def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
+    """Gives the target its former content back, and withdraws the record of the content that is gone."""
+    withdraw = partial(metadata.withdraw, settings.metadata_store, run.job_id)
+    copying.give_back(settings, run, copying.COPY, plan.source, plan.target, withdraw)
+
+
+def _begin_again(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
+    """Repeats the datachecks and the copy. While this handover was held up, the source was free to change."""
+    run.report(f"{reason}: datachecks and copy are done again", "WARN")
     run.unlock(plan.target.resource)
     run.remember(**forgotten(datachecks.KEY, copying.COPY, KEY))
     datachecks.check_data(settings, run)

@@ -1,0 +1,63 @@
+"""A handover that lockd 0.4 left unfinished never succeeds with rows that were not verified."""
+
+from pathlib import Path
+
+import pytest
+
+from lockd.workflows.databases import Address
+from lockd.workflows.steps import Failed
+from tests.workflows.handover import samples
+from tests.workflows.handover.samples import CORE, genes
+from tests.workflows.handover.site import Killed, Site
+from tests.workflows.handover.small_run import SmallRun
+
+
+def interrupted(site: Site, source: Address, step: str) -> SmallRun:
+    """Runs a handover up to this step, and leaves it with what lockd 0.4 would have remembered."""
+    site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
+    run = site.run(source)
+
+    def kill(name: str) -> None:
+        if name == step:
+            raise Killed
+
+    with pytest.raises(Killed):
+        site.work(run, kill)
+    run.die()
+    run.remember(checked=["12 8192 1700000000", None], copy_content=None, dispatch_content=None)
+    return run
+
+
+def damage(database: Address) -> None:
+    samples.execute(Path(database.path), "INSERT INTO gene VALUES (10, 'doubled')")
+
+
+@pytest.mark.parametrize("step", ["copy", "metadata", "dispatch", "superseded", "events"])
+def test_an_intact_handover_is_finished(site, step):
+    run = interrupted(site, site.source(3), step)
+    site.work(run)
+    assert genes(site.target()) == genes(site.target(place="web")) == 3
+    assert any("earlier version of lockd" in message for message in run.messages)
+    assert not any("has changed" in message for message in run.messages)
+    assert run.messages[-1].startswith("Handover successful")
+
+
+def test_a_wrong_copy_is_made_again_if_its_metadata_are_not_loaded(site):
+    run = interrupted(site, site.source(3), "metadata")
+    damage(site.target())
+    site.work(run)
+    assert genes(site.target()) == 3
+    assert site.left() == {f"{CORE}.db"}
+
+
+@pytest.mark.parametrize(("step", "place"), [("dispatch", "staging"), ("superseded", "web"), ("events", "staging")])
+def test_a_wrong_copy_whose_metadata_are_loaded_fails_until_it_is_submitted_again(site, step, place):
+    source = site.source(3)
+    run = interrupted(site, source, step)
+    damage(site.target(place=place))
+    with pytest.raises(Failed, match=r"without verifying the copy.*tables differ .*: gene\. Submit the database again"):
+        site.work(run)
+    run.die()
+    site.work(site.run(source, "job-2"))
+    site.work(run)
+    assert genes(site.target(place=place)) == 3
