@@ -6,6 +6,7 @@ from collections.abc import Callable
 import structlog
 
 from lockd.workflows.jobs.claims import Said
+from lockd.workflows.jobs.crashes import check_crashes
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED
 from lockd.workflows.jobs.run import JobRun, storable
 from lockd.workflows.jobs.store import milliseconds
@@ -44,6 +45,12 @@ def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outa
             failure = CANCEL_REQUESTED
         if failure is None:
             return False
+    else:
+        run.undoes()
+        try:
+            check_crashes(run, job, is_rollback=True)
+        except Failed as error:
+            return _set_aside(run, job, f"{failure or CANCEL_REQUESTED}. Then {error}", "its rollback is incomplete")
     run.undoes()
     failure = failure or CANCEL_REQUESTED
     left = _undo(run, workflow, failure, outage_max)
@@ -59,6 +66,7 @@ def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outa
 def _attempt(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> str | None:
     """Runs the steps. Returns None if the job succeeded, or else the reason, which it has stored. Raises Stopped."""
     try:
+        check_crashes(run, job, is_rollback=False)
         _do_steps(run, job, workflow, outage_max)
     except Failed as error:
         failure = storable(str(error)) or "no reason was given"
@@ -67,9 +75,9 @@ def _attempt(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> st
     return None
 
 
-def _set_aside(run: JobRun, job: Job, reason: str) -> bool:
+def _set_aside(run: JobRun, job: Job, reason: str, rollback: str = "nothing was rolled back") -> bool:
     """Marks a job FAILED without calling its workflow or building deliveries, since both need a readable job."""
-    message = f"{job.kind.capitalize()} failed: {reason}. It was set aside, and nothing was rolled back"
+    message = f"{job.kind.capitalize()} failed: {reason}. It was set aside, and {rollback}"
     log.error(message, kind=job.kind, job=job.id)
     run.undoes()
     run.free_all()

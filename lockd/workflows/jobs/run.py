@@ -20,6 +20,8 @@ from lockd_client.errors import LockdError
 MESSAGE_MAX = 4000  # characters
 DATABASE_REST_MAX_S = 10.0  # between two tries to write
 SLOT_POLL_S = 0.2  # how often a job that is due for another attempt asks for a free slot
+CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
+STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
 
 
 class Halt(Enum):
@@ -61,6 +63,7 @@ class JobRun:
         self._wants: dict[str, bool] = {}  # the locks that it waits for
         self._owners: tuple[str, ...] = ()  # whom it waits for, as the job says
         self._showing = threading.Lock()  # while it waits, another thread may write to the job
+        self._started = time.monotonic()
         self.moved = time.monotonic()
         """When a step got on last: limits of outages count from there."""
 
@@ -128,6 +131,8 @@ class JobRun:
     def pause(self, seconds: float) -> None:
         self.wait(seconds)
         self.moved = time.monotonic()
+        if self.recall(CRASHES) and self.moved - self._started >= STABLE_S:
+            self.remember(**{CRASHES: None})
 
     # ---- for who runs it
 
