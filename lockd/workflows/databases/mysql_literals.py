@@ -6,7 +6,9 @@ such as an emoji, in the labels of an ENUM or SET, and on MariaDB in a default. 
 
 import struct
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
+import pymysql
 from pymysql.converters import escape_string
 
 from lockd.workflows.databases.connections import quoted
@@ -15,6 +17,16 @@ from lockd.workflows.databases.mysql_tokens import Token, column_clauses, tokens
 from lockd.workflows.steps import Failed
 
 _WIDE_CHARSETS = ("utf8mb4", "utf16", "utf32", "gb18030")
+_PROBE = "_lockd_label"
+
+
+class Label(NamedTuple):
+    """One label of an ENUM or SET column, with the literal that the server prints and the number that selects it."""
+
+    column: str
+    printed: str
+    number: int
+    is_set: bool
 
 
 def exact_statement(ask: Ask, table: str, statement: str, collations: Sequence[str], is_mariadb: bool) -> str:
@@ -30,14 +42,32 @@ def exact_statement(ask: Ask, table: str, statement: str, collations: Sequence[s
     return statement
 
 
-def doubtful_columns(statement: str, collations: Sequence[str]) -> Iterator[str]:
-    """Yields the ENUM and SET columns in which a question mark may stand for another character.
-
-    MySQL has no way to read a label that no row uses, so these cannot be corrected there.
-    """
+def doubtful_labels(statement: str, collations: Sequence[str]) -> Iterator[Label]:
+    """Yields the ENUM and SET labels in which a question mark may stand for another character."""
     for clause, collation in zip(column_clauses(tokens(statement)), collations, strict=False):
-        if collation.startswith(_WIDE_CHARSETS) and any("?" in label.text for label in _label_tokens(clause)):
-            yield clause[0].name
+        for index, label in enumerate(_label_tokens(clause) if collation.startswith(_WIDE_CHARSETS) else ()):
+            if "?" in label.text:
+                is_set = clause[1].key == "SET"
+                yield Label(clause[0].name, label.text, 1 << index if is_set else index + 1, is_set)
+
+
+def is_printed_exactly(ask: Ask, table: str, label: Label) -> bool | None:
+    """Returns whether MySQL prints a doubtful label exactly, or None if the user has no way to find out.
+
+    MySQL reveals a label only in a row. One is made in a temporary table, or else looked for in the table itself.
+    """
+    name, column = quoted(table), quoted(label.column)
+    select = f"SELECT CONVERT({column} USING utf8mb4) FROM"
+    try:
+        ask(f"CREATE TEMPORARY TABLE {_PROBE} SELECT {column} FROM {name} LIMIT 0")  # noqa: S608 - quoted names
+        try:
+            ask(f"INSERT INTO {_PROBE} ({column}) VALUES ({label.number})")  # noqa: S608 - quoted names
+            rows = ask(f"{select} {_PROBE}")
+        finally:
+            ask(f"DROP TEMPORARY TABLE {_PROBE}")
+    except pymysql.err.Error:  # If the connection was lost, the next statement raises that again.
+        rows = ask(f"{select} {name} WHERE {column} + 0 {'&' if label.is_set else '='} {label.number} LIMIT 1")
+    return not _is_beyond_bmp(rows[0][0]) if rows else None
 
 
 def _default(

@@ -19,7 +19,7 @@ from lockd.workflows.databases.mysql_definers import (
     known_accounts,
 )
 from lockd.workflows.databases.mysql_grants import Grants
-from lockd.workflows.databases.mysql_literals import doubtful_columns
+from lockd.workflows.databases.mysql_literals import doubtful_labels, is_printed_exactly
 from lockd.workflows.databases.mysql_objects import StoredObject, portable_mode
 from lockd.workflows.databases.mysql_schema import Schema, read_schema
 from lockd.workflows.databases.mysql_session import Ask, asking, copy_session, names, version_of
@@ -68,7 +68,7 @@ def inspect(source: Address, target: Address, side: Address, definer: str, needs
         problems = list(_source_problems(source, schema, grants))
         warnings = list(_omissions(ask, source, schema, grants))
     if not schema.version.is_mariadb:
-        warnings += _doubtful_labels(schema)
+        problems += _label_problems(source, schema)
     if needs_client:
         problems += _client_problems(source)
     with copy_session(target.place) as ask:
@@ -156,13 +156,24 @@ def _grant_to_read_routines(ask: Ask, grants: Grants) -> str:
     return "" if grants.has_global("SELECT", "SHOW_ROUTINE") else grants.statement(["SHOW_ROUTINE"], "*.*")
 
 
-def _doubtful_labels(schema: Schema) -> Iterator[str]:
-    for table in schema.tables.values():
-        for column in doubtful_columns(table.statement, [column.collation for column in table.columns]):
-            yield (
-                f"A label of {table.name}.{column} contains a question mark, which MySQL also prints for characters"
-                " such as emoji. Labels that no row uses are copied as printed"
-            )
+def _label_problems(source: Address, schema: Schema) -> Iterator[str]:
+    """Finds the ENUM and SET labels that MySQL prints inexactly, and which would therefore change in the copy."""
+    doubtful = [
+        (table.name, label)
+        for table in schema.tables.values()
+        for label in doubtful_labels(table.statement, [column.collation for column in table.columns])
+    ]
+    if not doubtful:
+        return
+    with copy_session(source) as ask:
+        for table, label in doubtful:
+            what = f"the label {label.printed} of column {table}.{label.column}"
+            is_exact = is_printed_exactly(ask, table, label)
+            if is_exact is None:
+                grant = Grants(ask).statement(["CREATE TEMPORARY TABLES"], f"{quoted(source.name)}.*")
+                yield f"{what} may contain a character that MySQL prints as ?: to let lockd check it, run {grant}"
+            elif not is_exact:
+                yield f"{what} contains a character, such as an emoji, that MySQL prints as ?: rename the label"
 
 
 def _client_problems(source: Address) -> Iterator[str]:

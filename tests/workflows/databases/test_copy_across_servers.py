@@ -119,16 +119,30 @@ def test_defaults_that_the_server_prints_inexactly_are_kept(servers: list[Addres
     assert dump(target) == dump(source)
 
 
-def test_labels_that_the_server_prints_inexactly_are_kept_or_reported(mariadb, mysql8, new_name) -> None:
+def test_labels_that_the_server_prints_inexactly_are_kept_or_refused(mariadb, mysql8, new_name) -> None:
     script = "CREATE TABLE t (e ENUM('?', 'a😀'), s SET('b', '😀')); INSERT INTO t VALUES (2, 3);"
     source, target = create(mariadb.with_name(new_name()), script, PORTABLE), mariadb.with_name(new_name())
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     assert rows(target, "SELECT * FROM t") == [("a😀", "b,😀")]
     source = create(mysql8.with_name(new_name()), script, PORTABLE)
-    assert check_copy(source, target).warnings[0].startswith("A label of t.e contains a question mark")
-    with pytest.raises(CopyDiffers, match="different values in e, s"):
+    with pytest.raises(Failed, match=r"'a\?' of column t\.e contains .*'\?' of column t\.s contains"):
         copy(source, target, TOKEN)
+
+
+def test_a_question_mark_in_a_mysql_label_is_accepted_only_if_it_is_real(mysql8, new_name) -> None:
+    script = """CREATE TABLE t (used ENUM('a', '?'), bits SET('a', 'b', '?'), unused ENUM('a', '?'),
+        emoji ENUM('a', '😀')); INSERT INTO t VALUES (2, 5, 1, 1);"""
+    source, target = create(mysql8.with_name(new_name()), script, PORTABLE), mysql8.with_name(new_name())
+    (problem,) = check_copy(source, target).problems
+    assert "of column t.emoji contains a character" in problem
+    with asking(source) as ask:
+        ask("CREATE USER label_reader")
+        ask(f"GRANT SELECT ON {source.name}.* TO label_reader")
+    unused, emoji = check_copy(changed(source, user="label_reader"), target).problems
+    assert "t.unused may contain" in unused
+    assert "t.emoji may contain" in emoji
+    assert "GRANT CREATE TEMPORARY TABLES" in emoji
 
 
 def test_mysql_s_own_client_and_types(mysql8: Address, new_name: Callable[[], str], monkeypatch) -> None:
