@@ -2,16 +2,15 @@
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from google.protobuf.struct_pb2 import Struct, Value
 
 from lockd.workflows.event import EventJob
 from lockd.workflows.event.portable import EXACT_MAX
 from lockd.workflows.serving.desk import milliseconds
+from lockd.workflows.serving.paging import RESPONSE_BYTES
 from lockd_client.proto import event_pb2 as pb
-
-RESPONSE_BYTES: Final = 3 * 1024 * 1024  # gRPC clients accept 4 MiB by default
 
 
 def from_struct(struct: Struct) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """lockd.handover.v1: the calls."""
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -16,14 +16,14 @@ from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
-from lockd.workflows.jobs import Job, Page, Report, Submission, UnknownJob
+from lockd.workflows.jobs import Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.run import storable
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.passwords import MASK, hidden
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.condition import Condition
 from lockd.workflows.serving.desk import PAGE_MAX, Desk, Reject, milliseconds, page_size, place, states_of
-from lockd.workflows.serving.paging import PageBuilder
+from lockd.workflows.serving.paging import PageBuilder, batches
 from lockd_client.proto import handover_pb2 as pb
 
 KIND = "handover"
@@ -70,8 +70,8 @@ class Handovers:
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
-        reports = await self._desk.look(lambda: self._desk.reports(KIND, job.id))
-        return pb.GetResponse(handover=shown(job), reports=map(_report, reports))
+        reports = await self._desk.look(lambda: _newest(self._desk.reports(KIND, job.id)))
+        return pb.GetResponse(handover=shown(job), reports=reports)
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
@@ -134,7 +134,8 @@ class Handovers:
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
         async for seen, reports in self._desk.watch(caller, KIND, job.id):
-            await send(pb.WatchResponse(handover=shown(seen), reports=map(_report, reports)).SerializeToString())
+            for batch in batches(map(_report, reports)):
+                await send(pb.WatchResponse(handover=shown(seen), reports=batch).SerializeToString())
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
         counts = {} if self._callers.prefixes(caller) else self._condition.counts  # totals include others' handovers
@@ -258,6 +259,15 @@ def shown(job: Job) -> pb.Handover:
         release=int(release) if release.isdecimal() else 0,
         submitted_by=job.labels.get("submitted_by", ""),
     )
+
+
+def _newest(reports: Sequence[Report]) -> list[pb.Report]:
+    """Returns the newest reports that fit into a response, oldest first. A warning stands in for those left out."""
+    kept = next(batches(map(_report, reversed(reports))))
+    if omitted := len(reports) - len(kept):
+        message = f"{omitted} earlier reports are left out because of their size. Watching the handover shows them all"
+        kept.append(_report(replace(reports[omitted - 1], level=Level.WARN, message=message)))
+    return kept[::-1]
 
 
 def _report(report: Report) -> pb.Report:

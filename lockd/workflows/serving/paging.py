@@ -1,6 +1,6 @@
 """Fills the pages of List calls. A page ends at the requested number of jobs, or before it exceeds a size limit."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Generic, TypeVar
 
 from google.protobuf.message import Message
@@ -12,7 +12,23 @@ M = TypeVar("M", bound=Message)
 PAGE_BYTES: Final = 1024 * 1024  # as for a node; gRPC clients accept 4 MiB by default
 BATCH: Final = 50  # jobs that are loaded at a time; one job can exceed a megabyte
 
+RESPONSE_BYTES: Final = 3 * 1024 * 1024  # for responses that have no pages
+
 _FRAMING_BYTES: Final = 5  # the tag and length of one element of a repeated field
+
+
+def batches(messages: Iterable[M]) -> Iterator[list[M]]:
+    """Splits messages into lists that each fit into one response. There is always at least one list."""
+    batch: list[M] = []
+    total = 0
+    for message in messages:
+        size = message.ByteSize() + _FRAMING_BYTES
+        if batch and total + size > RESPONSE_BYTES:
+            yield batch
+            batch, total = [], 0
+        batch.append(message)
+        total += size
+    yield batch
 
 
 class PageBuilder(Generic[M]):

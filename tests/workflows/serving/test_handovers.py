@@ -87,6 +87,25 @@ def test_a_watch_tells_each_report_once_and_ends_with_the_handover(tmp_path: Pat
     run(go())
 
 
+def test_reports_are_limited_in_a_get_and_split_in_a_watch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(paging, "RESPONSE_BYTES", 2500)
+
+    async def go() -> None:
+        async with serving(tmp_path) as service:
+            calls = stub(service)
+            token = (await calls.Submit(request(tmp_path))).handover.token
+            for letter in "abcd":
+                service.report(token, Level.INFO, letter * 1000)
+            service.jobs.cancel("handover", token)
+            warning, *kept = (await calls.Get(pb.GetRequest(token=token))).reports
+            assert warning.message.startswith("2 earlier reports are left out")
+            assert [report.message[0] for report in kept] == ["c", "d", "H"]
+            watched = [response.reports async for response in calls.Watch(pb.WatchRequest(token=token))]
+            assert ["".join(report.message[0] for report in reports) for reports in watched] == ["ab", "cdH"]
+
+    run(go())
+
+
 def test_a_watch_over_http_is_of_events(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
