@@ -29,7 +29,7 @@ HAS_ENDED = _jobs.c.state.in_((State.SUCCEEDED, State.FAILED)) | (
 
 def job_of(row: Any) -> Job:
     """Builds a job from a row of COLUMNS. A column that cannot be decoded is left empty and named in Job.damage."""
-    values = {name: _decoded(getattr(row, name), kind) for name, kind in _JSON_TYPES.items()}
+    values = {name: decoded(getattr(row, name), kind) for name, kind in _JSON_TYPES.items()}
     damaged = [name for name, value in values.items() if value is None]
     state = State.__members__.get(row.state)
     if state is None:
@@ -57,7 +57,8 @@ def job_of(row: Any) -> Job:
     )
 
 
-def _decoded(text: str | None, kind: type) -> Any:
+def decoded(text: str | None, kind: type) -> Any:
+    """Returns the value of a JSON column, or None if it is not valid JSON of this type."""
     try:
         value = json.loads(text or "")
     except (ValueError, RecursionError):

@@ -7,9 +7,11 @@ others skip the row until the lease has expired. A postponed row has a lease tha
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, delete, select, update
+import structlog
+from sqlalchemy import ColumnElement, Text, cast, delete, select, update
 
 from lockd.workflows.jobs.database import Database
+from lockd.workflows.jobs.rows import decoded
 from lockd.workflows.jobs.store import MAIL, add_report, milliseconds, set_aside_way
 from lockd.workflows.jobs.tables import deliveries, jobs
 from lockd.workflows.jobs.values import Level
@@ -20,6 +22,8 @@ RETRY_MIN_MS: Final = 2000
 RETRY_MAX_MS: Final = 15 * 60_000
 GIVE_UP_MS: Final = 7 * 86_400_000
 SET_ASIDE_KEPT_MS: Final = 30 * 86_400_000
+
+log = structlog.get_logger("lockd.workflows.reports")
 
 
 class PermanentError(Exception):
@@ -50,10 +54,19 @@ class Outbox:
         self.channel = channel
 
     def due(self) -> list[Item]:
-        """Returns the oldest items that are neither leased nor postponed."""
-        query = select(deliveries.c.id, deliveries.c.content, deliveries.c.created_ms).where(self._is_due())
+        """Returns the oldest items that are neither leased nor postponed. Unreadable ones are set aside instead."""
+        # The content is fetched as text. If the driver decoded it, one damaged row would fail the whole query.
+        query = select(deliveries.c.id, cast(deliveries.c.content, Text), deliveries.c.created_ms).where(self._is_due())
         with self._database.reading() as connection:
-            return [Item(*row) for row in connection.execute(query.order_by(deliveries.c.id).limit(BATCH))]
+            rows = connection.execute(query.order_by(deliveries.c.id).limit(BATCH)).all()
+        items = []
+        for id, text, created_ms in rows:
+            if (content := decoded(text, dict)) is not None:
+                items.append(Item(id, content, created_ms))
+            else:
+                log.error("a report cannot be read and was set aside", way=self.channel, id=id)
+                self.set_aside(Item(id, {"stored": text}, created_ms), "its record in the job database cannot be read")
+        return items
 
     def lease(self, item: Item) -> bool:
         """Reserves an item for this sender. Returns False if another sender was quicker."""
