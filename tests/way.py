@@ -6,7 +6,8 @@ those that are made later work.
 
 import socket
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Self
 
 
@@ -31,7 +32,7 @@ class Way:
     def __init__(self, to_port: int, *, port: int = 0) -> None:
         """port: its own; any that is free unless given."""
         self.delay_s = 0.0
-        self._to_port = to_port
+        self._to_port, self._is_blocked = to_port, False
         self._is_over = threading.Event()
         self._listener = socket.create_server(("127.0.0.1", port))
         self.port: int = self._listener.getsockname()[1]
@@ -63,6 +64,19 @@ class Way:
         for pair in self._pairs:
             pair.is_silent = True
 
+    @contextmanager
+    def blocked(self) -> Iterator[None]:
+        """Drop all data, on new connections too, as a firewall does. At the end those connections are closed."""
+        self._is_blocked = True
+        self.silence()
+        try:
+            yield
+        finally:
+            self._is_blocked = False
+            for pair in self._pairs:
+                if pair.is_silent:
+                    pair.shut()
+
     def _accept(self) -> None:
         while True:
             try:
@@ -76,6 +90,7 @@ class Way:
                 continue
             pair = _Pair(here, there)
             self._pairs.append(pair)
+            pair.is_silent |= self._is_blocked
             for ends in ((here, there), (there, here)):
                 thread = threading.Thread(target=self._pass, args=(pair, *ends), daemon=True)
                 self._threads.append(thread)

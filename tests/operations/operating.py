@@ -163,7 +163,9 @@ class Operator:
     # -- the lead, restarts, faults
 
     def transfer(self) -> str:
-        to = self._one()
+        return self._transfer(self._one())
+
+    def _transfer(self, to: int) -> str:
         asked = run(None, "transfer", "--to", str(to), "--cluster", str(self.cluster.file))
         if f"{to} stands by" in asked.output:
             return f"{nodes([to])}, which stands by and does not lead"

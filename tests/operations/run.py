@@ -22,6 +22,7 @@ import click
 from tests.integration.checks import held_through, milliseconds
 from tests.operations.callers import Callers
 from tests.operations.hosts import Clock
+from tests.operations.mistakes import CarelessOperator
 from tests.operations.operating import RELEASE, UPGRADE, Operator
 from tests.promises.released import unpack_code
 
@@ -94,7 +95,7 @@ class Trial:
 def made(folder: Path, seed: int, a_second: float, released: Path) -> Iterator[Trial]:
     """released: the code of operating.RELEASE."""
     chance = Random(seed)
-    operator = Operator(folder, chance, released)
+    operator = CarelessOperator(folder, chance, released)
     with operator.cluster as cluster:
         try:
             operator.begin()
