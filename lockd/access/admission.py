@@ -232,6 +232,8 @@ class Admission:
         """From what this node has applied. Raises Refused."""
         self.authority.check(caller.credential, command)
         rule_of(command).check(command, self.limits)
+        if self.replica.monitor.is_quarantined:
+            raise Refused(Reason.NO_LEADER, "this node's state is not that of its cluster; `lockd doctor` says why")
         return self.authority.shown(caller.credential, command, self.replica.read_stale(command))
 
     def end_unknown(self) -> None:

@@ -21,7 +21,7 @@ from .background import Tasks
 from .journal import OpenBatch
 from .members import Members
 from .ports import Offload, Store, View
-from .problems import Kind, Problem, name_nodes
+from .problems import Kind, Problem
 
 SLICE_RECORDS, SLICE_PAUSE_S = 500, 0.005
 """The worker hashes this many records at a time, and then leaves the interpreter to the event loop for a while."""
@@ -61,8 +61,11 @@ class Digests:
         """This node's newest digest."""
         self.mismatches: dict[int, Digest] = {}
         """The peers whose digest differed from this node's at the last comparison, each with that digest."""
-        self.is_outvoted = False
-        """Whether a majority of the voters agrees on a state that this node does not have."""
+
+    @property
+    def is_outvoted(self) -> bool:
+        """Whether a majority of the voters agrees on a state that this node lacks. A restart does not clear it."""
+        return self._members.journal.is_diverged
 
     def is_due(self, state: State, followers: Iterable[int], now: float) -> bool:
         """Return whether the leader should mark its next entry as a checkpoint, given its connected followers."""
@@ -118,9 +121,9 @@ class Digests:
                 self.mismatches[peer] = digest
         others = Counter(digest for peer, digest in self.mismatches.items() if peer in voters)
         if 2 * max(others.values(), default=0) > len(voters):
-            self.is_outvoted = True
+            self._members.journal.set_diverged(is_diverged=True)
         elif 2 * len(matching & voters.keys()) > len(voters):
-            self.is_outvoted = False
+            self._members.journal.set_diverged(is_diverged=False)
 
     def problems(self) -> Iterator[Problem]:
         """Yield a problem for this node if the majority disagrees with it, and else one for each peer that does."""
@@ -129,9 +132,8 @@ class Digests:
             yield Problem(
                 Kind.DIVERGED,
                 me,
-                f"The state of node {me} has diverged from that of the majority ({name_nodes(mismatches)}). It serves "
-                "no clients. Stop it, move its data directory aside, and start it again: it copies the state from the "
-                "others.",
+                f"The state of node {me} has diverged from that of the majority. It serves no clients. Stop it, move "
+                "its data directory aside, and start it again: it copies the state from the others.",
             )
             return
         for peer in mismatches:

@@ -7,8 +7,10 @@ An ID is *settled* on a node that knows that this entry is committed. Until then
 if there is one, although another leader may still replace the entry. A peer is *foreign* in these cases:
 
 - Both IDs are settled, and they differ.
-- One ID is settled, and the other node has committed past the index that set it without getting it. This finds data
-  directories that another cluster wrote before it had an ID.
+- One ID is settled, and the other node has committed past the index that set it without getting it.
+- One ID is settled, and the other node's store is not *ready* for an ID. A store from an earlier release becomes ready
+  when it first takes part in a cluster that has no ID yet. Until then its node does not announce machine version 5. So
+  the stores of all members were ready before their cluster got its ID.
 - This node has no settled ID, and its peers have several. It trusts only the ID that most of them have.
 
 A peer that does not claim this node's settled ID, and is not foreign, is new or lags behind. It may follow and vote,
@@ -22,6 +24,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from lockd.machine.commands import BeginEpoch
+from lockd.machine.versions import IDENTITY
 
 from . import codec
 from .engine import REGULAR
@@ -49,6 +52,7 @@ class Claim(NamedTuple):
     """The log index that set the ID, or 0 if the ID is not settled on that node."""
     commit: int = 0
     """The node's commit index, as far as it is known. It matters only while the ID is not settled."""
+    is_ready: bool = True
 
 
 class Identity:
@@ -78,13 +82,22 @@ class Identity:
                 if isinstance(entry, BeginEpoch) and entry.cluster_id:
                     is_settled = index <= journal.commit
                     return Claim(entry.cluster_id, index) if is_settled else Claim(entry.cluster_id, 0, journal.commit)
-        return Claim(0, 0, journal.commit)
+        return Claim(0, 0, journal.commit, journal.is_id_ready or not journal.joined)
+
+    def step(self) -> None:
+        """Mark a store as ready for an ID if it is new or has one."""
+        if not self._journal.is_id_ready and (not self._journal.joined or self.own.cluster_id):
+            self._journal.set_id_ready()
 
     def admit(self, peer: int, envelope: Envelope) -> Envelope | None:
         """Note the peer's claim, and return as much of its envelope as may be handled, or None."""
-        origin, content, own = envelope.origin, envelope.content, self.own
-        before = self._claims.get(peer)
-        claim = Claim(origin.cluster_id, origin.cluster_since, content.commit if type(content) is PeerStatus else 0)
+        origin, content = envelope.origin, envelope.content
+        if not self._journal.is_id_ready and type(content) is dict and not origin.cluster_since:
+            self._journal.set_id_ready()
+        own, before = self.own, self._claims.get(peer)
+        commit = content.commit if type(content) is PeerStatus else 0
+        is_ready = not origin.life or envelope.machine_version >= IDENTITY  # an earlier release is told to upgrade
+        claim = Claim(origin.cluster_id, origin.cluster_since, commit, is_ready)
         if claim.since:
             claim = Claim(claim.cluster_id, claim.since)
         elif before and type(content) is not PeerStatus and peer in self.foreign and origin.life:
@@ -102,15 +115,13 @@ class Identity:
         if claim.cluster_id == own.cluster_id:
             return False
         if own.since:
-            return bool(claim.since) or claim.commit >= own.since
+            return bool(claim.since) or claim.commit >= own.since or not claim.is_ready
         if not claim.since:
             return False
-        is_sole_voter = self._journal.joined and not self._members.others and not self._members.roster.is_listed
-        if own.commit >= claim.since or is_sole_voter:
+        if own.commit >= claim.since or not own.is_ready:
             return True
         counts = Counter(each.cluster_id for each in self._claims.values() if each.since)
-        counts[own.cluster_id] += bool(own.cluster_id)
-        return counts.pop(claim.cluster_id) <= max(counts.values())
+        return counts.pop(claim.cluster_id) <= max(counts.values(), default=0)
 
     def confirmed(self, peers: set[int]) -> set[int]:
         """Return those of the peers that are known to be of this cluster, or all if nobody has an ID."""

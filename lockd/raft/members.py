@@ -95,7 +95,7 @@ class Members:
         self._applicants: dict[int, Applicant] = {}
         """By node."""
         self._told_gone = 0
-        self._is_noted = self._is_file_checked = False
+        self._is_file_checked = False
         self.settled = Roster({})
         """The members by whom an entry was committed last: most of them know it, and need nobody who left."""
         self.hands_over_until = float("-inf")
@@ -189,22 +189,23 @@ class Members:
             log.warning(self.complaint)
 
     def note_leader(self) -> None:
-        """The cluster works with these voters: from now on cluster.yml alone adds nobody to them."""
-        if self._is_noted or not self.journal.joined or self.roster.is_listed:
-            return
-        self._is_noted = True
-        if self.roster.voters.keys() - self.journal.founders:
+        """Remember the voters in a store of an early release, now that the cluster is seen to work with them."""
+        if not self.journal.founders and self.journal.joined and not self.roster.is_listed:
             self.journal.set_founders(frozenset(self.roster.voters))
 
     def note_voters(self, voters_of_peers: Mapping[int, frozenset[int]]) -> None:
-        """Forget a voter that cluster.yml leaves out, once all remaining voters count without it.
+        """Remember a change of the voters that cluster.yml has made, given whom each joined peer counts as voters.
 
-        Until then the file may be a stale one, and the next stale file must be compared with the real voters.
+        A new voter is remembered once it has joined. One that the file leaves out is forgotten once all remaining
+        voters count without it. Until then the file may be wrong, so the next one is compared with the real voters.
         """
-        voters = frozenset(self.roster.voters)
-        is_smaller = self.journal.joined and not self.roster.is_listed and voters < self.journal.founders
-        if is_smaller and all(voters_of_peers.get(peer) == voters for peer in self.others):
+        voters, founders = frozenset(self.roster.voters), self.journal.founders
+        if voters == founders or not founders or not self.journal.joined or self.roster.is_listed:
+            return
+        if all(voters_of_peers.get(peer) == voters for peer in self.others):
             self.journal.set_founders(voters)
+        elif joined := {peer for peer in voters - founders if voters_of_peers.get(peer)}:
+            self.journal.set_founders(founders | joined)
 
     # -- what peers say
 
@@ -392,7 +393,10 @@ def voters_at_first(journal: Journal, file: frozenset[int]) -> frozenset[int]:
 
     It may drop one voter of three or more, because any quorum of the rest overlaps any quorum of all. If it drops more,
     the voters that the store remembers still count: otherwise two of five nodes could form a quorum of their own.
+
+    It cannot bring back a voter that it has dropped. That node may still be running, with its old idea of the voters.
     """
+    file -= journal.dropped
     known = journal.founders & file
     if len(journal.founders - file) > 1 or 2 * len(known) <= len(journal.founders):
         return journal.founders or file

@@ -52,6 +52,8 @@ class PeerMonitor:
         self.is_quarantined = False
         """Whether this node is the one that is wrong, so that it must not answer clients."""
         self._started_at: float | None = None
+        self._hearing: dict[int, int] = {}
+        """For each peer, the process that gets this node's messages. A clone at another address gets none."""
         self._status_at: dict[int, float] = {}
         self._duplicates: dict[int, tuple[float, str]] = {}
         self._logged_at: dict[Problem, float] = {}
@@ -65,16 +67,18 @@ class PeerMonitor:
         """Return as much of the envelope as Raft may handle, or None. Raises RolledBack."""
         if not self._life:
             return envelope
-        rollbacks, content = self._rollbacks, envelope.content
-        if envelope.origin.life != rollbacks.life_of(peer):
+        rollbacks, content, origin = self._rollbacks, envelope.content, envelope.origin
+        if origin.life != rollbacks.life_of(peer):
             self.link_up(peer)
         admitted = self.identity.admit(peer, envelope)
-        is_foreign = peer in self.identity.foreign
-        if is_foreign:
-            rollbacks.note_foreign(peer, envelope.origin.life)
-        else:
-            has_our_id = envelope.origin.cluster_id == self.identity.own.cluster_id
-            rollbacks.note(peer, envelope.disk or peer, envelope.origin, has_our_id=has_our_id)
+        if type(content) is PeerStatus and content.heard_life == self._life:
+            self._hearing[peer] = origin.life
+        if origin.cluster_since and peer in self.identity.foreign:
+            rollbacks.note_foreign(peer, origin.life)
+        else:  # a store without an ID may be foreign, or this member's own from before the upgrade
+            hears_us = origin.life in (0, self._hearing.get(peer))
+            is_member = hears_us and origin.cluster_id == self.identity.own.cluster_id
+            rollbacks.note(peer, envelope.disk or peer, origin, is_member=is_member)
         if self.ignored or self.identity.foreign or rollbacks.rolled_back:
             self._update_ignored()
         if type(content) is PeerStatus:
@@ -93,7 +97,7 @@ class PeerMonitor:
     def _note_status(self, peer: int, status: PeerStatus) -> None:
         if status.heard_life == self._life:
             self.statuses[peer] = status
-            if status.is_rolled_back and peer not in self.identity.foreign:
+            if status.is_rolled_back and not (peer in self.identity.foreign and self.identity.own.since):
                 raise RolledBack(
                     f"the data directory of node {self._members.me} has gone back in time: node {peer} has seen later "
                     "writes of it. It may come from a snapshot or a copy of the disk"
@@ -115,6 +119,7 @@ class PeerMonitor:
         due: list[tuple[int, PeerStatus]] = []
         if not self._life:
             return due
+        self.identity.step()
         has_id = bool(self._members.scalars.cluster_id)
         for peer in sorted(connected):
             is_understood = has_id or self._rollbacks.life_of(peer)  # an earlier release would log each one as an error
@@ -137,7 +142,7 @@ class PeerMonitor:
             is_restoring=journal.restored is not None and not journal.joined,
             digest_index=digest.log_index,
             digest=digest.value,
-            voters=frozenset(self._members.roster.voters),
+            voters=frozenset(self._members.roster.voters if journal.joined else ()),
         )
 
     def _is_unchecked(self, now: float) -> bool:

@@ -43,16 +43,16 @@ class RollbackDetector:
         self._peers.setdefault(node, _Peer()).life = life
         self.rolled_back.discard(node)
 
-    def note(self, node: int, disk: int, origin: Origin, *, has_our_id: bool) -> None:
+    def note(self, node: int, disk: int, origin: Origin, *, is_member: bool) -> None:
         """Compare an envelope's count with the highest one so far. Envelopes must be given in the order of sending.
 
-        Nothing is remembered of a sender without this cluster's ID, since it may still turn out to be foreign.
+        Only the counts of a known member are remembered. Those of a foreign node or a clone would accuse the real one.
         """
         peer = self._peers.get(node) or self._peers.setdefault(node, _Peer())
         peer.life = life = origin.life
         if not life:  # an earlier release does not count its writes
             self.rolled_back.discard(node)
-            if has_our_id:
+            if is_member:
                 del self._peers[node]
             return
         last_life, highest = peer.writes.get(disk, (life, 0))
@@ -63,7 +63,7 @@ class RollbackDetector:
             self.rolled_back.add(node)
             return
         self.rolled_back.discard(node)
-        if not has_our_id:
+        if not is_member:
             return
         peer.writes[disk] = life, origin.writes
         if disk != peer.disk and disk < DRAWN:

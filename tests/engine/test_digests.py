@@ -65,6 +65,9 @@ def test_a_diverged_leader_hands_over_and_answers_nobody_until_it_is_replaced():
     change_a_hold(wrong)
     first = compared(cluster)
     assert cluster.leader is not wrong
+    wrong.process.call(wrong.replica.stop)
+    cluster.run(0.1)
+    attach(wrong, wrong.disk.records)  # a restart is no cure
     refused = cluster.acquire(9, through=wrong)
     cluster.until(lambda: refused.outcome)
     assert isinstance(refused.outcome, NoLeader)

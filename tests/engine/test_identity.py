@@ -44,6 +44,15 @@ def attach(member: Member, records: dict[bytes, bytes]) -> None:
     member.boot()
 
 
+def upgrade(cluster: Cluster) -> None:
+    """Restart each node with today's machine version, and wait for the cluster's ID."""
+    for member in cluster.members.values():
+        member.machine_version = IDENTITY
+        attach(member, member.disk.records)
+    cluster.until(lambda: all(ids(cluster)))
+    cluster.run(1.5)
+
+
 def ids(cluster: Cluster) -> set[str]:
     return {member.replica.cluster_id for member in cluster.alive}
 
@@ -124,6 +133,38 @@ def test_a_foreign_node_is_not_elected_even_if_it_starts_first(options: dict[str
     assert (old.leader.replica.cluster_id or "had no ID") in own
     assert "empty" not in one.replica.monitor.problems[0].message
     assert len(cluster.alive) == 3
+
+
+def test_an_id_that_was_never_committed_does_not_keep_its_node_out():
+    cluster, first = Cluster(), list[Member]()
+
+    def cut_off_the_first_with_an_id(source: int, _target: int, envelope: Envelope) -> Content:
+        if envelope.origin.cluster_id and not first:
+            first.append(cluster.members[source])
+            cluster.isolate(first[0])
+        return envelope.content
+
+    cluster.taps.append(cut_off_the_first_with_an_id)
+    cluster.until(lambda: first)
+    cluster.run(3.0)
+    cluster.do(range(3))
+    cluster.run(1.0)
+    cluster.leader.kill()
+    cluster.heal()
+    cluster.do(range(3, 5), through=first[0])
+
+
+def test_a_short_log_from_before_cluster_ids_is_foreign_in_an_upgraded_cluster():
+    """The foreign log ends before the entry with the ID, and its terms match, so Raft would take it for a prefix."""
+    old, cluster = started(seed=7, version=BEFORE, locks=2), started(version=BEFORE, locks=20)
+    upgrade(cluster)
+    stranger = cluster.followers[0]
+    attach(stranger, old.members[stranger.id].disk.records)
+    for _ in range(2):
+        cluster.run(2.0)
+        assert [problems(member) for member in cluster.alive] == [[(Kind.FOREIGN_NODE, stranger.id)]] * 3
+        assert stranger.replica.journal.last == old.leader.replica.journal.last
+        attach(stranger, stranger.disk.records)
 
 
 def test_nodes_of_two_clusters_exchange_nothing_but_status_messages():

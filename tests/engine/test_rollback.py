@@ -2,12 +2,13 @@
 
 import pytest
 
-from lockd.raft.envelopes import Origin
+from lockd.machine.versions import IDENTITY
+from lockd.raft.envelopes import Envelope, Origin, PeerStatus, encode
 from lockd.raft.errors import RolledBack
 from lockd.raft.problems import Kind
 from lockd.raft.rollback import RollbackDetector
 from tests.engine.cluster import Cluster, Member
-from tests.engine.test_identity import attach, problems, started
+from tests.engine.test_identity import BEFORE, attach, problems, started, upgrade
 from tests.engine.test_members import grown
 
 
@@ -90,6 +91,32 @@ def test_a_process_that_was_resumed_from_a_memory_snapshot_stays_rolled_back():
     detector = RollbackDetector()
     verdicts = []
     for writes in (10, 50, 20, 60):
-        detector.note(2, 7, Origin(life=1, writes=writes, writes_at_start=5), has_our_id=True)
+        detector.note(2, 7, Origin(life=1, writes=writes, writes_at_start=5), is_member=True)
         verdicts.append(2 in detector.rolled_back)
     assert verdicts == [False, False, True, True]
+
+
+def test_a_snapshot_from_before_the_upgrade_is_a_rollback_too():
+    cluster = started(version=BEFORE)
+    member = cluster.followers[0]
+    snapshot = dict(member.disk.records)
+    upgrade(cluster)
+    attach(member, snapshot)
+    cluster.until(lambda: is_told(member))
+
+
+def test_a_clone_that_a_peer_hears_first_does_not_discredit_the_original():
+    cluster = started()
+    original, peer = cluster.followers
+    journal = original.replica.journal
+    origin = original.replica.monitor.origin()._replace(life=777, writes_at_start=journal.writes)
+    cluster.do(range(3, 6))
+    peer.kill()
+    cluster.cut.add((original.id, peer.id))
+    peer.boot()
+    from_clone = Envelope(0, 1, PeerStatus(commit=journal.commit), IDENTITY, journal.disk, origin=origin)
+    peer.process.call(peer.replica.frame, original.id, 0, encode(from_clone))
+    cluster.run(0.05)
+    cluster.heal()
+    cluster.run(3.0)
+    assert len(cluster.alive) == 3

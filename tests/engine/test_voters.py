@@ -5,7 +5,7 @@ import pytest
 from lockd.machine.outcomes import Granted
 from lockd.machine.tables import GONE
 from lockd.raft.errors import RaftError, VotersDropped
-from tests.engine.cluster import Member
+from tests.engine.cluster import Cluster, Member
 from tests.engine.test_identity import started
 from tests.engine.test_members import ask, grown
 
@@ -83,3 +83,31 @@ def test_the_file_takes_out_one_voter_at_a_time_if_all_nodes_have_it():
         cluster.run(3.0)
     cluster.members[3].kill()
     assert is_granted(cluster.members[1], 9)
+
+
+def test_a_stale_file_does_not_bring_back_a_voter_that_was_replaced():
+    """Node 3 was replaced by node 4 in the file and left running. It would elect a node with the old file."""
+    cluster = Cluster(4, boot=False)
+    one, two, three, four = cluster.members.values()
+    for member in (one, two, three):
+        restart_with(member, 1, 2, 3)
+    cluster.do(range(3))
+    for member in (one, two, four):
+        restart_with(member, 1, 2, 4)
+        cluster.run(3.0)
+    cluster.until(lambda: four.replica.journal.joined)
+    one.kill()
+    assert is_granted(four, 9)
+    cluster.cut |= {(1, 2), (2, 1)}
+    restart_with(one, 1, 2, 3)
+    assert not is_granted(one, 9)
+
+
+@pytest.mark.parametrize("wrong", [(1, 2, 4), (1, 2, 3, 4, 5)])
+def test_a_file_with_nodes_that_never_ran_leaves_no_trace(wrong: tuple[int, ...]):
+    cluster = started()
+    member = cluster.members[1]
+    restart_with(member, *wrong)
+    cluster.run(3.0)
+    restart_with(member)
+    assert list(member.replica.members.roster.voters) == [1, 2, 3]

@@ -110,11 +110,11 @@ class Mistakes:
         self._attach(node, self._foreign_store(frozenset({node.id})))
 
     def _foreign_store(self, voters: frozenset[int]) -> dict[bytes, bytes]:
-        """Return a store with a longer log and a higher term than any here. Every second one has no cluster ID."""
+        """Return a store with a higher term than any here, with a long or a short log, and with or without an ID."""
         term = max(node.replica.journal.term for node in self._nodes) + self._rng.randint(1, 50)
         cluster_id = self._rng.choice((0, self._rng.randrange(1, 2**64)))
         begin = codec.encode_begin(term, IDENTITY if cluster_id else IDENTITY - 2, cluster_id, 2 if cluster_id else 0)
-        last = self._sim.referee.last_index + 100
+        last = self._rng.choice((3, self._sim.referee.last_index + 100))
         batch = OpenBatch()
         journal = Journal(MemoryStore(), batch)
         for index in range(1, last + 1):

@@ -6,9 +6,11 @@ from unittest.mock import patch
 
 from lockd.raft.digests import Digests
 from lockd.raft.engine import Engine
+from lockd.raft.envelopes import Origin
 from lockd.raft.identity import Claim, Identity
 from lockd.raft.journal import Journal
 from lockd.raft.peer_monitor import PeerMonitor
+from lockd.raft.rollback import RollbackDetector
 
 Off = Iterator[None]
 
@@ -49,7 +51,12 @@ def a_node_votes_before_it_is_checked() -> Off:
 
 @contextlib.contextmanager
 def writes_are_not_compared() -> Off:
-    with patch.object(Journal, "count_write", lambda _: None), patch.object(Journal, "writes", _Zero(), create=True):
+    note = RollbackDetector.note
+
+    def without_counts(self: RollbackDetector, node: int, disk: int, origin: Origin, *, is_member: bool) -> None:
+        note(self, node, disk, origin._replace(writes=0, writes_at_start=0), is_member=is_member)
+
+    with patch.object(RollbackDetector, "note", without_counts):
         yield
 
 

@@ -106,6 +106,8 @@ class _Loop:
     def __init__(self, process: Process) -> None:
         self._process = process
         self._itself: Any = self
+        self._tasks: set[asyncio.Task[Any]] = set()
+        """Keeps the tasks of a killed process from the garbage collector until it is buried."""
 
     def time(self) -> float:
         return self._process.world.now
@@ -143,7 +145,10 @@ class _Loop:
         return asyncio.Future(loop=self._itself)
 
     def create_task(self, coro: Any, **kwargs: Any) -> "asyncio.Task[Any]":
-        return asyncio.Task(coro, loop=self._itself, **kwargs)
+        task: asyncio.Task[Any] = asyncio.Task(coro, loop=self._itself, **kwargs)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Ends the simulation with this error, unless the process is dead: a dead process cannot fail."""
