@@ -4,7 +4,8 @@ Every connection starts with a Status call, whose answer has the node's cluster 
 cluster that it has chosen. It chooses, and changes its choice, after a survey that asks all of its endpoints:
 
 - At first it chooses the only cluster that answers, or else the one that most of its endpoints lead to.
-- It follows a cluster that was restored from a backup of its own, once its own has stopped working.
+- It follows a cluster that was restored from a backup of its own, once its own has stopped working. A copy that has run
+  beside its own cluster, such as one for staging, is followed only if most endpoints lead there.
 - It starts afresh with an unrelated cluster once all of its endpoints lead there.
 """
 
@@ -100,6 +101,7 @@ class Clusters:
         self._reports: dict[str, Report] = {}
         self._waiting: set[str] = set()
         self._failed: set[str] = set()
+        self._seen_beside: set[str] = set()  # IDs of clusters that answered while the chosen one was working.
         self._started = math.inf
         self._is_confirmed = len(self._endpoints) == 1
         self._recheck_at, self._recheck_s = math.inf, RECHECK_FIRST_S
@@ -222,6 +224,8 @@ class Clusters:
             decision = self._choose_first(self._chosen, votes)
         else:
             decision = Decision.STAY if is_connected else self._choose_again(votes)
+        if self._leader_of(votes.get(self.id, ())) is not None:
+            self._seen_beside |= votes.keys() - {self.id}
         majority = self._majority(votes)
         self.is_outvoted = bool(self.id) and majority is not None and self._is_other(self._reports[majority[0]])
         self._is_confirmed = len(votes.get(self.id, ())) == len(self._endpoints) or len(self._endpoints) == 1
@@ -253,7 +257,8 @@ class Clusters:
             return Decision.STAY
         is_alone, has_majority = len(votes) == 1, self._majority(votes) == others
         if self._continues(candidate):
-            if is_alone or (has_majority and self._leader_of(votes.get(self.id, ())) is None):
+            is_successor = is_alone and candidate.id not in self._seen_beside
+            if is_successor or (has_majority and self._leader_of(votes.get(self.id, ())) is None):
                 self._chosen = candidate
                 return Decision.MOVE
         elif is_alone and has_majority and self._accounts_for_the_rest(candidate, others):
@@ -269,7 +274,9 @@ class Clusters:
     def _continues(self, report: Report) -> bool:
         """Return whether the node's cluster may be ours after a restore, or after the upgrade that gave it an ID."""
         chosen = self._chosen
-        return chosen is not None and (not chosen.id or not chosen.lineage.isdisjoint(report.lineage))
+        if chosen is None or report.id in chosen.lineage - {chosen.id}:  # An ancestor never issued our tokens.
+            return False
+        return not chosen.id or not chosen.lineage.isdisjoint(report.lineage)
 
     def _is_other(self, report: Report) -> bool:
         """Return whether the node is certainly not in the chosen cluster. One of ours may just lack the ID so far."""

@@ -305,6 +305,22 @@ def test_a_restored_copy_is_not_followed_while_the_original_runs(leader_id: int)
     assert (world.engine.clusters.id, world.served[-1][0] != "a:1") == (A, True)
 
 
+def test_a_copy_that_ran_beside_the_original_is_not_followed_on_one_endpoint_of_three():
+    world = World(node(A), node(A), restored(B, A))
+    assert world.locks_at() != "c"
+    world.become(DOWN, DOWN, restored(B, A))
+    assert isinstance(world.finish(world.lock()), Exception)
+    assert world.engine.clusters.id == A
+
+
+def test_leases_of_a_restored_cluster_are_not_carried_back_to_the_original():
+    world = connected(restored(B, A))
+    lease = world.hold(token=7)
+    world.become(node(A))
+    world.run_for(60)
+    assert (lease.is_lost, world.engine.clusters.id) == (True, A)
+
+
 # ---- nodes without an ID
 
 
