@@ -19,6 +19,7 @@ CHANGING = {
     r"\d\d:\d\d UTC": "TIME",
     r"\b\d+m\d\ds\b|\b\d+(\.\d)?s\b": "SPAN",
     r"127\.0\.0\.1:\d+": "NODE",
+    r"cluster [0-9a-f]{16}": "cluster ID",
     r"\d{4}-\d\d-\d\d": "DATE",
     r"(leader +1 +)\d+ +\d+": r"\1TERM APPLIED",
     r" {2,}": "  ",

@@ -27,7 +27,7 @@ from lockd.raft.replica import Replica
 from lockd.raft.snapshot import Body
 
 from .disk import CarelessDisk
-from .mutants_of_mistakes import MISTAKES
+from .mutants_of_mistakes import MISTAKES, writes_are_not_compared
 from .mutants_of_rules import RULES
 
 Mutant = Callable[[], AbstractContextManager[None]]
@@ -38,7 +38,8 @@ Off = Iterator[None]
 
 @contextlib.contextmanager
 def _in_any_order() -> Off:
-    with patch.object(Inbox, "is_fresh", lambda *_: True):
+    """Envelopes out of order look like a rollback, so that check is switched off too: it would hide the real harm."""
+    with patch.object(Inbox, "is_fresh", lambda *_: True), writes_are_not_compared():
         yield
 
 
