@@ -45,7 +45,7 @@ def format_id(cluster_id: int) -> str:
 
 
 class Claim(NamedTuple):
-    """What a node says about its cluster."""
+    """A claim is a node's statement of which cluster it belongs to."""
 
     cluster_id: int
     since: int
