@@ -212,7 +212,8 @@ class Mistakes:
         self._world.later(3.0, self._check_leader, leader, leader.replica.journal.term)
 
     def _check_leader(self, leader: SimNode, term: int) -> None:
-        if leader.replica.journal.term != term:
+        has_handed_over = leader.replica.digests.is_outvoted  # as a leader does that has diverged
+        if leader.replica.journal.term != term and not has_handed_over:
             raise Violation(f"a node that does not hear the leader has deposed it: term {term} is over")
         self._close()
 

@@ -132,7 +132,14 @@ class SimLink:
         connection = self.connections.get(peer)
         if connection is not None:
             network, node, target = self._network, self._node, self._network.nodes[peer]
-            network.carry(node.name, target.name, lambda: network.arrive(node, target, connection, data), data)
+            was_foreign = target.is_foreign
+
+            def deliver() -> None:
+                # A late frame may reach the node's next process, unlike with TCP, but not one of another cluster.
+                if target.is_foreign == was_foreign:
+                    network.arrive(node, target, connection, data)
+
+            network.carry(node.name, target.name, deliver, data)
 
     async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncIterator[bytes]:
         target = self._network.nodes[peer]

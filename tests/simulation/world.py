@@ -66,7 +66,7 @@ class Process:
 
     def start(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         """Starts a task. If it raises, the simulation ends with that error."""
-        task: asyncio.Task[Any] = asyncio.Task(work, loop=self.loop)
+        task: asyncio.Task[Any] = self.loop.create_task(work)
         task.add_done_callback(self._ended)
         return task
 
