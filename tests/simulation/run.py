@@ -20,6 +20,7 @@ import click
 import structlog
 
 from lockd.machine.commands import Acquire, BeginEpoch
+from lockd.machine.versions import IDENTITY
 from lockd.raft import codec
 from lockd.raft.journal import NO_OP
 
@@ -37,6 +38,11 @@ SETTLE_S = 16.0
 PATIENCE_S = 60.0
 WITH_QUOTAS = 5
 """One seed of so many has quotas."""
+
+WITHOUT_PRE_VOTE = IDENTITY - 1
+"""The search for a fault of Raft uses this machine version, which clusters run until their last node is upgraded.
+Pre-vote prevents many of the elections that expose such a fault.
+"""
 
 
 @dataclass(frozen=True)
@@ -451,11 +457,16 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "") -> Result:
     """
     off = {**MUTANTS, **HARMLESS}[mutant][0]() if mutant else contextlib.nullcontext()
     with off:
-        return played(Simulation if mutant and mutant not in MISTAKES else SimulationWithMistakes, seed, nodes)
+        if mutant and mutant not in MISTAKES:
+            return played(Simulation, seed, nodes, WITHOUT_PRE_VOTE)
+        return played(SimulationWithMistakes, seed, nodes)
 
 
-def played(kind: type[Simulation], seed: int, nodes: int) -> Result:
+def played(kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0) -> Result:
+    """Run one simulation. If a machine version is given, its nodes know no newer one."""
     simulation = kind(seed, nodes)
+    for node in simulation.network.nodes.values():
+        node.machine_version = machine_version or node.machine_version
     try:
         return Result(seed, simulation.run())
     except Exception as error:

@@ -32,6 +32,15 @@ QUICK = {
     "record": 11,
     "quota": 5,
     "sent": 6,
+    "foreign": 2,
+    "no-id": 7,
+    "serves": 7,
+    "unchecked": 2,
+    "rollback": 2,
+    "majority": 27,
+    "minority": 33,
+    "pre-vote": 6,
+    "digest": 4,
 }
 """Faults that few seeds are enough to notice (docs/simulation.md marks them), and the first seed that does. When lockd
 changes it may be a later one. `make mutants` tries the other faults.
