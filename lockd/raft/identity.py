@@ -11,6 +11,7 @@ if there is one, although another leader may still replace the entry. A peer is 
 - One ID is settled, and the other node's store is not *ready* for an ID. A store from an earlier release becomes ready
   when it first takes part in a cluster that has no ID yet. Until then its node does not announce machine version 5. So
   the stores of all members were ready before their cluster got its ID.
+- The peer's ID is settled, and this node is the only voter of its own cluster. Only it can give that cluster an ID.
 - This node has no settled ID, and its peers have several. It trusts only the ID that most of them have.
 
 A peer that does not claim this node's settled ID, and is not foreign, is new or lags behind. It may follow and vote,
@@ -118,7 +119,8 @@ class Identity:
             return bool(claim.since) or claim.commit >= own.since or not claim.is_ready
         if not claim.since:
             return False
-        if own.commit >= claim.since or not own.is_ready:
+        is_sole_voter = self._journal.joined and not self._members.others and not self._members.roster.is_listed
+        if own.commit >= claim.since or not own.is_ready or is_sole_voter:
             return True
         counts = Counter(each.cluster_id for each in self._claims.values() if each.since)
         return counts.pop(claim.cluster_id) <= max(counts.values(), default=0)

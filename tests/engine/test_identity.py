@@ -199,6 +199,19 @@ def test_the_directory_of_a_single_node_does_not_grant_locks_beside_the_cluster(
     assert problems(stranger) == [(Kind.FOREIGN_NODE, 1)]
 
 
+def test_a_single_node_that_was_killed_before_it_stored_its_id_as_committed_follows_nobody():
+    alone, cluster = started(1, seed=7, locks=0), started()
+    alone.until(lambda: alone.leader.replica.cluster_id)
+    stored = alone.leader.disk.journal
+    assert stored.commit < alone.leader.replica.state.scalars.cluster_since
+    stranger = cluster.members[1]
+    attach(stranger, alone.leader.disk.records)
+    cluster.do(range(3, 5), through=cluster.members[2])
+    cluster.run(3.0)
+    assert not stranger.replica.state.holds
+    assert stranger.replica.monitor.is_quarantined
+
+
 @pytest.mark.parametrize("is_emptied", [False, True])
 def test_the_node_takes_part_again_with_its_own_directory_or_an_empty_one(is_emptied: bool):
     old, cluster = older_cluster(version=BEFORE), started()
