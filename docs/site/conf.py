@@ -94,5 +94,6 @@ def setup(app: "Sphinx") -> None:
     sys.path.insert(0, str(ROOT / "pyclient"))
     app.connect("autodoc-process-signature", hide_internal_constructors)
     app.add_lexer("crontab", TextLexer)
+    app.add_lexer("haproxy", TextLexer)
     app.connect("source-read", add_navigation)
     app.connect("build-finished", add_front_door)
