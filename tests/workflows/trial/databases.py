@@ -48,16 +48,16 @@ class Place:
 
     def content(self, name: str) -> int | None:
         """None where there is no such database. Raises AssertionError where it is not whole."""
-        if self.folder and not (self.folder / f"{name}.db").exists():
-            return None
+        # A rollback may remove the file at any moment, and SQLite's default mode would then create an empty one.
+        uri = f"sqlite:///file:{self.folder / name}.db?mode=rw&uri=true" if self.folder else self.database(name)
         try:
-            with connected(self.database(name)) as connection:
+            with connected(uri) as connection:
                 found = {
                     table: connection.execute(text(f"SELECT MIN(content), MAX(content), COUNT(*) FROM {table}")).one()
                     for table in TABLES
                 }
         except (OperationalError, ProgrammingError) as error:
-            if "Unknown database" in str(error):
+            if "Unknown database" in str(error) or "unable to open database file" in str(error):
                 return None
             raise
         content = found["gene"][0]
