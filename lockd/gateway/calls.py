@@ -27,7 +27,7 @@ from .problems import Problem
 from .requests import CallerGone
 from .routes import Route
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.gateway.calls")
 
 LIMIT_PAUSE_S = 0.05
 """Who met a limit is told so after this time: asking faster serves nobody."""

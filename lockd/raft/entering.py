@@ -12,7 +12,7 @@ from .errors import NoLeader, OutcomeUnknown
 from .joining import ASK_EVERY_S, Joining
 from .members import Members
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.entering")
 
 
 class Entering:

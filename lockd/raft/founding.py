@@ -23,7 +23,7 @@ from .members import Members
 from .peer_monitor import PeerMonitor
 from .problems import name_nodes
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.founding")
 
 Say = Callable[[int, Content], None]
 Fetch = Callable[[int, Manifest], None]

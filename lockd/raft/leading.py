@@ -23,7 +23,7 @@ from .gate import Gate
 from .members import Members
 from .settings import Settings
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.leading")
 
 BATCH_BYTES, BATCH_WEIGHT = 256 * 1024, 256
 """An entry takes no more than this. What arrives meanwhile waits until it is applied, whoever asks for it."""

@@ -42,7 +42,7 @@ from .journal import Journal
 from .problems import name_nodes
 from .settings import Timing
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.members")
 
 APPLICATION_S = 1.0
 """Who has not asked again for so long does not wait any more."""

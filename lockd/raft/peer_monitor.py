@@ -18,7 +18,7 @@ from .problems import Kind, Problem
 from .rollback import RollbackDetector
 from .settings import Timing
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.peer_monitor")
 
 STATUS_EVERY_S = 1.0
 

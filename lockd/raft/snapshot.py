@@ -19,7 +19,7 @@ from .envelopes import Manifest
 from .errors import CodecError, JournalCorrupt, LinkError
 from .ports import Link, Offload, Shelf, Store, View
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.snapshot")
 
 CHUNK_BYTES = 256 * 1024
 _MAGIC = b"lockd snapshot 1\n"

@@ -18,7 +18,7 @@ from lockd_client.proto.lockd_pb2 import LockResponse, UnlockResponse
 
 from . import translate
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.server.compat")
 
 
 class Locking:

@@ -21,7 +21,7 @@ from .callers import Callers, Context
 from .status import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
 from .translate import decoded
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.server.rpc")
 
 ANSWER_MARGIN_S = 0.05
 """A call is answered this long before its deadline, so that the answer still arrives."""

@@ -30,7 +30,7 @@ from .rpc import Receive, Send
 from .status import CODES, number
 from .translate import Asker, Fields
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.server.stream")
 
 MESSAGE_BYTES_MAX = 1024 * 1024
 """Results share a message up to this size: gRPC's clients take 4 MiB unless they are told otherwise."""

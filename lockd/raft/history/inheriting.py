@@ -20,7 +20,7 @@ from .keeping import History
 from .picture import Picture
 from .records import HEAD, ROWS, SIZES, TIMES, WAITS, WALL, Head
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.history.inheriting")
 
 ASKED_FOR = b"history"
 """In place of a snapshot's SHA-256."""

@@ -13,7 +13,7 @@ from .inheriting import ASKED_FOR, handed_on, inherit
 from .keeping import History
 from .pruning import Bounds, Pruning
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.history.upkeep")
 
 PAUSE_S = 0.01
 """After each step, so that it is written, and that others have their turn."""

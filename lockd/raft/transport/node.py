@@ -16,7 +16,7 @@ from lockd.raft.ports import LinkEvents
 from .resolver import Resolver
 from .tls import Security
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("lockd.raft.transport.node")
 
 Address = tuple[str, int]
 
