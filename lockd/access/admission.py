@@ -14,23 +14,22 @@ from typing import TypeVar
 
 from msgspec import Struct
 
+from lockd.access import audit
+from lockd.access.allowance import COMMON, Allowance
+from lockd.access.authority import Authority
+from lockd.access.caller import Caller
+from lockd.access.own_ids import has_own_id, with_new_id
+from lockd.access.quotas import over_quota
+from lockd.access.refusal import Reason, Refused
+from lockd.access.rules import rule_of
+from lockd.access.strays import Strays
+from lockd.access.unrepeatable import Unrepeatable
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.raft.calls import Patience, Told, weight
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
 from lockd.raft.replica import Replica
-
-from . import audit
-from .allowance import COMMON, Allowance
-from .authority import Authority
-from .caller import Caller
-from .own_ids import has_own_id, with_new_id
-from .quotas import over_quota
-from .refusal import Reason, Refused
-from .rules import rule_of
-from .strays import Strays
-from .unrepeatable import Unrepeatable
 
 REFUSALS = {
     o.Refusal.TOO_OLD: Reason.TOO_OLD,

@@ -12,16 +12,15 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, Protocol
 
+from lockd.access.caller import Caller
+from lockd.access.memory import Memory
+from lockd.access.refusal import Reason, Refused
+from lockd.access.rules import RULES, Rule
+from lockd.access.shares import check_limit, check_share, limit_met
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import MARK_RANGES_MAX, RECORD_KEEP_MS
 from lockd.machine.state import State
-
-from .caller import Caller
-from .memory import Memory
-from .refusal import Reason, Refused
-from .rules import RULES, Rule
-from .shares import check_limit, check_share, limit_met
 
 STARTS_A_TURN = 128
 """Of what callers ask, whoever asks and on however many connections."""

@@ -3,10 +3,9 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, Protocol
 
+from lockd.access.authority import Authority, Identity
+from lockd.access.refusal import Reason, Refused
 from lockd.pki.names import CLIENT
-
-from .authority import Authority, Identity
-from .refusal import Reason, Refused
 
 HEADER = "authorization"
 SCHEME = "bearer "

@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from lockd.access.refusal import Reason, Refused
+from lockd.access.rules import RULES, rule_of
 from lockd.config import NAME, NAME_IS, Auth, DeclaredToken, RoleName
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -23,9 +25,6 @@ from lockd.machine.outcomes import Refusal
 from lockd.machine.quotas import list_quotas
 from lockd.machine.state import State
 from lockd.machine.tables import Credential
-
-from .refusal import Reason, Refused
-from .rules import RULES, rule_of
 
 _TOKEN, _FILE, _CERT = "token:", "file:", "cert:"
 _DIGITS = 16

@@ -9,10 +9,9 @@ from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from lockd.access.refusal import Reason, Refused
+from lockd.access.shares import check_limit
 from lockd.machine.outcomes import Event
-
-from .refusal import Reason, Refused
-from .shares import check_limit
 
 
 class Watcher:

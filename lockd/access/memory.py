@@ -7,11 +7,10 @@ from time import monotonic
 
 import structlog
 
+from lockd.access.refusal import Reason, Refused
 from lockd.complaints import Complaints
 from lockd.machine import commands as c
 from lockd.machine.state import State
-
-from .refusal import Reason, Refused
 
 log = structlog.get_logger("lockd")
 

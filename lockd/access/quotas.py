@@ -2,10 +2,9 @@
 
 import shlex
 
+from lockd.access.refusal import Reason, Refused
 from lockd.machine.commands import Counted
 from lockd.machine.outcomes import Used
-
-from .refusal import Reason, Refused
 
 _WHAT = {
     Counted.HOLDS: ("locks are held", "release some"),

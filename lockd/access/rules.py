@@ -9,14 +9,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from lockd.access.refusal import Reason, Refused
 from lockd.config import NAME, NAME_IS, Limits
 from lockd.machine import commands as c
 from lockd.machine.commands import NOTHING, Role
 from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX, TOKEN_MAX
 from lockd.machine.soundness import SEQUENCE_MAX
 from lockd.machine.state import State
-
-from .refusal import Reason, Refused
 
 REQUEST_ID_BYTES_MAX = 64
 CLIENT_BYTES = 16

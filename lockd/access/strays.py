@@ -2,13 +2,12 @@
 
 import asyncio
 
+from lockd.access.authority import Authority
 from lockd.machine.commands import Cancel, Key
 from lockd.machine.outcomes import Outcome
 from lockd.raft.calls import NODES
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica
-
-from .authority import Authority
 
 LOOKS, EVERY_S = 20, 0.5
 """After a token has gone. What was on its way then parks a little later, and the next leader may be another node."""

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable
 
-from . import console, description, lockd_v1, monitoring, older
-from .calls import Edge
-from .guard import Guard
-from .routes import ROUTES
-from .site import calls, site
+from lockd.gateway import console, description, lockd_v1, monitoring, older
+from lockd.gateway.calls import Edge
+from lockd.gateway.guard import Guard
+from lockd.gateway.routes import ROUTES
+from lockd.gateway.site import calls, site
 
 
 def application(edge: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> Guard:

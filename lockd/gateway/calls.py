@@ -19,13 +19,12 @@ from lockd.access.audit import Refusals
 from lockd.access.authentication import HEADER, Certificate, KnowsCallers
 from lockd.access.caller import Caller
 from lockd.access.refusal import FULL, Reason, Refused
+from lockd.gateway import messages, problems, requests
+from lockd.gateway.problems import Problem
+from lockd.gateway.requests import CallerGone
+from lockd.gateway.routes import Route
 from lockd.metrics.calls import HTTP, Calls, label
 from lockd.metrics.health import Checks
-
-from . import messages, problems, requests
-from .problems import Problem
-from .requests import CallerGone
-from .routes import Route
 
 log = structlog.get_logger("lockd.gateway.calls")
 

@@ -5,8 +5,7 @@ from http import HTTPStatus
 from typing import Any
 
 from lockd.access.refusal import Reason
-
-from . import problems
+from lockd.gateway import problems
 
 Part = dict[str, Any]
 

@@ -6,10 +6,9 @@ from typing import Any, Protocol
 import structlog
 from starlette.types import ASGIApp
 
+from lockd.gateway.sockets import bound
+from lockd.gateway.web_server import Listener
 from lockd.private_files import load_chain
-
-from .sockets import bound
-from .web_server import Listener
 
 log = structlog.get_logger("lockd")
 

@@ -17,10 +17,9 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from lockd.access.authentication import HEADER
-
-from . import problems
-from .calls import CERTIFICATE
-from .problems import Problem
+from lockd.gateway import problems
+from lockd.gateway.calls import CERTIFICATE
+from lockd.gateway.problems import Problem
 
 SECURITY_HEADERS = {
     "x-content-type-options": "nosniff",

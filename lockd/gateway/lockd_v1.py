@@ -1,10 +1,9 @@
 """What HTTP says of lockd.v1."""
 
+from lockd.gateway.older import described
+from lockd.gateway.openapi import Api, Older
+from lockd.gateway.routes import ROUTES
 from lockd_client.proto import lockd_pb2 as pb
-
-from .older import described
-from .openapi import Api, Older
-from .routes import ROUTES
 
 _INTRODUCTION = """\
 Locks over HTTP. Any node takes any call, and the rules are those of gRPC.

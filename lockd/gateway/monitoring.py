@@ -9,10 +9,9 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope, Send
 
 from lockd.access.caller import Caller
+from lockd.gateway.calls import Edge
+from lockd.gateway.guard import PROBES
 from lockd.metrics.health import Checks, all_hold
-
-from .calls import Edge
-from .guard import PROBES
 
 Text = Callable[[str, str], tuple[bytes, str]]
 """The metrics and their media type, for the media types and the credential of a caller. Raises Refused."""

@@ -14,8 +14,7 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor, FileDescriptor, MethodDescriptor
 
 from lockd import __version__
-
-from .describing import (
+from lockd.gateway.describing import (
     ALWAYS,
     Part,
     answer,
@@ -27,7 +26,7 @@ from .describing import (
     parameter,
     schema,
 )
-from .routes import Route
+from lockd.gateway.routes import Route
 
 _COMMENTS: dict[str, str] = json.loads(Path(__file__).with_name("comments.json").read_text())
 """Written by scripts/generate_proto."""

@@ -11,9 +11,8 @@ from starlette.datastructures import Headers
 from starlette.types import Receive, Scope
 
 from lockd.access.refusal import Reason, Refused
+from lockd.gateway.problems import Problem
 from lockd_client import saved
-
-from .problems import Problem
 
 BODY_S = 30.0
 """A body that has not arrived by then is given up."""

@@ -8,13 +8,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Match, Route
 
-from . import problems
-from .calls import Call, Edge
-from .guard import Guard
-from .problems import Problem
-from .requests import REST
-from .routes import Route as Offered
-from .watching import Watch
+from lockd.gateway import problems
+from lockd.gateway.calls import Call, Edge
+from lockd.gateway.guard import Guard
+from lockd.gateway.problems import Problem
+from lockd.gateway.requests import REST
+from lockd.gateway.routes import Route as Offered
+from lockd.gateway.watching import Watch
 
 
 def site(

@@ -16,13 +16,12 @@ from starlette.datastructures import Headers
 from starlette.types import Receive, Scope, Send
 
 from lockd.access.refusal import Reason, Refused
+from lockd.gateway import messages, problems, requests
+from lockd.gateway.calls import Edge, fields_of_path, query
+from lockd.gateway.problems import Problem
+from lockd.gateway.requests import CallerGone
+from lockd.gateway.routes import Route
 from lockd.metrics.calls import label
-
-from . import messages, problems, requests
-from .calls import Edge, fields_of_path, query
-from .problems import Problem
-from .requests import CallerGone
-from .routes import Route
 
 BEAT_S = 15.0
 """So often something is sent, so that whatever stands between keeps the connection, and one that is gone is noticed."""

@@ -15,9 +15,8 @@ from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from lockd.access.authentication import Certificate
-
-from .acceptor import Acceptor
-from .calls import CERTIFICATE
+from lockd.gateway.acceptor import Acceptor
+from lockd.gateway.calls import CERTIFICATE
 
 HEAD_BYTES_MAX = 32 * 1024
 HEAD_S = 10.0

@@ -1,11 +1,11 @@
 """Bearer tokens, which the cluster knows by the hashes of their secrets. Who may do this is decided before."""
 
-from .commands import CreateCredential, Deny, ListCredentials, RevokeCredential
-from .outcomes import CredentialCreated, CredentialRevoked, Credentials, CredentialShown, Outcome, Refusal
-from .requests import keep, known, repeated_once
-from .state import State
-from .tables import Credential
-from .turn import Turn
+from lockd.machine.commands import CreateCredential, Deny, ListCredentials, RevokeCredential
+from lockd.machine.outcomes import CredentialCreated, CredentialRevoked, Credentials, CredentialShown, Outcome, Refusal
+from lockd.machine.requests import keep, known, repeated_once
+from lockd.machine.state import State
+from lockd.machine.tables import Credential
+from lockd.machine.turn import Turn
 
 
 def create(turn: Turn, ask: CreateCredential) -> None:

@@ -10,11 +10,11 @@ nothing by itself.
 
 from collections.abc import Iterator
 
-from .commands import Acquire, Agent, Key, Mode, Want
-from .constants import CYCLE_SEARCH_MAX
-from .outcomes import Link
-from .state import State
-from .tables import Hold, Waiter
+from lockd.machine.commands import Acquire, Agent, Key, Mode, Want
+from lockd.machine.constants import CYCLE_SEARCH_MAX
+from lockd.machine.outcomes import Link
+from lockd.machine.state import State
+from lockd.machine.tables import Hold, Waiter
 
 
 class SearchTooLong(Exception):

@@ -6,9 +6,9 @@ Most rows go before anybody asks about them. So a new row is only noted here, an
 from bisect import bisect_left, insort
 from typing import Generic, TypeVar
 
-from .locks import NO_LOCK, Index, Lock
-from .sorted_set import Ordered, SortedSet
-from .tables import Hold
+from lockd.machine.locks import NO_LOCK, Index, Lock
+from lockd.machine.sorted_set import Ordered, SortedSet
+from lockd.machine.tables import Hold
 
 KeyT = TypeVar("KeyT", bound=Ordered)
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from .commands import Mode
-from .quotas_used import recounted
-from .tables import GONE, NodeKey
+from lockd.machine.commands import Mode
+from lockd.machine.quotas_used import recounted
+from lockd.machine.tables import GONE, NodeKey
 
 if TYPE_CHECKING:
-    from .state import State
+    from lockd.machine.state import State
 
 
 def broken(state: State) -> Iterator[str]:

@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from .commands import Acquire, Agent, Cancel, Counted, Mode, Release, Renew, Withdraw
-from .deadlock import SearchTooLong, closing_cycle
-from .locks import NO_LOCK
-from .outcomes import (
+from lockd.machine.commands import Acquire, Agent, Cancel, Counted, Mode, Release, Renew, Withdraw
+from lockd.machine.deadlock import SearchTooLong, closing_cycle
+from lockd.machine.locks import NO_LOCK
+from lockd.machine.outcomes import (
     RELEASED,
     Answer,
     Cancelled,
@@ -25,11 +25,11 @@ from .outcomes import (
     What,
     Withdrawn,
 )
-from .quotas import refused
-from .requests import is_answered, keep, known, repeated, repeated_once
-from .state import State
-from .tables import Hold, Record, Waiter
-from .turn import Turn
+from lockd.machine.quotas import refused
+from lockd.machine.requests import is_answered, keep, known, repeated, repeated_once
+from lockd.machine.state import State
+from lockd.machine.tables import Hold, Record, Waiter
+from lockd.machine.turn import Turn
 
 # -- Acquire
 

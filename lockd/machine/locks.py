@@ -3,10 +3,10 @@
 from collections import OrderedDict, defaultdict
 from typing import TypeVar
 
-from . import sizes
-from .commands import Key, Mode
-from .names import Names
-from .tables import Hold, Waiter
+from lockd.machine import sizes
+from lockd.machine.commands import Key, Mode
+from lockd.machine.names import Names
+from lockd.machine.tables import Hold, Waiter
 
 KeyT = TypeVar("KeyT")
 

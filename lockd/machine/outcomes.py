@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from .commands import Call, Counted, Key, Kind, Mode, Role, Want
+from lockd.machine.commands import Call, Counted, Key, Kind, Mode, Role, Want
 
 if TYPE_CHECKING:
-    from .tables import Hold, Waiter
+    from lockd.machine.tables import Hold, Waiter
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):

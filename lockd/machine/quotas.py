@@ -4,14 +4,14 @@ A request is looked at once, when it arrives. So a waiter never loses its turn t
 In return holds may go beyond their bound, by the waiters that were let in before.
 """
 
-from .commands import Counted, ListQuotas, Request, SetQuota, Want
-from .constants import QUOTAS_MAX
-from .outcomes import Outcome, Quotas, QuotaSet, Refusal
-from .quotas_used import all_used, without_room
-from .requests import keep, known, repeated_once
-from .state import State
-from .tables import Quota, QuotaKey
-from .turn import Turn
+from lockd.machine.commands import Counted, ListQuotas, Request, SetQuota, Want
+from lockd.machine.constants import QUOTAS_MAX
+from lockd.machine.outcomes import Outcome, Quotas, QuotaSet, Refusal
+from lockd.machine.quotas_used import all_used, without_room
+from lockd.machine.requests import keep, known, repeated_once
+from lockd.machine.state import State
+from lockd.machine.tables import Quota, QuotaKey
+from lockd.machine.turn import Turn
 
 
 def set_quota(turn: Turn, ask: SetQuota) -> None:

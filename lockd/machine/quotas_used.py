@@ -11,12 +11,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from .commands import Bound, Counted, Want
-from .outcomes import OverQuota, Used
-from .tables import Hold, QuotaKey, Waiter
+from lockd.machine.commands import Bound, Counted, Want
+from lockd.machine.outcomes import OverQuota, Used
+from lockd.machine.tables import Hold, QuotaKey, Waiter
 
 if TYPE_CHECKING:
-    from .state import State
+    from lockd.machine.state import State
 
 
 @dataclass(slots=True)

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator
 
-from .commands import CheckToken, Get, IsLocked, ListHolds, Mode
-from .constants import HOLDERS_SHOWN, NAMES_PER_PAGE
-from .outcomes import Holder, LockState, Page, TokenState, Waiting
-from .state import State
-from .tables import Waiter
-from .turn import holder, holders
+from lockd.machine.commands import CheckToken, Get, IsLocked, ListHolds, Mode
+from lockd.machine.constants import HOLDERS_SHOWN, NAMES_PER_PAGE
+from lockd.machine.outcomes import Holder, LockState, Page, TokenState, Waiting
+from lockd.machine.state import State
+from lockd.machine.tables import Waiter
+from lockd.machine.turn import holder, holders
 
 
 def is_locked(state: State, ask: IsLocked) -> LockState:

@@ -1,10 +1,10 @@
 """Clients and resources by name, each under an id that is never used again."""
 
-from .commands import Kind, ListRegistered, Register, Unregister
-from .outcomes import Registered, Unregistered
-from .state import State
-from .tables import Entry
-from .turn import Turn
+from lockd.machine.commands import Kind, ListRegistered, Register, Unregister
+from lockd.machine.outcomes import Registered, Unregistered
+from lockd.machine.state import State
+from lockd.machine.tables import Entry
+from lockd.machine.turn import Turn
 
 
 def register(turn: Turn, ask: Register) -> None:

@@ -2,9 +2,9 @@
 
 from collections.abc import Collection
 
-from .commands import CLIENT, CLIENT_ID, NOTHING, SEQUENCE, Answered, Counted, Key, Request, from_bytes
-from .constants import MARK_RANGES_MAX
-from .outcomes import (
+from lockd.machine.commands import CLIENT, CLIENT_ID, NOTHING, SEQUENCE, Answered, Counted, Key, Request, from_bytes
+from lockd.machine.constants import MARK_RANGES_MAX
+from lockd.machine.outcomes import (
     Cancelled,
     CredentialCreated,
     Deadlock,
@@ -26,9 +26,9 @@ from .outcomes import (
     Used,
     Withdrawn,
 )
-from .quotas_used import all_used
-from .tables import Client, Mark, MarkKey, QuotaKey, Record
-from .turn import Turn
+from lockd.machine.quotas_used import all_used
+from lockd.machine.tables import Client, Mark, MarkKey, QuotaKey, Record
+from lockd.machine.turn import Turn
 
 
 def known(turn: Turn, request: Request) -> Refusal | Record | None:

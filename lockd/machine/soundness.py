@@ -8,9 +8,9 @@ command that made `apply` raise would end them all for good.
 from collections.abc import Callable
 from typing import Any, cast
 
-from . import commands as c
-from .constants import LOCK_DELAY_MAX_MS, SET_MAX
-from .tables import GONE, LEARNS
+from lockd.machine import commands as c
+from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX
+from lockd.machine.tables import GONE, LEARNS
 
 DURATION_MAX_MS = 2**53
 """Of a ttl or a wait. Added to any clock it stays below what 64 bits hold."""

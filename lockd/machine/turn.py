@@ -5,11 +5,23 @@ Whatever makes room on a name marks the name; serve() then grants what can be gr
 
 from msgspec.structs import replace
 
-from .commands import Acquire, Call, Key, Mode, Release, Want
-from .constants import HOLDERS_SHOWN, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
-from .outcomes import GRANTED, Answer, Applied, Conflict, Ended, Event, Granted, Holder, Outcome, TimedOut, What
-from .state import State
-from .tables import Delay, Hold, Lease, Mark, Record, Waiter
+from lockd.machine.commands import Acquire, Call, Key, Mode, Release, Want
+from lockd.machine.constants import HOLDERS_SHOWN, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
+from lockd.machine.outcomes import (
+    GRANTED,
+    Answer,
+    Applied,
+    Conflict,
+    Ended,
+    Event,
+    Granted,
+    Holder,
+    Outcome,
+    TimedOut,
+    What,
+)
+from lockd.machine.state import State
+from lockd.machine.tables import Delay, Hold, Lease, Mark, Record, Waiter
 
 
 class Turn:

@@ -7,8 +7,8 @@ a new command stands in SINCE. Whoever proposes such a command asks is_in_force(
 
 from collections.abc import Mapping
 
-from .commands import ChangeMember, Command, ListQuotas, SetQuota
-from .state import State
+from lockd.machine.commands import ChangeMember, Command, ListQuotas, SetQuota
+from lockd.machine.state import State
 
 FIRST = 1
 """The version of all that has no other one."""

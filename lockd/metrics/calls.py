@@ -11,10 +11,9 @@ from typing import Any, TypeVar
 from google.protobuf.descriptor import ServiceDescriptor
 
 from lockd.access.refusal import Reason, Refused
+from lockd.metrics.distribution import Distribution
+from lockd.metrics.spans import Spans
 from lockd_client.proto import lockd_pb2 as pb
-
-from .distribution import Distribution
-from .spans import Spans
 
 SECONDS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 

@@ -17,16 +17,15 @@ from lockd.access.authority import Authority
 from lockd.access.refusal import Reason
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
+from lockd.metrics.calls import Calls
+from lockd.metrics.disk import Disk
+from lockd.metrics.distribution import Distribution
+from lockd.metrics.health import Health, all_hold
+from lockd.metrics.locks import Locks
+from lockd.metrics.names import head
+from lockd.metrics.writes import Writes
 from lockd.raft.problems import Kind
 from lockd.raft.replica import Replica
-
-from .calls import Calls
-from .disk import Disk
-from .distribution import Distribution
-from .health import Health, all_hold
-from .locks import Locks
-from .names import head
-from .writes import Writes
 
 ROLES = ("follower", "candidate", "leader", "joining")
 

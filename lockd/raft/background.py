@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from .settings import Timing
+from lockd.raft.settings import Timing
 
 PULSE_TIMEOUTS = 3
 """For so many of the longest election timeouts a leader that waits for its disk stays one."""

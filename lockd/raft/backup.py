@@ -25,12 +25,11 @@ from lockd.machine.state import State
 from lockd.machine.tables import RECORDED, Change, Scalars
 from lockd.machine.versions import IDENTITY, QUOTAS
 from lockd.proto import log_pb2
-
-from .codec import QUOTAS_KNOWN, STATE, decode_records, encode_change
-from .errors import CodecError
-from .identity import format_id
-from .ports import View
-from .snapshot import chunks, unframed
+from lockd.raft.codec import QUOTAS_KNOWN, STATE, decode_records, encode_change
+from lockd.raft.errors import CodecError
+from lockd.raft.identity import format_id
+from lockd.raft.ports import View
+from lockd.raft.snapshot import chunks, unframed
 
 FORMAT = 1
 

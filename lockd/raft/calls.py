@@ -13,10 +13,9 @@ from lockd.machine import commands as c
 from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Release, Withdraw, made
 from lockd.machine.constants import NAMES_PER_PAGE, QUOTAS_MAX, SET_MAX, WAIT_GRACE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
-
-from .codec import pack
-from .errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
-from .withdrawals import Withdrawals, withdrawn_by
+from lockd.raft.codec import pack
+from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
+from lockd.raft.withdrawals import Withdrawals, withdrawn_by
 
 RESEND_S = 0.7
 """A command without an answer is sent again after this time, and at once when the leader changes."""

@@ -2,15 +2,15 @@
 
 from collections.abc import Coroutine
 
-from .background import Tasks
-from .compaction import Compaction
-from .entering import Entering
-from .envelopes import Ask, Content, Manifest, Report
-from .founding import Founding, Say
-from .members import Members
-from .peer_monitor import PeerMonitor
-from .ports import Link
-from .snapshot import Body
+from lockd.raft.background import Tasks
+from lockd.raft.compaction import Compaction
+from lockd.raft.entering import Entering
+from lockd.raft.envelopes import Ask, Content, Manifest, Report
+from lockd.raft.founding import Founding, Say
+from lockd.raft.members import Members
+from lockd.raft.peer_monitor import PeerMonitor
+from lockd.raft.ports import Link
+from lockd.raft.snapshot import Body
 
 
 class CatchingUp:

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 
-from .envelopes import Manifest
-from .journal import Journal
-from .ports import Store, View
-from .snapshot import Snapshots
+from lockd.raft.envelopes import Manifest
+from lockd.raft.journal import Journal
+from lockd.raft.ports import Store, View
+from lockd.raft.snapshot import Snapshots
 
 HOLD_S = 60.0
 """How long after an offer the log is kept from the offered snapshot on."""

@@ -5,12 +5,12 @@ from typing import Any
 
 import structlog
 
-from .calls import Calls
-from .engine import Engine
-from .envelopes import Ask, Content, Report
-from .errors import NoLeader, OutcomeUnknown
-from .joining import ASK_EVERY_S, Joining
-from .members import Members
+from lockd.raft.calls import Calls
+from lockd.raft.engine import Engine
+from lockd.raft.envelopes import Ask, Content, Report
+from lockd.raft.errors import NoLeader, OutcomeUnknown
+from lockd.raft.joining import ASK_EVERY_S, Joining
+from lockd.raft.members import Members
 
 log = structlog.get_logger("lockd.raft.entering")
 

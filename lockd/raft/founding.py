@@ -14,14 +14,14 @@ from dataclasses import replace
 
 import structlog
 
-from .compaction import Compaction
-from .envelopes import Ask, Content, Manifest, Report
-from .errors import Fatal
-from .joining import ASK_EVERY_S, Joining
-from .journal import Restored
-from .members import Members
-from .peer_monitor import PeerMonitor
-from .problems import name_nodes
+from lockd.raft.compaction import Compaction
+from lockd.raft.envelopes import Ask, Content, Manifest, Report
+from lockd.raft.errors import Fatal
+from lockd.raft.joining import ASK_EVERY_S, Joining
+from lockd.raft.journal import Restored
+from lockd.raft.members import Members
+from lockd.raft.peer_monitor import PeerMonitor
+from lockd.raft.problems import name_nodes
 
 log = structlog.get_logger("lockd.raft.founding")
 

@@ -15,8 +15,7 @@ from contextlib import contextmanager
 from lockd.machine import commands as c
 from lockd.machine.state import State
 from lockd.machine.versions import FIRST, ON_DEMAND
-
-from .errors import Fatal
+from lockd.raft.errors import Fatal
 
 
 class Gate:

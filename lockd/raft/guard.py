@@ -9,8 +9,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from .errors import Diverged
-from .journal import Journal
+from lockd.raft.errors import Diverged
+from lockd.raft.journal import Journal
 
 Message = dict[str, Any]
 """A message in PySyncObj's own form."""

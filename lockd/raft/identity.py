@@ -26,13 +26,12 @@ from msgspec.structs import replace
 
 from lockd.machine.commands import BeginEpoch
 from lockd.machine.versions import IDENTITY
-
-from . import codec
-from .engine import REGULAR
-from .envelopes import Ask, Envelope, Gone, Manifest, PeerStatus
-from .errors import CodecError
-from .members import Members
-from .problems import Kind, Problem, name_nodes
+from lockd.raft import codec
+from lockd.raft.engine import REGULAR
+from lockd.raft.envelopes import Ask, Envelope, Gone, Manifest, PeerStatus
+from lockd.raft.errors import CodecError
+from lockd.raft.members import Members
+from lockd.raft.problems import Kind, Problem, name_nodes
 
 _BEGIN_BYTES_MAX = 64
 """No BeginEpoch entry is longer, so longer entries need not be decoded in the search for an ID."""

@@ -15,13 +15,12 @@ from lockd.machine.commands import Batch, BeginEpoch, Call, ChangeMember, Comman
 from lockd.machine.outcomes import Applied, Refusal
 from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
-
-from . import codec
-from .calls import FIRST, Proposal, together
-from .errors import CodecError
-from .gate import Gate
-from .members import Members
-from .settings import Settings
+from lockd.raft import codec
+from lockd.raft.calls import FIRST, Proposal, together
+from lockd.raft.errors import CodecError
+from lockd.raft.gate import Gate
+from lockd.raft.members import Members
+from lockd.raft.settings import Settings
 
 log = structlog.get_logger("lockd.raft.leading")
 

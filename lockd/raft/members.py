@@ -33,14 +33,13 @@ from lockd.machine import commands as c
 from lockd.machine.members import DRAWN, Roster
 from lockd.machine.state import State
 from lockd.machine.tables import GONE, LEARNS, VOTES, Scalars
-
-from .engine import Engine
-from .envelopes import Ask, Content, Envelope, Gone, Report
-from .errors import Removed, VotersDropped
-from .joining import ASK_EVERY_S
-from .journal import Journal
-from .problems import name_nodes
-from .settings import Timing
+from lockd.raft.engine import Engine
+from lockd.raft.envelopes import Ask, Content, Envelope, Gone, Report
+from lockd.raft.errors import Removed, VotersDropped
+from lockd.raft.joining import ASK_EVERY_S
+from lockd.raft.journal import Journal
+from lockd.raft.problems import name_nodes
+from lockd.raft.settings import Timing
 
 log = structlog.get_logger("lockd.raft.members")
 

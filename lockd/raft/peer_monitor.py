@@ -7,16 +7,15 @@ digests.py (diverged state). This module sends the status messages that they nee
 import structlog
 
 from lockd.machine.versions import IDENTITY
-
-from .digests import Digest, Digests
-from .envelopes import Envelope, Origin, PeerStatus
-from .errors import RolledBack
-from .gate import Gate
-from .identity import Identity
-from .members import Members
-from .problems import Kind, Problem
-from .rollback import RollbackDetector
-from .settings import Timing
+from lockd.raft.digests import Digest, Digests
+from lockd.raft.envelopes import Envelope, Origin, PeerStatus
+from lockd.raft.errors import RolledBack
+from lockd.raft.gate import Gate
+from lockd.raft.identity import Identity
+from lockd.raft.members import Members
+from lockd.raft.problems import Kind, Problem
+from lockd.raft.rollback import RollbackDetector
+from lockd.raft.settings import Timing
 
 log = structlog.get_logger("lockd.raft.peer_monitor")
 

@@ -9,9 +9,9 @@ A pre-vote promises nothing and is never stored. Safety rests on the real electi
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from .guard import Message
-from .journal import Journal
-from .settings import Timing
+from lockd.raft.guard import Message
+from lockd.raft.journal import Journal
+from lockd.raft.settings import Timing
 
 
 class _Request(NamedTuple):

@@ -14,10 +14,9 @@ from msgspec.structs import replace
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
 from lockd.machine.versions import IDENTITY
-
-from .codec import encode_change, newer_rules
-from .journal import NO_OP, Journal, OpenBatch, Restored
-from .ports import Store
+from lockd.raft.codec import encode_change, newer_rules
+from lockd.raft.journal import NO_OP, Journal, OpenBatch, Restored
+from lockd.raft.ports import Store
 
 AHEAD = 10_000_000_000
 AHEAD_PER_S = 100_000

@@ -10,8 +10,7 @@ The counts of peers are kept in memory only, so a node notices a rollback if it 
 from dataclasses import dataclass, field
 
 from lockd.machine.members import DRAWN
-
-from .envelopes import Origin
+from lockd.raft.envelopes import Origin
 
 
 @dataclass(slots=True)

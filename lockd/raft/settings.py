@@ -5,8 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from lockd.machine.constants import VERSION
-
-from .history.pruning import Bounds
+from lockd.raft.history.pruning import Bounds
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,11 +13,10 @@ from functools import partial
 import structlog
 
 from lockd.machine.state import State
-
-from .codec import STATE, decode_records
-from .envelopes import Manifest
-from .errors import CodecError, JournalCorrupt, LinkError
-from .ports import Link, Offload, Shelf, Store, View
+from lockd.raft.codec import STATE, decode_records
+from lockd.raft.envelopes import Manifest
+from lockd.raft.errors import CodecError, JournalCorrupt, LinkError
+from lockd.raft.ports import Link, Offload, Shelf, Store, View
 
 log = structlog.get_logger("lockd.raft.snapshot")
 

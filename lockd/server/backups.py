@@ -14,9 +14,8 @@ from lockd.access.shares import Places
 from lockd.raft.backup import Head, measured, written
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica
+from lockd.server.rpc import Send
 from lockd_client.proto import lockd_pb2 as pb
-
-from .rpc import Send
 
 BACKUPS_MAX = 2
 """Of one node at a time: what was deleted since keeps its place on disk until they end."""

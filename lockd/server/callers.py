@@ -7,8 +7,7 @@ import grpc
 from lockd.access.authentication import HEADER, Certificate, KnowsCallers
 from lockd.access.authority import Identity
 from lockd.access.caller import Caller
-
-from .guests import Guests
+from lockd.server.guests import Guests
 
 Context = grpc.aio.ServicerContext[Any, Any]
 

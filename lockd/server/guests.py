@@ -12,8 +12,7 @@ from typing import NamedTuple
 import structlog
 
 from lockd.access.refusal import Reason, Refused
-
-from .sockets import Peer, connected, cut, peer_of
+from lockd.server.sockets import Peer, connected, cut, peer_of
 
 log = structlog.get_logger("lockd")
 

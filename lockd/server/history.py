@@ -9,9 +9,8 @@ from lockd.access.refusal import Reason, Refused
 from lockd.access.shares import Places
 from lockd.raft.history.reading import Ask, Past, read
 from lockd.raft.history.records import Place
+from lockd.server import translate
 from lockd_client.proto import lockd_pb2 as pb
-
-from . import translate
 
 LIMIT, LIMIT_MAX = 100, 1000
 

@@ -10,10 +10,9 @@ from google.protobuf.message import Message
 from lockd.access.rules import RULES, Rule
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Outcome
+from lockd.server import tokens_and_registry, translate
+from lockd.server.translate import Asker, Fields
 from lockd_client.proto import lockd_pb2 as pb
-
-from . import tokens_and_registry, translate
-from .translate import Asker, Fields
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,11 +13,10 @@ from lockd.access.rules import rule_of
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.versions import QUOTAS, is_in_force
+from lockd.server.methods import Method
+from lockd.server.service import answer
+from lockd.server.translate import Asker, Fields, QuotaChange, request
 from lockd_client.proto import lockd_pb2 as pb
-
-from .methods import Method
-from .service import answer
-from .translate import Asker, Fields, QuotaChange, request
 
 IN_FORCE_S, LOOK_EVERY_S = 3.0, 0.02
 """How long the first quota waits for the machine version that knows quotas, and how often it looks."""

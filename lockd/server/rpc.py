@@ -16,10 +16,9 @@ from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.access.refusal import FULL, Reason, Refused
 from lockd.metrics.calls import Calls, label
-
-from .callers import Callers, Context
-from .status import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
-from .translate import decoded
+from lockd.server.callers import Callers, Context
+from lockd.server.status import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
+from lockd.server.translate import decoded
 
 log = structlog.get_logger("lockd.server.rpc")
 

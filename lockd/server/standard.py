@@ -16,8 +16,7 @@ from grpc_reflection.v1alpha import reflection_pb2 as asked
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
 from lockd.access.shares import Places
-
-from .rpc import Receive, Send
+from lockd.server.rpc import Receive, Send
 
 HEALTH: ServiceDescriptor = health.DESCRIPTOR.services_by_name["Health"]  # type: ignore[assignment]  # one class
 REFLECTION: ServiceDescriptor = asked.DESCRIPTOR.services_by_name["ServerReflection"]  # type: ignore[assignment]

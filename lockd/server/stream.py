@@ -21,14 +21,13 @@ from lockd.access.shares import Places, check_limit
 from lockd.machine.outcomes import Queued
 from lockd.metrics.calls import LEFT, OK, Answered, Calls
 from lockd.raft.calls import weight
+from lockd.server import service, translate
+from lockd.server.cluster import ClusterService
+from lockd.server.methods import BY_FIELD, METHODS, NAMES, Method
+from lockd.server.rpc import Receive, Send
+from lockd.server.status import CODES, number
+from lockd.server.translate import Asker, Fields
 from lockd_client.proto import lockd_pb2 as pb
-
-from . import service, translate
-from .cluster import ClusterService
-from .methods import BY_FIELD, METHODS, NAMES, Method
-from .rpc import Receive, Send
-from .status import CODES, number
-from .translate import Asker, Fields
 
 log = structlog.get_logger("lockd.server.stream")
 

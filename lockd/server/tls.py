@@ -2,7 +2,7 @@
 
 import grpc
 
-from .guests import Guests, Judge
+from lockd.server.guests import Guests, Judge
 
 
 class ServerTls:

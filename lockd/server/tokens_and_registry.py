@@ -3,10 +3,9 @@
 from lockd.access.refusal import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.server import pages
+from lockd.server.translate import LIST_PAGE, Asker, Fields, request
 from lockd_client.proto import lockd_pb2 as pb
-
-from . import pages
-from .translate import LIST_PAGE, Asker, Fields, request
 
 _ROLES = {pb.READ: c.Role.READ, pb.LOCK: c.Role.LOCK, pb.ADMIN: c.Role.ADMIN}
 _KINDS: dict[int, c.Kind] = {pb.CLIENT: c.Kind.CLIENT, pb.RESOURCE: c.Kind.RESOURCE}

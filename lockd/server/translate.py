@@ -18,9 +18,8 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import NOTHING, made
 from lockd.machine.soundness import SEQUENCE_MAX
+from lockd.server import pages
 from lockd_client.proto import lockd_pb2 as pb
-
-from . import pages
 
 LIST_PAGE = 100
 

@@ -15,11 +15,10 @@ from lockd.access.feed import Feed, Watcher
 from lockd.access.refusal import Reason, Refused
 from lockd.access.shares import Places
 from lockd.machine.outcomes import Event
+from lockd.server import translate
+from lockd.server.rpc import Send
+from lockd.server.stream import Pace
 from lockd_client.proto import lockd_pb2 as pb
-
-from . import translate
-from .rpc import Send
-from .stream import Pace
 
 MESSAGE_BYTES_MAX = 1024 * 1024
 """Events share a message up to this size."""

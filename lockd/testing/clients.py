@@ -14,14 +14,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
+from lockd.testing.hand import Hand
+from lockd.testing.views import Doing, Reaches, doings, next_due, unblock, waits_in_queue
 from lockd_client import aio_transport, now, transport
 from lockd_client.aio_transport import AioTransport
 from lockd_client.engine import Engine
 from lockd_client.methods import KEEPING
 from lockd_client.transport import Transport
-
-from .hand import Hand
-from .views import Doing, Reaches, doings, next_due, unblock, waits_in_queue
 
 T = TypeVar("T")
 Driver = Transport | AioTransport

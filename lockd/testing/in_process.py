@@ -14,16 +14,15 @@ from typing import Self
 import structlog
 
 from lockd import logs
+from lockd.testing.clients import Clients, running_loop
+from lockd.testing.hand import Hand
+from lockd.testing.node import NodeThread, Rest
+from lockd.testing.ways import Way
 from lockd_client import AsyncLockdClient, LockdClient, clock, now
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.errors import NotOwned
 from lockd_client.locks import Lock, Session
 from lockd_client.values import Holder, Waiter
-
-from .clients import Clients, running_loop
-from .hand import Hand
-from .node import NodeThread, Rest
-from .ways import Way
 
 PATIENCE_S = 60.0
 

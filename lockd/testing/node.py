@@ -14,10 +14,9 @@ from msgspec.structs import replace
 from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon import Node
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-
-from .hand import Hand
-from .loop import HandLoop
-from .ways import HOST, Way
+from lockd.testing.hand import Hand
+from lockd.testing.loop import HandLoop
+from lockd.testing.ways import HOST, Way
 
 T = TypeVar("T")
 

@@ -17,12 +17,11 @@ from lockd.raft import codec
 from lockd.raft.engine import REGULAR
 from lockd.raft.errors import RolledBack, VotersDropped
 from lockd.raft.journal import NO_OP, Journal, OpenBatch
-
-from .node import SimNode
-from .referee import Violation
+from tests.simulation.node import SimNode
+from tests.simulation.referee import Violation
 
 if TYPE_CHECKING:
-    from .run import Simulation
+    from tests.simulation.run import Simulation
 
 WITH_UPGRADE = 4
 """One seed of so many begins with a release that has no cluster IDs, and upgrades it node by node."""

@@ -25,10 +25,9 @@ from lockd.raft.journal import LOG, Journal
 from lockd.raft.leading import Leading, Reign
 from lockd.raft.replica import Replica
 from lockd.raft.snapshot import Body
-
-from .disk import CarelessDisk
-from .mutants_of_mistakes import MISTAKES, writes_are_not_compared
-from .mutants_of_rules import RULES
+from tests.simulation.disk import CarelessDisk
+from tests.simulation.mutants_of_mistakes import MISTAKES, writes_are_not_compared
+from tests.simulation.mutants_of_rules import RULES
 
 Mutant = Callable[[], AbstractContextManager[None]]
 Mutants = Mapping[str, tuple[Mutant, int]]

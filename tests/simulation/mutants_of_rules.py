@@ -17,8 +17,7 @@ from lockd.machine.tables import Record, Waiter
 from lockd.machine.turn import Turn
 from lockd.raft.leading import Reign
 from lockd.raft.replica import Replica
-
-from .client import SimClient
+from tests.simulation.client import SimClient
 
 Off = Iterator[None]
 

@@ -9,11 +9,10 @@ from lockd.persistence.errors import StoreFailed
 from lockd.raft import envelopes
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
-
-from .world import World
+from tests.simulation.world import World
 
 if TYPE_CHECKING:
-    from .node import SimNode
+    from tests.simulation.node import SimNode
 
 
 @dataclass

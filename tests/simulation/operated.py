@@ -11,10 +11,9 @@ from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
 from lockd.raft.errors import RaftError
 from lockd.raft.journal import NO_OP, Journal, OpenBatch
-
-from .node import SimNode, disk_of
-from .referee import Violation
-from .run import Simulation
+from tests.simulation.node import SimNode, disk_of
+from tests.simulation.referee import Violation
+from tests.simulation.run import Simulation
 
 MOST = 7
 """Nodes that there are, in service or not."""

@@ -3,11 +3,10 @@
 import asyncio
 
 from lockd_client.proto import lockd_pb2 as pb
-
-from .client import NAMES, Answer, SimClient
-from .network import Network
-from .referee import Referee
-from .world import World
+from tests.simulation.client import NAMES, Answer, SimClient
+from tests.simulation.network import Network
+from tests.simulation.referee import Referee
+from tests.simulation.world import World
 
 
 class QuotaOperator(SimClient):

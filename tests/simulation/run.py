@@ -23,16 +23,15 @@ from lockd.machine.commands import Acquire, BeginEpoch
 from lockd.machine.versions import IDENTITY
 from lockd.raft import codec
 from lockd.raft.journal import NO_OP
-
-from .client import Operator, SimClient
-from .mistakes import Mistakes
-from .mutants import HARMLESS, MUTANTS, Mutants
-from .mutants_of_mistakes import MISTAKES
-from .network import Network
-from .node import SimNode
-from .quota_operator import QuotaOperator
-from .referee import Referee, Violation
-from .world import Process, World
+from tests.simulation.client import Operator, SimClient
+from tests.simulation.mistakes import Mistakes
+from tests.simulation.mutants import HARMLESS, MUTANTS, Mutants
+from tests.simulation.mutants_of_mistakes import MISTAKES
+from tests.simulation.network import Network
+from tests.simulation.node import SimNode
+from tests.simulation.quota_operator import QuotaOperator
+from tests.simulation.referee import Referee, Violation
+from tests.simulation.world import Process, World
 
 SETTLE_S = 16.0
 PATIENCE_S = 60.0

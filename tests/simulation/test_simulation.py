@@ -7,9 +7,9 @@ from multiprocessing import get_context
 
 import pytest
 
-from . import members, mutants_of_members
-from .mutants import MUTANTS
-from .run import Simulate, many, silence, simulate
+from tests.simulation import members, mutants_of_members
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.run import Simulate, many, silence, simulate
 
 SEEDS = range(1, 21)
 SEEDS_OF_FIVE_NODES = range(1, 3)

@@ -12,13 +12,12 @@ from starlette.routing import BaseRoute, Route
 
 from lockd.access.refusal import Reason, Refused
 from lockd.gateway.calls import Edge
+from lockd.gateway.older.form import Asked, Form, checked
 from lockd.gateway.problems import Problem
 from lockd_client import calls, resources
 from lockd_client.errors import InvalidArgument
 from lockd_client.registry import Entry, Kind
 from lockd_client.resources import Client, LockException, Missing, Resource, ResourceLock
-
-from .form import Asked, Form, checked
 
 if TYPE_CHECKING:
     from lockd_client.holding import Flow

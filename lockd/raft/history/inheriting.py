@@ -13,12 +13,11 @@ from itertools import islice
 import structlog
 
 from lockd.raft.errors import CodecError
+from lockd.raft.history.keeping import History
+from lockd.raft.history.picture import Picture
+from lockd.raft.history.records import HEAD, ROWS, SIZES, TIMES, WAITS, WALL, Head
 from lockd.raft.ports import Link
 from lockd.raft.snapshot import framed, unframed
-
-from .keeping import History
-from .picture import Picture
-from .records import HEAD, ROWS, SIZES, TIMES, WAITS, WALL, Head
 
 log = structlog.get_logger("lockd.raft.history.inheriting")
 

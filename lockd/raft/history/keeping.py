@@ -12,9 +12,8 @@ from lockd.machine.outcomes import GRANTED, Applied
 from lockd.machine.state import State
 from lockd.machine.tables import Scalars
 from lockd.raft.errors import JournalCorrupt
+from lockd.raft.history.records import HEAD, TIMES, WAITS, WALL, Head, encode_number, encode_time, number_key, put_rows
 from lockd.raft.ports import Offload, Store
-
-from .records import HEAD, TIMES, WAITS, WALL, Head, encode_number, encode_time, number_key, put_rows
 
 WALL_EVERY_MS = 3_600_000
 """How often the wall clock is noted, beside each time that it does not go with the cluster's."""

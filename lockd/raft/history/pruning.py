@@ -14,9 +14,9 @@ from functools import partial
 from itertools import groupby, takewhile
 from typing import TypeVar, cast
 
-from .keeping import History
-from .picture import Picture
-from .records import (
+from lockd.raft.history.keeping import History
+from lockd.raft.history.picture import Picture
+from lockd.raft.history.records import (
     SIZES,
     TIMES,
     WAITS,

@@ -16,11 +16,10 @@ from lockd.machine.state import State
 from lockd.machine.tables import Hold
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
-
-from .keeping import History
-from .picture import Picture
-from .pruning import KEPT_MS
-from .records import (
+from lockd.raft.history.keeping import History
+from lockd.raft.history.picture import Picture
+from lockd.raft.history.pruning import KEPT_MS
+from lockd.raft.history.records import (
     ROWS,
     TIMES,
     WAITS,

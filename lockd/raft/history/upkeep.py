@@ -6,12 +6,11 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 import structlog
 
 from lockd.raft.errors import CodecError, LinkError
+from lockd.raft.history.inheriting import ASKED_FOR, handed_on, inherit
+from lockd.raft.history.keeping import History
+from lockd.raft.history.pruning import Bounds, Pruning
 from lockd.raft.journal import OpenBatch
 from lockd.raft.ports import Link
-
-from .inheriting import ASKED_FOR, handed_on, inherit
-from .keeping import History
-from .pruning import Bounds, Pruning
 
 log = structlog.get_logger("lockd.raft.history.upkeep")
 

@@ -10,12 +10,11 @@ from google.protobuf.message import Message
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
-
-from .frames import Framed, framed, parse
-from .handshake import RAFT_NEXT, SNAPSHOT, Accepting, Claim, RefusedError
-from .node import Node, describe, report_failure, tune
-from .secured import Secured, certified, trust
-from .tls import NO_TLS
+from lockd.raft.transport.frames import Framed, framed, parse
+from lockd.raft.transport.handshake import RAFT_NEXT, SNAPSHOT, Accepting, Claim, RefusedError
+from lockd.raft.transport.node import Node, describe, report_failure, tune
+from lockd.raft.transport.secured import Secured, certified, trust
+from lockd.raft.transport.tls import NO_TLS
 
 
 class Accepted(Framed):

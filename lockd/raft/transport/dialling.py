@@ -8,12 +8,11 @@ from functools import partial
 from typing import Any, cast
 
 from lockd.raft.errors import LinkError
-
-from .frames import Framed, Outlets, framed
-from .handshake import RAFT, RAFT_NEXT, Dialling, DuplicateError
-from .node import Address, Limits, Node, describe, report_failure, tune
-from .secured import Secured, demand_certified, trust
-from .tls import DistrustError, Security
+from lockd.raft.transport.frames import Framed, Outlets, framed
+from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, Dialling, DuplicateError
+from lockd.raft.transport.node import Address, Limits, Node, describe, report_failure, tune
+from lockd.raft.transport.secured import Secured, demand_certified, trust
+from lockd.raft.transport.tls import DistrustError, Security
 
 
 async def locate(node: Node, peer: int) -> list[Address]:

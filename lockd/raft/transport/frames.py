@@ -8,9 +8,8 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from lockd.raft.errors import LinkError
-
-from .node import Limits
-from .tls import ONLY_TLS
+from lockd.raft.transport.node import Limits
+from lockd.raft.transport.tls import ONLY_TLS
 
 HEADER_BYTES: Final = 4
 

@@ -8,8 +8,7 @@ from typing import Final
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
-
-from .frames import framed, parse
+from lockd.raft.transport.frames import framed, parse
 
 PROTOCOL: Final = 1
 RAFT: Final = "raft"

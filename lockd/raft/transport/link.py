@@ -7,13 +7,12 @@ from collections.abc import AsyncGenerator, Mapping
 from lockd.complaints import Complaints
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
-
-from .accepting import Door
-from .dialling import Dialled, Dialler
-from .fetching import Fetch
-from .frames import Outlets
-from .node import Address, Limits, Node, describe, log
-from .tls import Security
+from lockd.raft.transport.accepting import Door
+from lockd.raft.transport.dialling import Dialled, Dialler
+from lockd.raft.transport.fetching import Fetch
+from lockd.raft.transport.frames import Outlets
+from lockd.raft.transport.node import Address, Limits, Node, describe, log
+from lockd.raft.transport.tls import Security
 
 
 class TcpLink:

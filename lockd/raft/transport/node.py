@@ -12,9 +12,8 @@ import structlog
 
 from lockd.complaints import Complaints
 from lockd.raft.ports import LinkEvents
-
-from .resolver import Resolver
-from .tls import Security
+from lockd.raft.transport.resolver import Resolver
+from lockd.raft.transport.tls import Security
 
 log = structlog.get_logger("lockd.raft.transport.node")
 

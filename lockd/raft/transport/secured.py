@@ -10,8 +10,7 @@ import ssl
 from typing import Any, Final, cast
 
 from lockd.raft.errors import LinkError
-
-from .tls import DistrustError, Security, explained, names_in
+from lockd.raft.transport.tls import DistrustError, Security, explained, names_in
 
 READ_BYTES: Final = 16 * 1024  # what a record holds at most
 
