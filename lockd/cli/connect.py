@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.advice import within_bounds
-from lockd.cli.cluster_ids import client_warnings_shown, warn_if_cluster_changed
-from lockd.cli.health import no_majority, plainly
-from lockd.cli.text import shell_word
-from lockd.cli.typed import arguments_of
+from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_cluster_changed
+from lockd.cli.diagnosis.health import no_majority, plainly
+from lockd.cli.output.hints import arguments_of
+from lockd.cli.output.suggestions import within_bounds
+from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.cli.known import Items
+    from lockd.cli.completion.candidates import Items
     from lockd_client import LockdClient
 
 Command = Callable[..., object]
@@ -100,9 +100,9 @@ class Cluster:
 
 
 def _endpoints(ctx: click.Context, param: click.Parameter, incomplete: str) -> "Items":
-    from lockd.cli import known  # which needs this module
+    from lockd.cli.completion import candidates  # which needs this module
 
-    return known.endpoints(ctx, param, incomplete)
+    return candidates.endpoints(ctx, param, incomplete)
 
 
 def _file(option: str, help: str) -> Callable[[Any], Any]:

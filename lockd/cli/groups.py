@@ -2,7 +2,7 @@
 
 import click
 
-from lockd.cli.mistakes import NoSuchVerb
+from lockd.cli.usage_errors import NoSuchVerb
 
 
 class InOrder(click.Group):

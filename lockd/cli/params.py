@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from lockd.cli import exits, known
+from lockd.cli import exits
+from lockd.cli.completion import candidates
 from lockd.escape import escaped
 
 TOKEN_MAX = 2**53 - 1
@@ -57,14 +58,14 @@ class Name(TextType):
         return value
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "known.Items":
-        return known.names(ctx, param, incomplete)
+        return candidates.names(ctx, param, incomplete)
 
 
 class Token(click.IntRange):
     """Of a hold."""
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "known.Items":
-        return known.tokens(ctx, param, incomplete)
+        return candidates.tokens(ctx, param, incomplete)
 
 
 class Seconds(NumberType):

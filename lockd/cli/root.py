@@ -12,30 +12,31 @@ from typing import Any
 import click
 
 import lockd
-from lockd.cli import exits, shells
-from lockd.cli.backup import backup_command, restore_command
-from lockd.cli.certs import certs_command
-from lockd.cli.completion import completion_command
-from lockd.cli.doctor import doctor_command
-from lockd.cli.event import event_command
-from lockd.cli.explain import explain_command
+from lockd.cli import exits
+from lockd.cli.commands.backup import backup_command, restore_command
+from lockd.cli.commands.certs import certs_command
+from lockd.cli.commands.completion import completion_command
+from lockd.cli.commands.doctor import doctor_command
+from lockd.cli.commands.event import event_command
+from lockd.cli.commands.explain import explain_command
+from lockd.cli.commands.handover import handover_command
+from lockd.cli.commands.help import help_command
+from lockd.cli.commands.history import history_command
+from lockd.cli.commands.locks import break_command, lock_command, unlock_command
+from lockd.cli.commands.member import member_command
+from lockd.cli.commands.queries import info_command, list_command, wait_command
+from lockd.cli.commands.quota import quota_command
+from lockd.cli.commands.run import run_command
+from lockd.cli.commands.serve import serve_command
+from lockd.cli.commands.status import status_command
+from lockd.cli.commands.token import token_command
+from lockd.cli.commands.transfer import transfer_command
+from lockd.cli.commands.watch import watch_command
+from lockd.cli.completion import shells
 from lockd.cli.groups import InOrder
-from lockd.cli.handover import handover_command
-from lockd.cli.helping import help_command
-from lockd.cli.history import history_command
-from lockd.cli.locks import break_command, lock_command, unlock_command
-from lockd.cli.looking import info_command, list_command, wait_command
-from lockd.cli.member import member_command
-from lockd.cli.mistakes import explained
-from lockd.cli.quota import quota_command
-from lockd.cli.run import run_command
-from lockd.cli.serve import serve_command
-from lockd.cli.status import status_command
-from lockd.cli.telling import give_up, say, tell
-from lockd.cli.token import token_command
-from lockd.cli.transfer import transfer_command
-from lockd.cli.typed import ARGUMENTS
-from lockd.cli.watch import watch_command
+from lockd.cli.output.hints import ARGUMENTS
+from lockd.cli.output.stderr import give_up, say, tell
+from lockd.cli.usage_errors import explained
 from lockd.escape import escaped
 
 _HELP = getattr(click.exceptions, "NoArgsIsHelpError", ())

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.cli.health import Asked, health
-from lockd.cli.whole import Whole
+from lockd.cli.diagnosis.convergence import Whole
+from lockd.cli.diagnosis.health import Asked, health
 from lockd.machine.versions import IDENTITY
 from lockd_client import Problem
 from lockd_client.proto import lockd_pb2 as pb

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from lockd.cli import main
-from lockd.cli.shells import SCRIPTS, VARIABLE
+from lockd.cli.completion.shells import SCRIPTS, VARIABLE
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import FOLDERS, NOWHERE, run
 from tests.cli.stacks import MAIN

@@ -7,7 +7,7 @@ import pytest
 
 import lockd_client
 from lockd.cli import exits, main
-from lockd.cli.describe import info_json
+from lockd.cli.output.locks import info_json
 from lockd_client.proto import event_pb2, handover_pb2
 from tests.cli.reference import DOCS, MARK, SHARED, WIDTH, by_hand, help_texts, reference
 

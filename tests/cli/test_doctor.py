@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.cli import findings
-from lockd.cli.health import Asked
+from lockd.cli.diagnosis import findings
+from lockd.cli.diagnosis.health import Asked
 from lockd_client import Member, Peer, Status
 from tests.cli.command import run
 from tests.client.fake_node import FakeNode

@@ -6,7 +6,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.cli import services
+from lockd.cli import workflow_client
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 
@@ -17,7 +17,9 @@ def test_a_reset_stream_is_opened_again(code: grpc.StatusCode) -> None:
     access: Any = SimpleNamespace(timeout=60.0, service=SimpleNamespace(protocol="lockd.v1.LockService"))
     with FakeNode() as node, grpc.insecure_channel(node.endpoint, [("grpc.enable_http_proxy", 0)]) as channel:
         node.before.append(Fail(code, details="Received RST_STREAM with error code 2"))
-        connection = services.Connection(access, node.endpoint, channel, SimpleNamespace(metadata=None, pem=None))
+        connection = workflow_client.Connection(
+            access, node.endpoint, channel, SimpleNamespace(metadata=None, pem=None)
+        )
         responses = connection.watch("Watch", lockd_pb2.WatchRequest(from_revision=8), lockd_pb2.WatchResponse)
         assert next(responses).revision == 7
         assert len(node.calls(lockd_pb2.WatchRequest)) == 2

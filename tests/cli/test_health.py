@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.cli.health import Asked, expiring, held_back
-from lockd.cli.status import _row
+from lockd.cli.commands.status import _row
+from lockd.cli.diagnosis.health import Asked, expiring, held_back
 from lockd_client.proto import lockd_pb2
 from lockd_client.translate import status_of
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lockd.cli.history import moment
+from lockd.cli.commands.history import moment
 from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
 from tests.cli.command import run
 from tests.integration.cluster import running

@@ -315,7 +315,7 @@ RAISES = """
 import sys, threading
 
 from lockd.cli import main
-from lockd.cli.child import Child
+from lockd.cli.run.child import Child
 
 def look(frame, event, _):
     if (event, frame.f_code.co_qualname) == ("call", "Child.look"):

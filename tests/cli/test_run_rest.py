@@ -177,7 +177,7 @@ def test_what_a_command_has_started_has_its_grace_too(node: FakeNode, tmp_path: 
 WITHOUT_PROC = """
 import os, sys
 
-import lockd.cli.child as child
+import lockd.cli.run.child as child
 from lockd.cli import main
 
 child.below = lambda *_, **__: []

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from lockd.cli.text import aligned, columns, duration, shell_word, shortened, since
+from lockd.cli.output.text import aligned, columns, duration, shell_word, shortened, since
 from lockd.escape import escaped
 
 

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from lockd.cli.health import Asked
-from lockd.cli.whole import Whole
+from lockd.cli.diagnosis.convergence import Whole
+from lockd.cli.diagnosis.health import Asked
 from lockd_client import Member
 from tests.cli.test_doctor import PLACES, WELL
 

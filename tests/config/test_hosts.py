@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.cli import exits, serve
+from lockd.cli import exits
+from lockd.cli.commands import serve
 from lockd.config import ConfigError, Flags
 from lockd.config.hosts import UnresolvedHost
 from lockd.config.load import load_again, load_to_serve

@@ -1,0 +1,227 @@
+"""backup and restore: all that a cluster keeps, in a file, and a new cluster from it."""
+
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import nullcontext
+from dataclasses import asdict
+from itertools import chain
+from pathlib import Path
+from typing import IO, TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.backup.target import open_target
+from lockd.cli.connect import Cluster, access_options, connected, output_option
+from lockd.cli.output import terminal
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.progress import Progress
+from lockd.cli.output.text import duration
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd.raft.backup import Backup, Head
+
+GRACE_S_MAX = 7 * 86400
+TIMEOUT_S = 60.0
+STDIN = "-"
+
+
+@click.command("backup", short_help="Save all that the cluster keeps.")
+@click.argument("file", type=click.Path(allow_dash=True, readable=False))
+@output_option
+@access_options
+@click.option(
+    "--timeout",
+    type=click.FloatRange(min=0, min_open=True, max=86400),
+    default=TIMEOUT_S,
+    metavar="SECONDS",
+    help="How long to wait for a node to answer, or to send the next part of the backup. Default: 60.",
+)
+def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> None:
+    """Save locks, waits, sessions and callers' tokens to FILE, as they are at one moment. The nodes go on serving.
+
+    The backup comes from the first node that reaches the leader, and requires the admin role. If no node does, the
+    backup may lack the latest changes: the command warns, and keeps the file that it would replace under another name.
+
+    A regular file is replaced only once the new backup is verified and on disk. Symbolic links are followed. Pipes and
+    devices are written to directly, and - stands for stdout.
+
+    `lockd restore` makes a new cluster of it. `lockd restore --check FILE` says whether it is whole. The history of
+    locks is not in it, nor are cluster.yml, certificates and secrets: keep copies of those.
+
+    \b
+    Examples:
+      lockd backup /backups/lockd-$(date +%F).backup
+      lockd backup - | ssh backups 'cat > lockd.backup'
+    """
+    with open_target(file, timeout) as target:
+        head, size = _fetch(target.file, cluster, timeout)
+        target.keeps_previous = not head.is_complete
+    kept = str(target.kept) if target.kept else None
+    if not head.is_complete:
+        warning = (
+            f"no node reached a leader, so the backup may lack the cluster's latest changes. It has the data of node "
+            f"{head.node}; see `lockd status`."
+        )
+        click.echo(f"lockd: warning: {warning}", err=True)
+        if kept:
+            click.echo(f"lockd: the previous backup was kept as {escaped(kept)}", err=True)
+    if target.is_stdout:
+        return
+    if output == "json":
+        click.echo(as_json({"file": str(Path(file)), "bytes": size, "kept": kept, **asdict(head)}))
+    else:
+        click.echo(f"{escaped(file)}: {_counts(head)}, as of {head.taken}, from node {head.node}")
+
+
+def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, int]":
+    """Copy a backup from the cluster into the file and verify its checksum. Return its header and its size."""
+    with connected(cluster, timeout) as client, Progress() as progress:
+        from lockd.cli.backup.source import open_backup
+        from lockd.raft.backup import BadBackup, Verifier
+
+        verifier = Verifier()
+        try:
+            source = open_backup(client, timeout)
+            for part in chain([source.first], source.rest):
+                verifier.add(part.data)
+                file.write(part.data)
+                progress.set("records", part.records, part.records_all)
+            verifier.finish()
+        except BadBackup as error:
+            exits.fail(f"what the node sent {escaped(str(error))}", exits.SOFTWARE)
+    return source.head, verifier.size
+
+
+def _read(file: str, shown: str) -> "Backup":
+    """Read and verify the backup that `restore` was given, or end the command with the reason."""
+    from lockd.raft.backup import BadBackup, read_file
+
+    if file == STDIN and (sys.stdin is None or terminal.is_terminal(sys.stdin)):
+        exits.fail("- stands for standard input: redirect it from a backup, or pipe one in", exits.USAGE)
+    try:
+        with nullcontext(sys.stdin.buffer) if file == STDIN else open(file, "rb") as opened:
+            return read_file(opened)
+    except BadBackup as error:
+        exits.fail(f"{shown} {escaped(str(error))}", exits.DATA)
+    except OSError as error:
+        exits.fail(f"{shown} cannot be read: {error.strerror}", exits.IO)
+    except MemoryError:
+        exits.fail(f"{shown} cannot be read: it does not fit into memory", exits.IO)
+
+
+@click.command("restore", short_help="Make a new cluster from a backup.")
+@click.argument("file", type=click.Path(allow_dash=True))
+@click.option("--cluster", type=click.Path(path_type=Path), metavar="FILE", help="cluster.yml. Default: one node.")
+@click.option("--id", type=int, metavar="N", help="Which of its nodes this is. Default: LOCKD_ID, else by address.")
+@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Its data directory, as for serve.")
+@click.option(
+    "--grace",
+    type=click.FloatRange(0, GRACE_S_MAX),
+    metavar="SECONDS",
+    help="How long the new cluster waits when it is started first. Default: the longest TTL in the backup.",
+)
+@click.option("--without-tokens", is_flag=True, help="Leave out the callers' tokens that `lockd token` made.")
+@click.option("--check", is_flag=True, help="Only say what is in FILE, and whether it is whole.")
+@output_option
+def restore_command(
+    file: str,
+    cluster: Path | None,
+    id: int | None,
+    data_dir: Path | None,
+    grace: float | None,
+    without_tokens: bool,
+    check: bool,
+    output: str,
+) -> None:
+    """Make the data directory of a node from a backup. The node brings what is in it into a new cluster.
+
+    Do this on one node. All others start with empty data directories, and get everything from that node. The cluster
+    begins when all its nodes run. A directory that has something in it is refused, and so is a cluster that has locks.
+
+    Locks that were held at the backup are still held, by the same owners and with the same tokens. Each lease and
+    session begins anew. New tokens are far above all that the old cluster can have given out.
+
+    Locks that were taken after the backup are not in it. So the new cluster waits, when it is started first, for as
+    long as somebody may believe to hold one. If all who used the old cluster have been stopped, --grace 0 is right.
+
+    With - as FILE, the backup is read from standard input.
+
+    \b
+    Examples:
+      lockd restore --check lockd.backup
+      lockd restore lockd.backup --cluster /etc/lockd/cluster.yml
+      zcat lockd.backup.gz | lockd restore --check -
+    """
+    shown = "standard input" if file == STDIN else escaped(file)
+    found = _read(file, shown)
+    if check:
+        said = {"file": str(Path(file)), **asdict(found.head)}
+        click.echo(as_json(said) if output == "json" else f"{shown} is whole: {_about(found)}")
+        return
+    from lockd.config import ConfigError, Flags, load
+    from lockd.persistence.errors import StoreError
+    from lockd.raft.restored import ClockBehind, go_ahead
+    from lockd.restoring import NotEmpty, make_directory, refuse_if_used
+
+    try:
+        config = load(Flags(cluster=cluster, id=id, data_dir=data_dir, insecure=True))
+        assert config.data_dir is not None
+        refuse_if_used(config.data_dir)
+        now_ms = int(time.time() * 1000)
+        change = go_ahead(found.state, now_ms - found.head.taken_unix_ms, now_ms, keeps_tokens=not without_tokens)
+        grace_ms = change.longest_ttl_ms if grace is None else int(grace * 1000)
+        make_directory(config.data_dir, found, config.me.id, grace_ms)
+    except ConfigError as error:
+        exits.fail(escaped(str(error)), exits.CONFIG)
+    except NotEmpty as error:
+        exits.fail(escaped(str(error)), exits.IO)
+    except StoreError as error:
+        exits.fail(escaped(str(error)), exits.IO)
+    except ClockBehind:
+        exits.fail(
+            f"the backup was taken at {found.head.taken}, and this host's clock says that this is yet to come. New "
+            "tokens depend on it: set the clock first",
+            exits.DATA,
+        )
+    others = [node.id for node in config.nodes if node.id != config.me.id]
+    if output == "json":
+        said = {"data_dir": str(config.data_dir), "node": config.me.id, "others": others}
+        said |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.head)}
+        click.echo(as_json(said))
+        return
+    click.echo(f"{escaped(str(config.data_dir))} has {_about(found)}")
+    for line in _next_steps(found, others, change.first_token, grace_ms / 1000, without_tokens):
+        click.echo(line)
+
+
+def _next_steps(found: "Backup", others: list[int], first_token: int, grace_s: float, without: bool) -> Iterator[str]:
+    yield f"What was held stays held, and each lease begins anew. New tokens begin at {first_token}."
+    if found.head.tokens and not without:
+        yield "Callers' tokens that were revoked after the backup are valid again: see `lockd token list`."
+    yield ""
+    yield "Now:"
+    yield "  stop every node of the old cluster that still runs"
+    if others:
+        which = f"nodes {', '.join(map(str, others))}" if len(others) > 1 else f"node {others[0]}"
+        yield f"  empty the data director{'ies' if len(others) > 1 else 'y'} of {which}: do not restore there"
+    yield f"  start {'all nodes' if others else 'the node'}"
+    if grace_s:
+        yield (
+            f"The new cluster begins {duration(grace_s)} after that: until then, somebody may believe to hold a lock "
+            "that was taken after the backup. If all of them were stopped, restore with --grace 0."
+        )
+
+
+def _about(found: "Backup") -> str:
+    head = found.head
+    missing = "" if head.is_complete else "; no leader answered then, so that the last changes may be missing"
+    return f"{_counts(head)}, as of {head.taken}, from node {head.node} of lockd {escaped(head.lockd)}{missing}"
+
+
+def _counts(head: "Head") -> str:
+    counts = {"lock": head.locks, "wait": head.waiters, "lease": head.leases, "token": head.tokens}
+    said = [f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items()]
+    return f"{', '.join(said[:-1])} and {said[-1]}"

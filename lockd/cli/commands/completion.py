@@ -1,0 +1,64 @@
+"""completion."""
+
+import os
+from pathlib import Path
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.completion.shells import SCRIPTS
+from lockd.cli.output.text import shell_word
+from lockd.escape import escaped
+
+
+@click.command("completion", short_help="Have your shell complete commands and names of locks.")
+@click.argument("shell", required=False, type=click.Choice(list(SCRIPTS)))
+@click.option("--install", is_flag=True, help="Put it where the shell finds it, for this user.")
+def completion_command(shell: str | None, install: bool) -> None:
+    """Print what has SHELL (bash, zsh or fish) complete commands, options, and the names of locks that are held.
+
+    Without SHELL it is the shell that you use. Names come from the node that the command would ask; where none answers
+    within a second there are none.
+
+    \b
+    Examples:
+      lockd completion --install
+      lockd completion bash > /etc/bash_completion.d/lockd
+    """
+    name = shell or os.path.basename(os.environ.get("SHELL", ""))
+    if name not in SCRIPTS:
+        raise click.UsageError(f"say for which shell: {', '.join(SCRIPTS)}")
+    if not install:
+        click.echo(SCRIPTS[name], nl=False)
+        return
+    try:
+        path = _install(name)
+    except OSError as error:
+        exits.fail(f"{escaped(str(error.filename))}: {error.strerror}", exits.IO)
+    click.echo(f"New shells complete lockd. They read {escaped(str(path))}", err=True)
+
+
+def _install(shell: str) -> Path:
+    """Where each shell looks by itself; zsh has no such place, and reads it by a line in .zshrc."""
+    data = _folder("XDG_DATA_HOME", ".local/share")
+    path = {
+        "bash": data / "bash-completion/completions/lockd",
+        "zsh": data / "lockd/completion.zsh",
+        "fish": _folder("XDG_CONFIG_HOME", ".config") / "fish/completions/lockd.fish",
+    }[shell]
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(SCRIPTS[shell])
+    if shell == "zsh":
+        _add_line(_folder("ZDOTDIR", "") / ".zshrc", f"source {shell_word(str(path))}")
+    return path
+
+
+def _folder(variable: str, otherwise: str) -> Path:
+    return Path(os.environ.get(variable) or Path.home() / otherwise)
+
+
+def _add_line(path: Path, line: str) -> None:
+    text = path.read_text() if path.exists() else ""
+    if line not in text.splitlines():
+        with path.open("a") as file:
+            file.write(f"{'' if not text or text.endswith(chr(10)) else chr(10)}{line}\n")

@@ -1,0 +1,161 @@
+"""doctor: what is wrong with a cluster, and what to do about it."""
+
+import os
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.diagnosis import findings
+from lockd.cli.diagnosis.cluster_ids import clusters_of
+from lockd.cli.diagnosis.findings import Finding
+from lockd.cli.diagnosis.health import Asked, ask, expiring
+from lockd.cli.output.locks import as_json
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd.config import Config
+    from lockd.config.hosts import HostLookups
+
+PROBES, PROBE_BYTES = 8, 4096
+
+
+@click.command("doctor", short_help="Find out what is wrong with a cluster.")
+@click.option("--json", "as_data", is_flag=True, help="The same as -o json.")
+@output_option
+@cluster_options
+def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float) -> None:
+    """Look at a cluster, and say what is wrong and what to do about it. It changes nothing.
+
+    It shows the cluster ID, and reports nodes from another cluster, duplicate node IDs and replicas that have diverged.
+
+    It asks every node, and looks whether they reach each other, read the same cluster.yml, run one version, have room
+    and a fast disk, agree on the time, have certificates that last, and refused calls because of a limit. It names
+    quotas that are nearly used up. With --cluster it also looks at that file. On the host of a node it looks at what
+    the node finds there: names that lead to loopback, certificates, secrets, and the disk if the node is down.
+
+    The exit code is 0 if nothing is wrong, else 1.
+
+    \b
+    Example:
+      lockd doctor --cluster /etc/lockd/cluster.yml
+    """
+    with connected(cluster, timeout) as client:
+        answers = ask(client, client.endpoints)
+        known = {answer.status.node_id for answer in answers if answer.status}
+        others = {
+            peer.address: None
+            for answer in answers
+            if answer.status
+            for peer in answer.status.peers
+            if peer.node_id not in known and peer.address not in client.endpoints
+        }
+        answers += ask(client, tuple(others))
+        if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
+            raise refusal
+    found = [*_of_answers(answers, cluster.cluster), *(_of_file(cluster.cluster, answers) if cluster.cluster else ())]
+    clusters = clusters_of(answers)
+    if as_data or output == "json":
+        cluster_id = next(iter(clusters)) if len(clusters) == 1 else None
+        listed = [asdict(each) for each in found]
+        click.echo(as_json({"ok": not found, "cluster_id": cluster_id, "clusters": clusters, "findings": listed}))
+    else:
+        for id, endpoints in clusters.items():
+            click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
+        for each in found:
+            click.echo(f"{each.about}: {each.what}\n    {each.do}")
+        count = f"{len(found)} thing{'' if len(found) == 1 else 's'} to look at"
+        click.echo(
+            f"{count}" if found else f"Nothing is wrong: {len(answers)} node{'s' if len(answers) > 1 else ''} looked at"
+        )
+    raise SystemExit(exits.ANSWER_IS_NO if found else 0)
+
+
+def _of_answers(answers: tuple[Asked, ...], file: Path | None) -> Iterator[Finding]:
+    yield from findings.identity(answers)
+    answers = _of_largest_cluster(answers)
+    known = [answer.status for answer in answers if answer.status is not None]
+    yield from findings.nodes(answers)
+    for check in findings.CHECKS:
+        yield from check(known)
+    yield from findings.clocks(answers)
+    for line in expiring(answers, file):
+        what, _, do = line.partition(". ")
+        yield Finding("certificates", what, do)
+
+
+def _of_largest_cluster(answers: tuple[Asked, ...]) -> tuple[Asked, ...]:
+    """Leave out the nodes of other clusters. Comparing them with this one's would only give misleading advice."""
+    ours = ("", next(iter(clusters_of(answers)), ""))
+    return tuple(answer for answer in answers if answer.status is None or answer.status.cluster_id in ours)
+
+
+def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
+    """cluster.yml, as the nodes of this host find it here."""
+    from lockd.config import ConfigError, Flags
+    from lockd.config.cluster_file import parse, read_cluster
+    from lockd.config.hosts import HostLookups
+    from lockd.config.load import examined
+
+    up = {answer.status.node_id for answer in answers if answer.status}
+    nodes, hosts = parse(read_cluster(file), str(file)).nodes, HostLookups()
+    hosts.prefetch(node.host for node in nodes)
+    for node in nodes:
+        if not hosts.is_local(node.host):
+            yield from _of_name(node.host, hosts)
+            continue
+        try:
+            config, warnings = examined(Flags(cluster=file, id=node.id), hosts=hosts)
+        except ConfigError as error:
+            if "Permission denied" not in str(error):  # they are for the node's user
+                yield Finding("cluster.yml", escaped(str(error)), "Until it is mended, the node does not start.")
+            continue
+        for warning in warnings:
+            yield Finding("cluster.yml", f"node {node.id}: {escaped(warning)}", "The node says so at each start, too.")
+        if node.id not in up:
+            yield from _of_disk(config)
+
+
+def _of_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
+    """Of another host, which must not lead back to this one."""
+    from lockd.config.validate import is_loopback
+
+    if error := hosts.failure(host):
+        yield Finding("names", f"{escaped(host)} is not known here: {error}", "Look at the DNS, or at /etc/hosts.")
+        return
+    if not is_loopback(host) and all(map(is_loopback, hosts.addresses(host))):
+        yield Finding("names", f"{escaped(host)} leads to loopback here", "Correct /etc/hosts: it is another host.")
+
+
+def _of_disk(config: "Config") -> Iterator[Finding]:
+    """Of a node that is down. A small file is written and removed again."""
+    place = config.data_dir
+    if place is None or not os.access(place, os.W_OK):
+        return
+    room = os.statvfs(place)
+    free, size = room.f_bavail * room.f_frsize, room.f_blocks * room.f_frsize
+    if free < min(findings.LITTLE_BYTES, size // findings.LITTLE_PART):
+        left = f"{findings.amount(free)} of {findings.amount(size)} left"
+        yield Finding("disks", f"{escaped(str(place))} has {left}", "Make room there, and start the node.")
+    try:
+        with tempfile.TemporaryFile(dir=place) as probe:
+            began = time.monotonic()
+            for _ in range(PROBES):
+                probe.write(bytes(PROBE_BYTES))
+                probe.flush()
+                os.fsync(probe.fileno())
+            took_s = (time.monotonic() - began) / PROBES
+    except OSError as error:
+        yield Finding(
+            "disks", f"{escaped(str(place))} cannot be written: {error.strerror}", "The node cannot start so."
+        )
+        return
+    if took_s > findings.SLOW_WRITE_S:
+        what = f"a synced write to {escaped(str(place))} takes {took_s * 1000:.0f} ms"
+        yield Finding("disks", what, "Every lock waits for it. Look who else writes there (iostat -x 1).")

@@ -1,0 +1,376 @@
+"""event: what has to follow when data has changed."""
+
+import json
+import queue
+import sys
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import output_option
+from lockd.cli.groups import InOrder
+from lockd.cli.output import terminal
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.progress import Progress
+from lockd.cli.output.stderr import say
+from lockd.cli.output.text import aligned, duration
+from lockd.cli.params import TEXT
+from lockd.cli.workflow_client import (
+    EVENT,
+    Access,
+    Connection,
+    access_options,
+    as_content,
+    connected,
+    new_id,
+    refuse_password,
+)
+from lockd.cli.workflow_options import run, service_options
+from lockd.escape import escaped
+
+SUBMIT_S = 60.0
+PAGE = 500
+EXACT_MAX = 2**53
+STATES = ("submitted", "running", "waiting", "complete", "failed", "cancelled")
+
+_HEADINGS = ("PROCESS", "ID", "STATE", "EVENT", "GENOME", "AGE", "MESSAGE")
+_FLEXIBLE = ("GENOME", "PROCESS", "MESSAGE", "EVENT")
+_ENDS = ("COMPLETE", "FAILED", "CANCELLED")
+
+
+@click.group("event", cls=InOrder, short_help="Start what has to follow when data has changed.")
+def event_command() -> None:
+    """Start what has to follow when data has changed, and follow it to its end.
+
+    \b
+    lockd event serve                              the service, on this machine
+    lockd event submit new_assembly homo_sapiens   an event; prints its jobs
+    lockd event list                               the jobs of all events
+    lockd event get dump_dna 21                    one of them
+    lockd event retry dump_dna 21                  run it again after a failure
+    """
+
+
+@event_command.command("serve", short_help="Run the service.")
+@click.option("--listen", "grpc_listen", metavar="HOST:PORT", help="Where to serve gRPC. Default: 127.0.0.1:2190.")
+@click.option(
+    "--http", "http_listen", metavar="HOST:PORT", help="Where to serve HTTP: pages and REST. Default: the next port."
+)
+@service_options
+def serve_command(**given: Any) -> None:
+    """Run the event service.
+
+    Without arguments: on 127.0.0.1, at 2190 for gRPC and 2191 for HTTP, with its state in a folder of this user. It
+    needs lockd (`lockd serve`), event_lookup.json with the processes that each type of event starts, and
+    process_lookup.json, which says what each process is. SIGTERM and Ctrl-C stop it. What is under way goes on at the
+    next start.
+
+    \b
+    Example:
+      lockd event serve --config event.yml
+    """
+    run("event", "serve", **given)
+
+
+@event_command.command("worker", short_help="Run a worker on another machine.")
+@service_options
+def worker_command(**given: Any) -> None:
+    """Follow the jobs of events that a service elsewhere has taken in.
+
+    The service and all workers need the same settings. Among them are jobs_uri, a PostgreSQL, MySQL or MariaDB
+    database, and broker_uri, a RabbitMQ.
+
+    \b
+    Example:
+      lockd event worker --config event.yml
+    """
+    run("event", "worker", **given)
+
+
+@event_command.command("submit", short_help="Say what has changed.")
+@click.argument("type", type=TEXT)
+@click.argument("genome", type=TEXT)
+@click.option("--field", "fields", type=TEXT, multiple=True, metavar="NAME=VALUE", help="A further field of the event.")
+@click.option(
+    "--if-running",
+    type=click.Choice(["wait", "refuse"]),
+    default="wait",
+    show_default=True,
+    help="What to do where one of its processes runs for GENOME.",
+)
+@click.option("-f", "--follow", is_flag=True, help="Show how far its jobs are, until all have ended.")
+@output_option
+@access_options(EVENT, SUBMIT_S)
+def submit_command(
+    type: str, genome: str, fields: tuple[str, ...], if_running: str, follow: bool, output: str, access: Access
+) -> None:
+    """Submit an event: GENOME has changed, and TYPE says how. It starts all processes that follow, or none.
+
+    Each line that is printed has a process and the id of its job. A VALUE is taken as JSON if it is that, else as text.
+
+    \b
+    Examples:
+      lockd event submit new_assembly homo_sapiens
+      lockd event submit new_genebuild mus_musculus --field event_id=17 --follow
+    """
+    from lockd_client.proto import event_pb2 as pb
+
+    message = pb.SubmitRequest(if_running=if_running.upper(), id=new_id())
+    message.event.update({**dict(map(_field, fields)), "type": type, "genome": genome})
+    with connected(access) as service:
+        jobs = service.ask("Submit", message, pb.SubmitResponse).jobs
+        if follow and jobs:
+            _follow(service, jobs, output)
+            return
+    if output == "json":
+        click.echo(as_json({"jobs": list(map(as_content, jobs))}))
+        return
+    for job in jobs:
+        click.echo(f"{escaped(job.process)} {escaped(job.id)}")
+    if not jobs:
+        say(f"nothing follows {escaped(type)}")
+
+
+def _field(text: str) -> tuple[str, Any]:
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise click.UsageError(f"--field takes NAME=VALUE, and not {escaped(text)}")
+    refuse_password(f"--field {escaped(name)}", value, "Programs can send it: POST /jobs, see docs/workflows.md")
+    try:
+        return name, json.loads(value, parse_int=partial(_exact_integer, name))
+    except ValueError:
+        return name, value
+    except RecursionError:
+        raise click.UsageError(f"--field {escaped(name)} is nested too deeply") from None
+
+
+def _exact_integer(name: str, digits: str) -> int:
+    """Parses an integer of a field, unless protobuf's Struct would round it."""
+    if len(digits) > len(str(-EXACT_MAX)) or abs(int(digits)) > EXACT_MAX:
+        hint = f"""send it as a string: --field '{escaped(name)}="{digits[:40]}"'"""
+        raise click.UsageError(f"--field {escaped(name)} has an integer beyond 2^53, which would be rounded; {hint}")
+    return int(digits)
+
+
+def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
+    """Until all have ended. Ends the command with 1 where one did not succeed."""
+    news: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    for job in jobs:
+        arguments = (service, job.process, job.id, news)
+        threading.Thread(target=_watch, args=arguments, name=f"lockd-{job.process}", daemon=True).start()
+    seen = {(job.process, job.id): job for job in jobs}
+    said = dict.fromkeys(seen, "")
+    left = len(jobs)
+    try:
+        with Progress() as progress:
+            while left:
+                found = news.get()
+                if found is None:
+                    left -= 1
+                    continue
+                if isinstance(found, BaseException):
+                    raise found
+                key = (found.process, found.id)
+                seen[key] = found
+                line = f"{' '.join(map(escaped, key))}: {_how(found)}"
+                if output == "json":
+                    progress.say(as_json(as_content(found)))
+                elif line != said[key]:
+                    progress.say(line)
+                said[key] = line
+                ended = sum(_state(job) in _ENDS for job in seen.values())
+                progress.set("jobs of this event", ended, len(seen))
+    except KeyboardInterrupt:
+        say("\nThe jobs go on. To see them again:\nlockd event list")
+        raise
+    if bad := [job for job in seen.values() if _state(job) != "COMPLETE"]:
+        exits.fail(f"{len(bad)} of {len(seen)} jobs did not succeed", exits.ANSWER_IS_NO)
+
+
+def _watch(service: Connection, process: str, id: str, news: "queue.SimpleQueue[Any]") -> None:
+    """Puts the job after each change, and None at the end."""
+    from lockd_client.proto import event_pb2 as pb
+
+    try:
+        for each in service.watch("Watch", pb.WatchRequest(process=process, id=id), pb.WatchResponse):
+            news.put(each.job)
+        news.put(None)
+    except exits.Failure as error:  # it ends the command, in the main thread
+        news.put(error)
+
+
+@event_command.command("get", short_help="Show one job of an event.")
+@click.argument("process", type=TEXT)
+@click.argument("id", type=TEXT)
+@click.option("-f", "--follow", is_flag=True, help="Show how far it is, until it has ended.")
+@output_option
+@access_options(EVENT)
+def get_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
+    """Show the job ID of PROCESS: how it stands, whom it waits for, and what came out.
+
+    \b
+    Example:
+      lockd event get dump_dna 21
+    """
+    from lockd_client.proto import event_pb2 as pb
+
+    with connected(access) as service:
+        job = service.ask("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
+        if follow:
+            _follow(service, [job], output)
+            return
+    if output == "json":
+        click.echo(as_json(as_content(job)))
+        return
+    for line in _described(job):
+        click.echo(line)
+
+
+def _described(job: Any) -> Iterator[str]:
+    content = as_content(job)
+    facts = {
+        "Job": escaped(f"{job.process} {job.id}"),
+        "State": _how(job),
+        "Done": f"{job.progress_complete} of {job.progress_total}" if job.progress_total else "",
+        "Event": as_json(content["event"]) if content["event"] else "",
+        "Output": as_json(content["output"]) if content["output"] else "",
+        "Omitted": f"{', '.join(job.omitted)} (too large to send)" if job.omitted else "",
+        "Submitted": _time(job.created_ms),
+        "Ended": _time(job.completed_ms),
+    }
+    for name, value in facts.items():
+        if value:
+            yield f"{name:10} {value}"
+
+
+def _how(job: Any) -> str:
+    waits = f", waits for {', '.join(job.waits_for)}" if job.waits_for else ""
+    message = f": {job.message}" if job.message else ""
+    return escaped(f"{_state(job).lower()}{waits}{message}")
+
+
+def _state(job: Any) -> str:
+    from lockd_client.proto import event_pb2 as pb
+
+    return str(pb.State.Name(job.state))
+
+
+def _time(moment_ms: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(moment_ms / 1000)) if moment_ms else ""
+
+
+@event_command.command("list", short_help="List the jobs of events, the newest first.")
+@click.argument("process", type=TEXT, default="")
+@click.option("--genome", type=TEXT, default="", help="Only those of this genome.")
+@click.option("--state", "states", type=click.Choice(STATES), multiple=True, help="Only those; may be repeated.")
+@click.option(
+    "-n", "--last", "limit", type=click.IntRange(1, 100_000), default=20, show_default=True, help="At most so many."
+)
+@output_option
+@access_options(EVENT)
+def list_command(process: str, genome: str, states: tuple[str, ...], limit: int, output: str, access: Access) -> None:
+    """List the jobs of events, the newest first: all of them, or those of PROCESS.
+
+    If PROCESS is an analysis of an eHive pipeline, the jobs follow that others have made there: the newest 100.
+
+    \b
+    Examples:
+      lockd event list
+      lockd event list dump_dna --state failed
+    """
+    from lockd_client.proto import event_pb2 as pb
+
+    wanted: Any = [state.upper() for state in states]
+    found: list[Any] = []
+    page = ""
+    with connected(access) as service:
+        while len(found) < limit:
+            size = min(PAGE, limit - len(found))
+            message = pb.ListRequest(process=process, genome=genome, states=wanted, page_size=size, page_token=page)
+            answer = service.ask("List", message, pb.ListResponse)
+            found += answer.jobs
+            if answer.missing:
+                say(escaped(answer.missing))
+            page = answer.next_page_token
+            if not page:
+                break
+    if output == "json":
+        click.echo(as_json({"jobs": list(map(as_content, found))}))
+    elif found:
+        for line in aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE):
+            click.echo(line)
+    else:
+        say("no such jobs")
+
+
+def _row(job: Any) -> tuple[str, ...]:
+    event = as_content(job)["event"] or {}
+    return (
+        escaped(job.process),
+        escaped(job.id),
+        _state(job).lower(),
+        escaped(str(event.get("type", ""))),
+        escaped(str(event.get("genome", ""))),
+        duration(time.time() - job.created_ms / 1000) if job.created_ms else "",
+        escaped(f"waits for {', '.join(job.waits_for)}" if job.waits_for else job.message),
+    )
+
+
+@event_command.command("retry", short_help="Run a failed job again.")
+@click.argument("process", type=TEXT)
+@click.argument("id", type=TEXT)
+@click.option("-f", "--follow", is_flag=True, help="Show its progress until it has ended.")
+@output_option
+@access_options(EVENT)
+def retry_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
+    """Run the failed job ID of PROCESS again, under the same id. The other jobs of its event are not affected.
+
+    A command runs again from the start. In an eHive pipeline, the jobs that failed are reset, and finished work is
+    kept. If the job has not failed, nothing changes and the exit code is 1.
+
+    \b
+    Example:
+      lockd event retry dump_dna 21 --follow
+    """
+    from lockd_client.proto import event_pb2 as pb
+
+    with connected(access) as service:
+        message = pb.RetryRequest(process=process, id=id, request_id=new_id())
+        job = service.ask("Retry", message, pb.RetryResponse).job
+        if follow:
+            _follow(service, [job], output)
+            return
+    click.echo(as_json(as_content(job)) if output == "json" else f"{escaped(job.process)} {escaped(job.id)}")
+
+
+@event_command.command("delete", short_help="Delete one job; if it has not ended, it is not done any more.")
+@click.argument("process", type=TEXT)
+@click.argument("id", type=TEXT)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@access_options(EVENT)
+def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
+    """Delete the job ID of PROCESS, and nothing else. If a worker of eHive has it at the moment, it stays, and the exit
+    code is 1.
+
+    The command shows the job, and asks you first. Where there is no terminal to ask on, give --yes.
+
+    \b
+    Example:
+      lockd event delete dump_dna 21
+    """
+    from lockd_client.proto import event_pb2 as pb
+
+    with connected(access) as service:
+        if not yes:
+            job = service.ask("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
+            click.echo("\n".join(_described(job)), err=True)
+            if not terminal.is_terminal(sys.stdin):
+                exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
+            if not click.confirm("Delete it?", err=True):
+                exits.fail("nothing was changed", exits.ANSWER_IS_NO)
+        service.ask("Delete", pb.DeleteRequest(process=process, id=id), pb.DeleteResponse)

@@ -1,0 +1,115 @@
+"""explain."""
+
+import sys
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.output.hints import break_line, unlock_line
+from lockd.cli.output.locks import HOLDERS_SAID, as_json, held_line, in_the_way, info_json, is_free, renewals
+from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.text import duration
+from lockd.cli.params import NAME
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Explanation, Holder, LockInfo, WaitingHolder
+
+WAITERS_SAID = 5
+_COMMAND_INDENT = "    "
+
+
+@click.command("explain", short_help="Say why a lock is not free, and what would free it.")
+@click.argument("name", type=NAME)
+@output_option
+@cluster_options
+def explain_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
+    """Say why the lock NAME is not free, and what would free it.
+
+    You read who holds the lock, since when, until when and why, and who waits for it. If its holders wait for other
+    locks themselves, you read the same of those.
+
+    \b
+    Example:
+      lockd explain db/main
+    """
+    with connected(cluster, timeout) as client:
+        found = client.explain(name)
+    if output == "json":
+        chain = [
+            {"holder": asdict(each.holder), "waits": asdict(each.waits), "lock": info_json(each.lock)}
+            for each in found.chain
+        ]
+        click.echo(as_json({"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole}))
+    elif is_free(found.lock):
+        click.echo(f"{escaped(name)} is free: nobody holds it, and nobody waits for it", err=True)
+    else:
+        for line in _lines(found, cluster.words):
+            click.echo(line)
+
+
+def _lines(found: "Explanation", access: str) -> list[str]:
+    """access: the options that lead to the cluster, for commands to type."""
+    lines = _of_lock(found.lock, access)
+    for each in found.chain:
+        lines += ["", _chained(each), *_of_lock(each.lock, access)]
+    if not found.is_whole:
+        lines += ["", "Not all waits could be looked at: there may be more behind these."]
+    return [*lines, "", "What would free it:", *(f"  {line}" for line in _remedies(found, access))]
+
+
+def _of_lock(lock: "LockInfo", access: str) -> list[str]:
+    lines = []
+    for holder in lock.holders[:HOLDERS_SAID]:
+        lines += [held_line(holder), *(f"  {line}" for line in renewals(holder))]
+    lines += in_the_way(lock, access)[min(len(lock.holders), HOLDERS_SAID) :]
+    for waiter in lock.waiters[:WAITERS_SAID]:
+        why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
+        turn = f"  turn {waiter.position + 1}: {escaped(waiter.owner)}, {waiter.mode.lower()}"
+        lines.append(f"{turn}, for {duration(waiter.waited)}{why}")
+    return lines
+
+
+def _chained(each: "WaitingHolder") -> str:
+    waits = each.waits
+    who, what = escaped(each.holder.owner), escaped(waits.name)
+    return f"{who}, who holds {escaped(each.holder.name)}, waits for {what} itself, for {duration(waits.waited)}:"
+
+
+def _remedies(found: "Explanation", access: str) -> list[str]:
+    lines: list[str] = []
+    for lock in (found.lock, *(each.lock for each in found.chain)):
+        for holder in lock.holders[:HOLDERS_SAID]:
+            behind = [each for each in found.chain if _is_same(each.holder, holder)]
+            for line in _remedy(holder, behind, access):
+                if line not in lines:
+                    lines.append(line)
+    if not lines:
+        delayed = found.lock.delayed_until_ms > 0
+        lines.append("the end of its lock delay" if delayed else "nothing is in the way: the first in line is next")
+    return lines
+
+
+def _is_same(one: "Holder", other: "Holder") -> bool:
+    return (one.session_id, one.agent) == (other.session_id, other.agent)
+
+
+def _remedy(holder: "Holder", behind: "list[WaitingHolder]", access: str) -> list[str]:
+    name, who = escaped(holder.name), escaped(holder.owner)
+    if behind:
+        what = ", ".join(escaped(each.waits.name) for each in behind)
+        return [f"{name}: {who} goes on once it has {what}"]
+    lines = [f"{name}: {who} releases it"]
+    if not holder.session_id:
+        lines[0] += _command(unlock_line([holder.name], holder.token, access))
+    if holder.ttl:
+        lines.append(f"{name}: its lease ends in {duration(holder.lease_remaining)} if {who} does not renew it")
+    lines.append(f"{name}: an admin takes it away{_command(break_line(holder.name, holder.token, access))}")
+    return lines
+
+
+def _command(line: str) -> str:
+    """On a terminal on a line of its own, so that it can be copied."""
+    return f":\n{_COMMAND_INDENT}{line}" if is_terminal(sys.stdout) else f": {line}"

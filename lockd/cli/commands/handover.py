@@ -1,0 +1,506 @@
+"""handover: databases that are checked, copied to their target and announced."""
+
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from importlib import resources
+from typing import Any
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.commands.handover_bulk import bulk_command
+from lockd.cli.connect import output_option
+from lockd.cli.groups import InOrder
+from lockd.cli.output import terminal
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.progress import Progress
+from lockd.cli.output.stderr import say
+from lockd.cli.output.text import aligned, duration, shell_word
+from lockd.cli.params import TEXT
+from lockd.cli.workflow_client import (
+    HANDOVER,
+    Access,
+    Connection,
+    access_options,
+    as_content,
+    connected,
+    new_id,
+    refuse_password,
+)
+from lockd.cli.workflow_options import run, service_options
+from lockd.escape import escaped
+
+CHECKS_S = 120.0  # what a submission may take: databases are asked
+DRY_RUN_S = 3600.0  # a dry run includes the datachecks
+PAGE = 500
+STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
+
+_HEADINGS = ("DATABASE", "STATE", "DONE", "AGE", "CONTACT", "MESSAGE", "TOKEN")
+_FLEXIBLE = ("DATABASE", "MESSAGE", "CONTACT")
+_SPARE = ("TOKEN", "CONTACT")
+_HOW_TO_GIVE = (
+    "Leave it out, with its colon, and give -p: then you are asked for it. `lockd handover bulk` reads URIs from a file"
+)
+_ENDS = ("SUCCEEDED", "FAILED", "CANCELLED")
+
+
+@click.group("handover", cls=InOrder, short_help="Hand databases over: checked, copied and announced.")
+def handover_command() -> None:
+    """Hand databases over to where the next ones work with them.
+
+    \b
+    lockd handover serve               the service, on this machine
+    lockd handover submit URI --contact me@example.org --comment "new assembly"
+    lockd handover list                what was submitted, the newest first
+    lockd handover get DATABASE        one of them, with all reports
+    """
+
+
+@handover_command.command("serve", short_help="Run the service.")
+@click.option("--listen", "grpc_listen", metavar="HOST:PORT", help="Where to serve gRPC. Default: 127.0.0.1:2180.")
+@click.option(
+    "--http", "http_listen", metavar="HOST:PORT", help="Where to serve HTTP: pages and REST. Default: the next port."
+)
+@service_options
+def serve_command(**given: Any) -> None:
+    """Run the handover service.
+
+    Without arguments: on 127.0.0.1, at 2180 for gRPC and 2181 for HTTP, with its state in a folder of this user. It
+    needs lockd (`lockd serve`), whose locks keep handovers apart, and the setting staging_uri or a target for each
+    handover. SIGTERM and Ctrl-C stop it. What is under way goes on at the next start.
+
+    \b
+    Examples:
+      STAGING_URI=mysql://ann:PASSWORD@db1:3306/ lockd handover serve
+      lockd handover serve --config handover.yml
+    """
+    run("handover", "serve", **given)
+
+
+@handover_command.command("worker", short_help="Run a worker on another machine.")
+@service_options
+def worker_command(**given: Any) -> None:
+    """Work on handovers that a service elsewhere has taken in.
+
+    The service and all workers need the same settings. Among them are jobs_uri, a PostgreSQL, MySQL or MariaDB
+    database, and broker_uri, a RabbitMQ.
+
+    \b
+    Example:
+      lockd handover worker --config handover.yml
+    """
+    run("handover", "worker", **given)
+
+
+# ---- submit
+
+
+@handover_command.command("submit", short_help="Hand a database over.")
+@click.argument("uri", type=TEXT)
+@click.option("--target", type=TEXT, default="", metavar="URI", help="Where it goes. Default: the staging server.")
+@click.option("--contact", type=TEXT, required=True, metavar="MAIL", help="Who is told if it fails.")
+@click.option("--comment", type=TEXT, required=True, help="What is new in it.")
+@click.option("-p", "--password", is_flag=True, help="Ask for the password of URI, or read it from a pipe.")
+@click.option("-f", "--follow", is_flag=True, help="Show how far it is, until it has ended.")
+@click.option("--dry-run", is_flag=True, help="Run all checks and show what would change, without changing anything.")
+@output_option
+@access_options(HANDOVER, CHECKS_S)
+def submit_command(
+    uri: str,
+    target: str,
+    contact: str,
+    comment: str,
+    password: bool,
+    follow: bool,
+    dry_run: bool,
+    output: str,
+    access: Access,
+) -> None:
+    """Hand over the database at URI, and print the token of the handover.
+
+    URI is mysql://USER@HOST:PORT/DATABASE, or sqlite:////PATH of a file. The service checks the database at once. If it
+    cannot be taken in, you read why, and the exit code is 65. The rest goes on without you.
+
+    --dry-run also runs the datachecks and the checks before the copy, and lists what would be created, replaced and
+    dropped. It waits up to an hour unless you give --timeout. The exit code is 1 if the handover would fail.
+
+    \b
+    Examples:
+      lockd handover submit URI --contact me@example.org --comment "new genes"
+      lockd handover submit mysql://ann@db1/mus_musculus_core_100_39 -p --follow \\
+        --contact ann@example.org --comment "new assembly"
+    """
+    for name, each in (("URI", uri), ("--target", target)):
+        refuse_password(name, each, _HOW_TO_GIVE)
+    if password:
+        uri = _with_password(uri)
+    from lockd_client.proto import handover_pb2 as pb
+
+    message = pb.SubmitRequest(src_uri=uri, tgt_uri=target, contact=contact, comment=comment, token=new_id())
+    if dry_run:
+        _dry_run(message, output, access)
+        return
+    with connected(access) as service:
+        found = service.ask("Submit", message, pb.SubmitResponse).handover
+        if not follow:
+            click.echo(as_json(as_content(found)) if output == "json" else found.token)
+            if output == "text" and terminal.is_terminal(sys.stderr):
+                say(f"{escaped(found.database)} is taken in. To follow it:\n{_follow_line(found.token, access)}")
+            return
+        _follow(service, found.token, output)
+
+
+def _dry_run(message: Any, output: str, access: Access) -> None:
+    from lockd_client.proto import handover_pb2 as pb
+
+    if click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT:
+        access = replace(access, timeout=DRY_RUN_S)
+    with connected(access) as service:
+        forecast = service.ask("DryRun", message, pb.DryRunResponse)
+    if output == "json":
+        click.echo(as_json(as_content(forecast)))
+    else:
+        rows = {
+            "Source": [forecast.src_uri],
+            "Would create": forecast.creates,
+            "Would replace": forecast.replaces,
+            "Would drop": forecast.drops or ["nothing"],
+            "Note": forecast.notes,
+            "Problem": forecast.problems,
+        }
+        for label, values in rows.items():
+            for value in values:
+                click.echo(f"{label:14} {escaped(value)}")
+    if forecast.problems:
+        exits.fail("the handover would fail; nothing was changed", exits.ANSWER_IS_NO)
+
+
+def _with_password(uri: str) -> str:
+    from urllib.parse import quote
+
+    if terminal.is_terminal(sys.stdin):
+        secret = click.prompt("Password", hide_input=True, err=True)
+    else:
+        secret = sys.stdin.readline().rstrip("\r\n")
+    scheme, _, rest = uri.partition("://")
+    user, at, place = rest.rpartition("@")
+    if not at:
+        exits.fail("URI names no user, so that there is no password to give: mysql://USER@HOST/DATABASE", exits.DATA)
+    return f"{scheme}://{user}:{quote(secret, safe='')}@{place}"
+
+
+# ---- following
+
+
+def _follow_line(token: str, access: Access) -> str:
+    return f"lockd handover get {shell_word(token)} --follow{access.words}"
+
+
+def _follow(service: Connection, token: str, output: str, *, after: int = 0, expected: str = "SUCCEEDED") -> None:
+    """Prints the reports that follow the one with id `after`. Exits with 1 unless the handover ends as expected."""
+    from lockd_client.proto import handover_pb2 as pb
+
+    last, seen = after, None
+    try:
+        with Progress() as progress:
+            for response in service.watch("Watch", pb.WatchRequest(token=token), pb.WatchResponse):
+                seen = response.handover
+                news = [report for report in response.reports if report.id > last]
+                last = news[-1].id if news else last
+                if output == "json":
+                    del response.reports[:]
+                    response.reports.extend(news)
+                    progress.say(as_json({"handover": as_content(seen), "reports": list(map(as_content, news))}))
+                else:
+                    for report in news:
+                        progress.say(_report_line(report))
+                progress.set(_going_on(seen), seen.progress_complete, seen.progress_total)
+    except KeyboardInterrupt:
+        say(f"\nThe handover goes on. To follow it again:\n{_follow_line(token, service.access)}")
+        raise
+    if seen is not None and _state(seen) != expected:
+        outcome = "was not handed over" if expected == "SUCCEEDED" else f"has {_state(seen).lower()} in the meantime"
+        exits.fail(f"{escaped(seen.database)} {outcome}", exits.ANSWER_IS_NO)
+
+
+def _going_on(handover: Any) -> str:
+    if handover.waits_for:
+        return f"waits for {escaped(', '.join(handover.waits_for))}"
+    if _state(handover) == "QUEUED":
+        return escaped(handover.message or "in line")
+    return escaped(handover.step)
+
+
+def _report_line(report: Any) -> str:
+    level = "" if report.level == "INFO" else f"{report.level}: "
+    return f"{_time(report.time_ms)}  {level}{escaped(report.message)}"
+
+
+def _time(moment_ms: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(moment_ms / 1000))
+
+
+# ---- looking
+
+
+@handover_command.command("get", short_help="Show one handover, with all reports.")
+@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@click.option("-f", "--follow", is_flag=True, help="Show how far it is, until it has ended.")
+@output_option
+@access_options(HANDOVER)
+def get_command(what: str, follow: bool, output: str, access: Access) -> None:
+    """Show a handover: how it stands, whom it waits for, and what was reported.
+
+    With the name of a database it is the last handover of that.
+
+    \b
+    Examples:
+      lockd handover get homo_sapiens_core_100_38
+      lockd handover get 0a2b6c1e-54f8-4b7d-9f7e-3f1f2c9d8e01 --follow
+    """
+    from lockd_client.proto import handover_pb2 as pb
+
+    with connected(access) as service:
+        token = _token_of(service, what)
+        if follow:
+            _follow(service, token, output)
+            return
+        found = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse)
+    if output == "json":
+        click.echo(as_json(as_content(found.handover) | {"reports": list(map(as_content, found.reports))}))
+        return
+    for line in _described(found.handover):
+        click.echo(line)
+    if found.reports:
+        click.echo("\nReports")
+    for report in found.reports:
+        click.echo(f"  {_report_line(report)}")
+
+
+def _token_of(service: Connection, what: str) -> str:
+    """what: a token, or a database, whose last handover is meant."""
+    from lockd_client.proto import handover_pb2 as pb
+
+    found = service.ask("List", pb.ListRequest(database=what, page_size=1), pb.ListResponse).handovers
+    return str(found[0].token) if found else what
+
+
+def _described(handover: Any) -> Iterator[str]:
+    state = _state(handover)
+    waits = f", waits for {', '.join(handover.waits_for)}" if handover.waits_for else ""
+    step = f", step {handover.step}" if handover.step and state not in _ENDS else ""
+    facts = {
+        "Database": handover.database,
+        "State": f"{state.lower()}{step}{waits}",
+        "Done": f"{handover.progress_complete} of {handover.progress_total}",
+        "From": handover.src_uri,
+        "To": handover.tgt_uri,
+        "Contact": handover.contact,
+        "Comment": handover.comment,
+        "Submitted": _time(handover.created_ms) + (f" by {handover.submitted_by}" if handover.submitted_by else ""),
+        "Ended": _time(handover.ended_ms) if handover.ended_ms else "",
+        "Token": handover.token,
+    }
+    for name, value in facts.items():
+        if value:
+            yield f"{name:10} {escaped(value)}"
+
+
+def _state(handover: Any) -> str:
+    from lockd_client.proto import handover_pb2 as pb
+
+    return str(pb.State.Name(handover.state))
+
+
+@handover_command.command("list", short_help="List handovers, the newest first.")
+@click.option("--release", type=click.IntRange(min=1), metavar="N", help="Only those of this release, such as 100.")
+@click.option("--contact", type=TEXT, default="", metavar="MAIL", help="Only those of this person.")
+@click.option("--state", "states", type=click.Choice(STATES), multiple=True, help="Only those; may be repeated.")
+@click.option(
+    "-n", "--last", "limit", type=click.IntRange(1, 100_000), default=20, show_default=True, help="At most so many."
+)
+@output_option
+@access_options(HANDOVER)
+def list_command(
+    release: int | None, contact: str, states: tuple[str, ...], limit: int, output: str, access: Access
+) -> None:
+    """List handovers, the newest first. DONE counts the stages that are over.
+
+    \b
+    Examples:
+      lockd handover list --state failed
+      lockd handover list --release 100 --contact ann@example.org -n 1000
+    """
+    with connected(access) as service:
+        wanted = [state.upper() for state in states]
+        found = _listed(service, limit, release=release or 0, contact=contact, states=wanted)
+    _show(found, output)
+
+
+def _listed(service: Connection, limit: int, **fields: Any) -> list[Any]:
+    from lockd_client.proto import handover_pb2 as pb
+
+    found: list[Any] = []
+    page = ""
+    while len(found) < limit:
+        message = pb.ListRequest(page_size=min(PAGE, limit - len(found)), page_token=page, **fields)
+        answer = service.ask("List", message, pb.ListResponse)
+        found += answer.handovers
+        page = answer.next_page_token
+        if not page:
+            break
+    return found
+
+
+def _show(found: Sequence[Any], output: str) -> None:
+    if output == "json":
+        click.echo(as_json({"handovers": list(map(as_content, found))}))
+        return
+    if not found:
+        say("no such handovers")
+        return
+    for line in aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE, spare=_SPARE):
+        click.echo(line)
+
+
+def _row(handover: Any) -> tuple[str, ...]:
+    return (
+        escaped(handover.database),
+        _state(handover).lower(),
+        f"{handover.progress_complete}/{handover.progress_total}",
+        duration(time.time() - handover.created_ms / 1000),
+        escaped(handover.contact),
+        escaped(f"waits for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
+        escaped(handover.token),
+    )
+
+
+@handover_command.command("summary", short_help="Show what became of somebody's databases.")
+@click.argument("contact", metavar="MAIL", type=TEXT)
+@click.option("--release", type=click.IntRange(min=1), metavar="N", help="Only those of this release, such as 100.")
+@output_option
+@access_options(HANDOVER)
+def summary_command(contact: str, release: int | None, output: str, access: Access) -> None:
+    """Show the last handover of each database that MAIL has handed over.
+
+    If one of them has failed or was cancelled, the exit code is 1.
+
+    \b
+    Example:
+      lockd handover summary ann@example.org --release 100
+    """
+    with connected(access) as service:
+        found = _listed(service, 100_000, contact=contact, release=release or 0)
+    last = {each.database: each for each in reversed(found)}
+    latest = sorted(last.values(), key=lambda each: str(each.database))
+    _show(latest, output)
+    failed = sum(_state(each) in ("FAILED", "CANCELLED") for each in latest)
+    if failed:
+        exits.fail(f"{failed} of {len(latest)} databases were not handed over", exits.ANSWER_IS_NO)
+
+
+@handover_command.command("retry", short_help="Resume a failed or cancelled handover.")
+@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@click.option("--recheck", is_flag=True, help="Run the datachecks again, even if they have passed.")
+@click.option("-f", "--follow", is_flag=True, help="Show its progress until it has ended.")
+@output_option
+@access_options(HANDOVER)
+def retry_command(what: str, recheck: bool, follow: bool, output: str, access: Access) -> None:
+    """Resume a failed or cancelled handover at the step that did not finish. It keeps its token and its reports.
+
+    A copy that was rolled back is made again. The datachecks are repeated if the source has changed since they passed.
+
+    \b
+    Example:
+      lockd handover retry homo_sapiens_core_100_38 --follow
+    """
+    from lockd_client.proto import handover_pb2 as pb
+
+    with connected(access) as service:
+        token = _token_of(service, what)
+        known = _last_report(service, token) if follow else 0
+        message = pb.RetryRequest(token=token, recheck=recheck, request_id=new_id())
+        found = service.ask("Retry", message, pb.RetryResponse).handover
+        if follow:
+            _follow(service, token, output, after=known)
+        else:
+            click.echo(as_json(as_content(found)) if output == "json" else found.token)
+
+
+@handover_command.command("cancel", short_help="Stop a handover and keep its record.")
+@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@click.option("-f", "--follow", is_flag=True, help="Wait until it has been rolled back.")
+@output_option
+@access_options(HANDOVER)
+def cancel_command(what: str, follow: bool, output: str, access: Access) -> None:
+    """Stop a handover. Its record and reports are kept, and `lockd handover retry` resumes it.
+
+    Unless its metadata are already loaded, the target gets its former content back.
+
+    \b
+    Example:
+      lockd handover cancel homo_sapiens_core_100_38 --follow
+    """
+    from lockd_client.proto import handover_pb2 as pb
+
+    with connected(access) as service:
+        token = _token_of(service, what)
+        known = _last_report(service, token) if follow else 0
+        found = service.ask("Cancel", pb.CancelRequest(token=token), pb.CancelResponse).handover
+        if follow:
+            _follow(service, token, output, after=known, expected="CANCELLED")
+        else:
+            click.echo(as_json(as_content(found)) if output == "json" else escaped(found.message))
+
+
+def _last_report(service: Connection, token: str) -> int:
+    from lockd_client.proto import handover_pb2 as pb
+
+    reports = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse).reports
+    return int(reports[-1].id) if reports else 0
+
+
+@handover_command.command("delete", short_help="Delete a handover; one that is under way is stopped.")
+@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@access_options(HANDOVER)
+def delete_command(what: str, yes: bool, access: Access) -> None:
+    """Delete a handover and its reports. One that is under way is stopped before its next step, and its target gets its
+    former content back. Databases that were handed over stay as they are.
+
+    The command shows the handover, and asks you first. Where there is no terminal to ask on, give --yes.
+
+    \b
+    Example:
+      lockd handover delete homo_sapiens_core_100_38
+    """
+    from lockd_client.proto import handover_pb2 as pb
+
+    with connected(access) as service:
+        token = _token_of(service, what)
+        if not yes:
+            found = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse).handover
+            click.echo("\n".join(_described(found)), err=True)
+            if not terminal.is_terminal(sys.stdin):
+                exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
+            if not click.confirm("Delete it?", err=True):
+                exits.fail("nothing was changed", exits.ANSWER_IS_NO)
+        service.ask("Delete", pb.DeleteRequest(token=token), pb.DeleteResponse)
+
+
+handover_command.add_command(bulk_command)
+
+
+@handover_command.command("datachecks", short_help="Print a starter file of datachecks.")
+def datachecks_command() -> None:
+    """Print a starter file of datachecks for Ensembl's core schema.
+
+    It checks the required meta keys and the references between tables. Edit it, and name it in the setting dc_uri.
+
+    \b
+    Example:
+      lockd handover datachecks > datachecks.yml
+    """
+    click.echo(resources.files("lockd.workflows").joinpath("core_datachecks.yml").read_text(), nl=False)

@@ -1,0 +1,131 @@
+"""handover bulk: a file with one handover a line."""
+
+import itertools
+import json
+import sys
+import uuid
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.bulk_file import BadLine, entries
+from lockd.cli.connect import output_option
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.stderr import say
+from lockd.cli.params import TEXT
+from lockd.cli.workflow_client import HANDOVER, Access, Connection, access_options, as_content, connected
+from lockd.escape import escaped
+
+CHECKS_S = 120.0
+
+_NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")  # of tokens that are made from lines
+
+
+class Line(NamedTuple):
+    number: int
+    fields: Mapping[str, str]
+
+    def token(self, attempt: int) -> str:
+        """The same for the same handover, so that it is submitted once. A password does not count."""
+        scheme, _, rest = self.fields["src_uri"].partition("://")
+        user, _, place = rest.rpartition("@")
+        known = {**self.fields, "src_uri": f"{scheme}://{user.partition(':')[0]}@{place}", "attempt": str(attempt)}
+        return str(uuid.uuid5(_NAMESPACE, json.dumps(known, sort_keys=True)))
+
+
+@click.command("bulk", short_help="Hand over all databases that a file lists.")
+@click.argument("file", type=click.Path(path_type=Path, allow_dash=True), metavar="FILE")
+@click.option("--contact", type=TEXT, default="", metavar="MAIL", help="Who is told, where a line does not say.")
+@click.option("--comment", type=TEXT, default="", help="What is new, where a line does not say.")
+@output_option
+@access_options(HANDOVER, CHECKS_S)
+def bulk_command(file: Path, contact: str, comment: str, output: str, access: Access) -> None:
+    """Hand over the databases that FILE lists, one a line. With - they are read from a pipe.
+
+    A line is a URI, which may have a password, and a comment after a space, tab, comma or semicolon. FILE may also hold
+    JSON objects, a JSON array, or a CSV table with a header row. Their fields are src_uri, and optionally tgt_uri,
+    contact and comment. Empty lines and lines that begin with # are skipped.
+
+    After an interruption, type the same command again: nothing is submitted twice. Only what has since failed, or been
+    cancelled or deleted, is submitted again. To hand a database over once more, change its comment. If a line is
+    refused, the others are still submitted, and the exit code is 65.
+
+    \b
+    Example:
+      lockd handover bulk friday.txt --contact ann@example.org --comment "new"
+    """
+    lines = list(_read(file, {"contact": contact, "comment": comment}))
+    if not lines:
+        say(f"{escaped(str(file))} lists no databases")
+    refused, code = 0, exits.DATA
+    with connected(access) as service:
+        for line in lines:
+            try:
+                found, is_new = _submit(service, line)
+            except exits.Failure as error:
+                if error.code == exits.NOPERM and "prefixes" in error.message:  # it concerns this line only
+                    code = exits.NOPERM
+                elif error.code != exits.DATA:
+                    raise
+                refused += 1
+                say(f"line {line.number}: {error.message}")
+                continue
+            _tell(line, found, output, is_new=is_new)
+    if refused:
+        exits.fail(f"{refused} of {len(lines)} handovers were refused", code)
+
+
+def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
+    """The handover, and whether it was submitted now."""
+    from lockd_client.proto import handover_pb2 as pb
+
+    for attempt in itertools.count(1):
+        message = pb.SubmitRequest(token=line.token(attempt), **line.fields)
+        found = service.ask("Submit", message, pb.SubmitResponse)
+        if not (found.existed and found.handover.state in (pb.FAILED, pb.CANCELLED)):
+            break
+    return found.handover, not found.existed
+
+
+def _tell(line: Line, found: Any, output: str, *, is_new: bool) -> None:
+    if output == "json":
+        click.echo(as_json({"line": line.number, "is_new": is_new, **as_content(found)}))
+    else:
+        word = "submitted" if is_new else "there already"
+        click.echo(f"{word:13}  {escaped(found.token)}  {escaped(found.database)}")
+
+
+# ---- the file
+
+
+def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
+    """others: fields for lines that do not have them. Ends the command where a line cannot be read: nothing was
+    submitted then.
+    """
+    from lockd_client import saved
+
+    try:
+        content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
+        text = saved.text(content)
+    except OSError as error:
+        exits.fail(f"{escaped(str(file))}: {error.strerror}", exits.IO)
+    except saved.BadFile as error:
+        exits.fail(f"{escaped(str(file))} {error}", exits.DATA)
+    try:
+        found = list(entries(text))
+    except BadLine as error:
+        exits.fail(f"{escaped(str(error))}; nothing was submitted", exits.DATA)
+    for number, given in found:
+        fields = {**others, **given}
+        for name in ("src_uri", "contact", "comment"):
+            fields[name] = fields.get(name) or others.get(name, "")
+            if not fields[name]:
+                if name != "src_uri" and "://" not in fields["src_uri"]:  # a title, or columns in another order
+                    advice = "start it with # if it is a title"
+                    exits.fail(f"line {number} does not start with a URI; {advice}. Nothing was submitted", exits.DATA)
+                option = f": give --{name}" if name in others else ""
+                exits.fail(f"line {number} has no {name}{option}; nothing was submitted", exits.DATA)
+        yield Line(number, fields)

@@ -1,0 +1,35 @@
+"""help."""
+
+import click
+
+from lockd.cli.usage_errors import NoSuchVerb
+
+
+def _verbs(context: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+    group = context.find_root().command
+    return (
+        [verb for verb in group.list_commands(context) if verb.startswith(incomplete)]
+        if isinstance(group, click.Group)
+        else []
+    )
+
+
+@click.command("help", short_help="Show the help of a command.")
+@click.argument("verbs", metavar="[COMMAND]...", nargs=-1, shell_complete=_verbs)
+@click.pass_context
+def help_command(context: click.Context, verbs: tuple[str, ...]) -> None:
+    """Show the help of COMMAND, as `lockd COMMAND --help` does; without one, the list of all.
+
+    \b
+    Examples:
+      lockd help lock
+      lockd help token create
+    """
+    shown = context.find_root()
+    for verb in verbs:
+        group = shown.command
+        found = group.get_command(shown, verb) if isinstance(group, click.Group) else None
+        if found is None:
+            raise NoSuchVerb(verb, shown)
+        shown = click.Context(found, shown, verb)
+    click.echo(shown.get_help())

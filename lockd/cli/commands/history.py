@@ -1,0 +1,173 @@
+"""history: who held a lock, when, and why that ended."""
+
+import math
+import sys
+import time
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.output import terminal
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.text import CUT, aligned, duration
+from lockd.cli.params import NAME, NumberType
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import History, HistoryEntry
+
+_HEADINGS = ("NAME", "FROM", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON")
+_FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON")
+_SPARE = ("IDENTITY", "REASON", "MODE")
+
+_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_TIMES = ("%H:%M", "%H:%M:%S")
+_MOMENTS = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
+
+_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
+
+
+class Moment(NumberType):
+    """In the past, as time.time()."""
+
+    name = "moment"
+
+    def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if isinstance(value, float):
+            return value
+        found = moment(value, time.time())
+        if found is None:
+            what = "it takes 90m, 2h or 3d for so long ago, a time of day as 03:00, or 2026-12-31 03:00"
+            exits.fail(f"{escaped(value)!r} is no moment: {what}", exits.DATA)
+        return found
+
+
+def moment(text: str, now: float) -> float | None:
+    """As time.time(). A time of day is the last one that has passed, in this host's time zone. None: it is none."""
+    number, unit = text[:-1], text[-1:]
+    if unit in _UNITS and number.isdecimal() and len(number) < 10:
+        return now - int(number) * _UNITS[unit]
+    for form in (*_TIMES, *_MOMENTS):
+        try:
+            then = time.strptime(text, form)
+        except ValueError:
+            continue
+        if form in _MOMENTS:
+            return _local(then[:3], then)
+        today = time.localtime(now)
+        passed = _local(today[:3], then)
+        return passed if passed <= now else _local((today[0], today[1], today[2] - 1), then)
+    return None
+
+
+def _local(day: tuple[int, ...], then: time.struct_time) -> float:
+    return time.mktime((day[0], day[1], day[2], then.tm_hour, then.tm_min, then.tm_sec, 0, 0, -1))
+
+
+@click.command("history", short_help="Show who held a lock, when, and why that ended.")
+@click.argument("name", type=NAME)
+@click.option("--prefix", is_flag=True, help="All locks whose names begin with NAME.")
+@click.option(
+    "-n", "--last", "limit", type=click.IntRange(1, 100_000), default=20, show_default=True, help="At most so many."
+)
+@click.option(
+    "--at", "moment", type=Moment(), metavar="WHEN", help="Only who held it, or waited in vain, at that time."
+)
+@click.option("--since", type=Moment(), metavar="WHEN", help="Only what had not ended by then.")
+@output_option
+@cluster_options
+def history_command(
+    name: str,
+    prefix: bool,
+    limit: int,
+    moment: float | None,
+    since: float | None,
+    output: str,
+    cluster: Cluster,
+    timeout: float,
+) -> None:
+    """Show who held the lock NAME, since when and for how long, how long they had waited for it, and why they lost it.
+    The newest is first. Those who waited and never got it are there too.
+
+    WHEN is 90m, 2h or 3d for so long ago, a time of day as 03:00, or 2026-12-31 03:00.
+
+    The cluster forgets after 30 days, and sooner where much is locked.
+
+    \b
+    Examples:
+      lockd history nightly-report
+      lockd history nightly-report --at 03:00
+      lockd history db/ --prefix --since 2h
+    """
+    if moment is not None and since is not None:
+        exits.fail("--at and --since: one of them only", exits.USAGE)
+    begin, end = (moment, moment) if moment is not None else (since or 0, math.inf)
+    with connected(cluster, timeout) as client:
+        found = client.history(
+            "" if prefix else name, prefix=name if prefix else "", limit=limit, since=begin, until=end
+        )
+    if output == "json":
+        click.echo(as_json(_content(found)))
+        return
+    lines = table(found.entries, names=prefix) if found.entries else []
+    for line in lines:
+        click.echo(line)
+    if not lines:
+        say(f"nothing is known of {escaped(name)}{' at that time' if moment is not None else ''}")
+    if found.complete_since is not None and found.is_whole and begin < found.complete_since:
+        say(f"Of the time before {_time(found.complete_since)} some may be missing.")
+    if lines and is_terminal(sys.stdout):
+        if not found.is_whole:
+            say(f"There is more: -n {10 * limit}")
+        if any(CUT in line for line in lines):
+            say("Long texts are shortened to fit; `lockd history … | cat` shows them whole.")
+
+
+def _content(found: "History") -> dict[str, object]:
+    content = asdict(found)
+    for each in content["entries"]:
+        each["others"] = [{"name": name, "mode": mode} for name, mode in each["others"]]
+    return content
+
+
+def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
+    shared = any(each.mode == _SHARED for each in entries)
+    rows = [
+        (
+            escaped(each.name) if names else "",
+            _time(each.began) if each.began is not None else "?",
+            duration(each.lasted) if each.token else "",
+            duration(each.waited if each.token else each.lasted) if each.waited or not each.token else "",
+            str(each.token or ""),
+            each.mode.lower() if shared else "",
+            escaped(each.owner),
+            escaped(each.identity),
+            _end(each),
+            escaped(each.reason),
+        )
+        for each in entries
+    ]
+    return aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE)
+
+
+def _end(each: "HistoryEntry") -> str:
+    """Why it ended, in words."""
+    if each.end is None:
+        return "holds it now"
+    if not each.token:
+        return f"never got it: {escaped(each.why)}"
+    word = str(each.end).lower()
+    if each.by or each.by_identity:
+        word += f" by {escaped(each.by or each.by_identity)}"
+    return f"{word}: {escaped(each.why)}" if each.why else word
+
+
+def _time(moment: float) -> str:
+    """In this host's time zone; with the day where that is not today."""
+    then, today = time.localtime(moment), time.localtime()
+    return time.strftime("%H:%M:%S" if then[:3] == today[:3] else "%d %b %H:%M:%S", then)

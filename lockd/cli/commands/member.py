@@ -1,0 +1,274 @@
+"""member: which nodes the cluster counts."""
+
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.diagnosis.health import ask
+from lockd.cli.groups import InOrder
+from lockd.cli.output import terminal
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.stderr import say
+from lockd.cli.output.text import aligned
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import LockdClient, Member, MemberChange, Status
+
+_HEADINGS = ("NODE", "PART", "ADDRESS", "LINK")
+_LOOK_EVERY_S = 0.2
+_SETTLE_S = 120.0
+_APPEAR_S = 5.0
+"""A node that was started a moment ago has asked to be let in by then, and the members have found it."""
+_NODE = click.IntRange(min=1, max=2**32 - 1)
+
+wait_option = click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0, max=86400),
+    default=_SETTLE_S,
+    metavar="SECONDS",
+    help="How long to wait until the change has settled. Default: 120.",
+)
+
+
+@click.group("member", cls=InOrder, short_help="Show and change which nodes the cluster counts.")
+def member_command() -> None:
+    """Show and change which nodes are members. More than half of the members that vote decide about every lock.
+
+    A new node learns the locks before it votes. To change members, you need the token of an admin that is for all
+    names.
+
+    \b
+    lockd member list
+    lockd member add 2 3
+    lockd member remove 3
+    """
+
+
+@member_command.command("list", short_help="List the members, and who waits to be one.")
+@output_option
+@cluster_options
+def list_command(output: str, cluster: Cluster, timeout: float) -> None:
+    """List the members, and the nodes that wait to be one.
+
+    PART is `votes`, `learns` (the node gets everything and does not vote yet) or `waits` (`lockd member add` lets the
+    node in). LINK says whether the node that answered reaches this one.
+    """
+    with connected(cluster, timeout) as client:
+        status = _status(client)
+    if output == "json":
+        click.echo(as_json({"members": [asdict(member) for member in status.members]}))
+        return
+    rows = [_row(member) for member in status.members]
+    for line in aligned(_HEADINGS, rows, terminal.width(), flexible=("ADDRESS",)):
+        click.echo(line)
+    if status.members_complaint:
+        say(f"node {status.node_id}: {escaped(status.members_complaint)}")
+
+
+@member_command.command("add", short_help="Let waiting nodes in.")
+@click.argument("nodes", type=_NODE, nargs=-1, required=True, metavar="NODE...")
+@wait_option
+@cluster_options
+def add_command(nodes: tuple[int, ...], wait_s: float, cluster: Cluster, timeout: float) -> None:
+    """Let nodes in that wait to be members. The command ends when they vote.
+
+    First name the new nodes in the cluster.yml of all nodes, restart the members one after another, and start the new
+    nodes with empty data directories. They wait then, and `lockd member list` shows them.
+
+    The number of members that vote is kept odd, because an even number bears no more failures. If you add one node to
+    three, it learns and stands by. It votes as soon as another one comes or a member goes.
+
+    \b
+    Example, from one node to three:
+      lockd member add 2 3
+    """
+    with connected(cluster, timeout) as client:
+        until = time.monotonic() + wait_s
+        for node in nodes:
+            if not _is_member(_status(client), node):
+                _change(client, node, until, _came(node), lets_in=True)
+        _await(client, until, lambda status: _have_come(status, nodes), "they may still learn; see `lockd member list`")
+        status = _status(client)
+    for node in nodes:
+        if _part(status, node) == "learns":
+            say(f"node {node} stands by: it votes when there is another new node, or when a member goes")
+    _warn_of_two(status)
+
+
+@member_command.command("replace", short_help="Put a new disk into a member's place.")
+@click.argument("node", type=_NODE)
+@wait_option
+@cluster_options
+def replace_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -> None:
+    """Put a new disk into the place of the one that the member NODE had.
+
+    Start the node first with an empty data directory, on the same host or on another one. The cluster does this by
+    itself after 10 seconds in which the old disk is silent. This command does not wait for that.
+
+    \b
+    Example:
+      lockd member replace 3
+    """
+    with connected(cluster, timeout) as client:
+        status, until = _status(client), time.monotonic() + wait_s
+        if not _is_member(status, node):
+            exits.fail(f"node {node} is no member: lockd member add {node}", exits.ANSWER_IS_NO)
+        _change(client, node, until, lambda status: _part(status, node) == "learns", lets_in=True)
+        _await(client, until, lambda status: _have_come(status, (node,)), f"node {node} may still learn")
+        _warn_of_two(_status(client))
+
+
+@member_command.command("remove", short_help="Remove a member.")
+@click.argument("node", type=_NODE)
+@wait_option
+@cluster_options
+def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -> None:
+    """Remove the member NODE. It stops by itself, and its data directory is of no use any more.
+
+    The command ends when the others do not need the node any more. Do not switch its host off before. If its host is
+    gone already, that is no hindrance. The removal is refused if too few of the others answer.
+
+    \b
+    Example:
+      lockd member remove 3
+    """
+    with connected(cluster, timeout) as client:
+        status, until = _status(client), time.monotonic() + wait_s
+        if not _is_member(status, node):
+            known = _named(member.node_id for member in status.members if member.part != "waits")
+            exits.fail(f"node {node} is no member; {known}", exits.ANSWER_IS_NO)
+        _ask_to_leave(client, status, node, until)
+        if _is_member(_status(client), node):
+            _change(client, node, until, lambda status: not _is_member(status, node), lets_in=False)
+        _await(
+            client,
+            until,
+            lambda status: status.members_settled and not _is_member(status, node),
+            f"node {node} may still be needed: leave it running",
+        )
+        _warn_of_two(_status(client))
+
+
+# ---- steps
+
+
+def _status(client: "LockdClient") -> "Status":
+    """As the leader tells it. A node that was just started does not know who is a member, and another one may lag."""
+    from lockd_client import LockdError
+
+    status = client.status()
+    if not status.leader_id or not status.members:
+        known = [answer.status for answer in ask(client, client.endpoints) if answer.status]
+        known = [each for each in known if each.cluster_id in ("", client.cluster_id) or not client.cluster_id]
+        status = max([status, *known], key=lambda each: (bool(each.members), each.leader_id > 0))
+    if status.leader_id != status.node_id and status.leader_address:
+        with suppress(LockdError):  # it may be gone, or not to be reached from here
+            leader = client.status(status.leader_address)
+            status = leader if leader.members else status
+    if not status.members:
+        exits.fail(
+            "no node that answers knows who is a member: they are new and wait for others, or run a lockd that is too "
+            "old for this command. Look at `lockd status`",
+            exits.ANSWER_IS_NO,
+        )
+    return status
+
+
+def _change(
+    client: "LockdClient", node: int, until: float, is_done: "Callable[[Status], bool]", *, lets_in: bool
+) -> None:
+    """Ends the command where it is refused for good.
+
+    A refusal may be the answer to a second attempt, while the first one was done and its answer was lost.
+    """
+    may_appear_until = time.monotonic() + _APPEAR_S if lets_in else 0.0
+    while (done := _ask(client, node, lets_in=lets_in)).refused and not is_done(_status(client)):
+        now = time.monotonic()
+        if now > until or not (done.is_passing or now < may_appear_until):
+            exits.fail(f"nothing was changed: {escaped(done.refused)}", exits.ANSWER_IS_NO)
+        time.sleep(_LOOK_EVERY_S)
+
+
+def _ask_to_leave(client: "LockdClient", status: "Status", node: int, until: float) -> None:
+    """Asks the node for its own removal, so that it sends its callers away first. Whether that worked is not told."""
+    from lockd_client import LockdError
+
+    member = next(each for each in status.members if each.node_id == node)
+    if not member.connected:
+        return
+    with suppress(LockdError):  # it may be out of reach from here, or stop before it answers
+        own = client.status(member.address)
+        if (own.node_id, own.term, own.leader_address) != (node, status.term, status.leader_address):
+            return  # from here the address may lead to another cluster
+        while client.change_member(node, lets_in=False, endpoint=member.address).is_passing:
+            if time.monotonic() > until:
+                return
+            time.sleep(_LOOK_EVERY_S)
+
+
+def _came(node: int) -> "Callable[[Status], bool]":
+    return lambda status: _is_member(status, node)
+
+
+def _ask(client: "LockdClient", node: int, *, lets_in: bool) -> "MemberChange":
+    from lockd_client import CallFailed
+
+    try:
+        return client.change_member(node, lets_in=lets_in)
+    except CallFailed as error:
+        if "UNIMPLEMENTED" not in error.last_error:
+            raise
+        exits.fail(
+            "nothing was changed: a node runs a lockd that does not know this: upgrade it first", exits.ANSWER_IS_NO
+        )
+
+
+def _await(client: "LockdClient", until: float, is_done: "Callable[[Status], bool]", or_else: str) -> None:
+    while not is_done(_status(client)):
+        if time.monotonic() > until:
+            exits.fail(or_else, exits.TEMPFAIL)
+        time.sleep(_LOOK_EVERY_S)
+
+
+def _have_come(status: "Status", nodes: tuple[int, ...]) -> bool:
+    """Whether they vote, but for one that stands by, and most members know it."""
+    if not status.members_settled:
+        return False
+    learning = [member.node_id for member in status.members if member.part == "learns"]
+    voting = [member.node_id for member in status.members if member.part == "votes"]
+    late = set(nodes) - set(voting)
+    return not late or (late == set(learning) and len(learning) == 1 and len(voting) % 2 == 1)
+
+
+def _is_member(status: "Status", node: int) -> bool:
+    return _part(status, node) not in ("", "waits")
+
+
+def _part(status: "Status", node: int) -> str:
+    return next((member.part for member in status.members if member.node_id == node), "")
+
+
+# ---- words
+
+
+def _row(member: "Member") -> tuple[str, ...]:
+    return str(member.node_id), member.part or "?", member.address or "?", "ok" if member.connected else "down"
+
+
+def _named(nodes: Iterable[int]) -> str:
+    *most, last = map(str, nodes)
+    return f"{', '.join(most)} and {last} are" if most else f"{last} is"
+
+
+def _warn_of_two(status: "Status") -> None:
+    voting = [member for member in status.members if member.part == "votes"]
+    if len(voting) == 2:
+        say("two members vote: both are needed, and neither may lose its disk")

@@ -1,0 +1,206 @@
+"""list, info and wait."""
+
+import math
+import queue
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.completion import candidates
+from lockd.cli.connect import TIMEOUT_S, Cluster, access_options, cluster_options, connected, output_option
+from lockd.cli.output.locks import all_json, as_json, in_the_way, info_json, is_free, state_line
+from lockd.cli.output.stderr import say
+from lockd.cli.output.tables import holders_table, listed, waiters_table
+from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.text import CUT
+from lockd.cli.output.wait_status import Change
+from lockd.cli.owner_filter import is_of, is_whole
+from lockd.cli.params import NAME, TEXT, WAIT
+from lockd.cli.visible_prefixes import seen_prefixes
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Holder, LockdClient, LockdError, LockInfo, Waiter
+
+SHOWN_MAX = 1000  # of holders, and of waiters: the most that a node answers
+NODE_TIMEOUT_MIN_S = 1.0  # a wait that is shorter still gives a node so long to answer
+
+_FREE_NOTHING = ("GRANTED", "WAITING")  # kinds of events after which a lock is no freer than before
+
+
+@click.command("list", short_help="List the locks that are held.")
+@click.argument("prefix", default="", type=TEXT, shell_complete=candidates.names)
+@click.option(
+    "--owner",
+    type=TEXT,
+    default="",
+    shell_complete=candidates.owners,
+    help="Only the locks of this user (ann), user on a host (ann@web1), process (ann@web1:812) or host (@web1).",
+)
+@click.option("--mode", type=click.Choice(["exclusive", "shared"]), help="Only the locks that are held in this mode.")
+@click.option("--waiters", is_flag=True, help="Show also who waits, in the order of their turns.")
+@output_option
+@cluster_options
+def list_command(
+    prefix: str,
+    owner: str,
+    mode: str | None,
+    waiters: bool,
+    output: str,
+    cluster: Cluster,
+    timeout: float,
+) -> None:
+    """List the locks that are held: all of them, or those whose names begin with PREFIX.
+
+    If your token is for some names only, you see the locks with those names. On a terminal long texts are shortened so
+    that the table fits. In a pipe they are whole.
+
+    \b
+    Examples:
+      lockd list
+      lockd list db/ --owner ann --waiters
+    """
+    with connected(cluster, timeout) as client:
+        from lockd_client import Mode
+
+        only = Mode(mode.upper()) if mode else None
+        exact = owner if is_whole(owner) else ""  # what the node can sort out itself
+        held: tuple[Holder, ...] = ()
+        waiting: tuple[Waiter, ...] = ()
+        for each in seen_prefixes(client, prefix):
+            held += tuple(hold for hold in client.list(each, exact, mode=only) if is_of(hold.owner, owner))
+            if waiters:
+                waiting += tuple(one for one in client.waiters(each, exact, mode=only) if is_of(one.owner, owner))
+    if output == "json":
+        content = {"holders": all_json(held)}
+        click.echo(as_json(content | {"waiters": all_json(waiting)} if waiters else content))
+    elif held or waiting:
+        lines = listed(held, waiting)
+        for line in lines:
+            click.echo(line)
+        if is_terminal(sys.stdout) and any(CUT in line for line in lines):
+            say("Long texts are shortened to fit; `lockd list | cat` shows them whole.")
+    else:
+        click.echo("no such locks are held" if prefix or owner or mode else "no locks are held", err=True)
+
+
+@click.command("info", short_help="Show one lock: who holds it, who waits.")
+@click.argument("name", type=NAME)
+@output_option
+@cluster_options
+def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
+    """Show who holds the lock NAME, and who waits for it, in the order of their turns.
+
+    AGE is how long somebody has held the lock, or has waited for it.
+
+    \b
+    Example:
+      lockd info db/main
+    """
+    with connected(cluster, timeout) as client:
+        info = client.get(name, limit=SHOWN_MAX)
+    if output == "json":
+        click.echo(as_json(info_json(info)))
+        return
+    click.echo(state_line(info), err=is_free(info))
+    if info.holders:
+        click.echo("\nHeld by")
+        for line in holders_table(info.holders):
+            click.echo(line)
+    if info.waiters:
+        click.echo("\nWaiting")
+        for line in waiters_table(info.waiters, info.clock_ms):
+            click.echo(line)
+    for count, shown in ((info.holders_count, len(info.holders)), (info.waiters_count, len(info.waiters))):
+        if count > shown:
+            click.echo(f"only {shown} of {count} are shown", err=True)
+
+
+@click.command("wait", short_help="Wait until a lock is free, without taking it.")
+@click.argument("name", type=NAME)
+@click.option(
+    "--timeout",
+    type=WAIT,
+    default=math.inf,
+    metavar="SECONDS",
+    help="How long to wait; 0 only looks. If the lock is not free then, the exit code is 1. Default: forever.",
+)
+@output_option
+@access_options
+def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> None:
+    """Wait until the lock NAME is free: nobody holds it, nobody waits for it, and it has no lock delay.
+
+    The lock is not taken. To wait for your turn and take it, use `lockd lock NAME --wait forever`.
+
+    \b
+    Example:
+      lockd wait db/main --timeout 60 && echo free
+    """
+    began = time.monotonic()
+    with connected(cluster, max(NODE_TIMEOUT_MIN_S, min(timeout, TIMEOUT_S))) as client:
+        tell = Change().tell if timeout and is_terminal(sys.stderr) else _keep_quiet
+        info = _wait_until_free(client, name, began + timeout, tell)
+    if output == "json":
+        click.echo(as_json({**info_json(info), "waited": round(time.monotonic() - began, 3)}))
+    if not is_free(info):
+        exits.fail("\n".join([f"{escaped(name)} is not free", *in_the_way(info, cluster.words)]), exits.ANSWER_IS_NO)
+
+
+def _keep_quiet(_info: "LockInfo") -> None: ...
+
+
+def _wait_until_free(client: "LockdClient", name: str, end: float, tell: "Callable[[LockInfo], None]") -> "LockInfo":
+    """What it last saw, at `end` or when the lock is free. tell: of what it sees before. Raises LockdError."""
+    from lockd_client import Compacted
+
+    while True:
+        revision = client.status().revision
+        info = client.get(name)
+        if is_free(info) or time.monotonic() >= end:
+            return info
+        tell(info)
+        news = _News(client, name, revision + 1)  # what was so before get() was answered, or is told after it
+        try:
+            while news.wait(end):
+                info = client.get(name)
+                if is_free(info):
+                    return info
+                tell(info)
+        except Compacted:
+            continue
+        return info
+
+
+class _News:
+    """What may have made a lock free, from a revision on. A thread of its own reads it: a watch has no time-out."""
+
+    def __init__(self, client: "LockdClient", name: str, revision: int) -> None:
+        self._came: queue.SimpleQueue[LockdError | None] = queue.SimpleQueue()
+        arguments = (client, name, revision)
+        threading.Thread(target=self._read, args=arguments, name="lockd-wait", daemon=True).start()
+
+    def _read(self, client: "LockdClient", name: str, revision: int) -> None:
+        from lockd_client import LockdError
+
+        try:
+            for event in client.watch(name, revision):
+                if event.kind not in _FREE_NOTHING and any(name == of for of, _ in event.wants):
+                    self._came.put(None)
+        except LockdError as error:  # the client was closed, too
+            self._came.put(error)
+
+    def wait(self, end: float) -> bool:
+        """Whether there is any by `end`. Raises LockdError."""
+        left = max(0.0, end - time.monotonic())
+        try:
+            error = self._came.get(timeout=None if math.isinf(left) else left)
+        except queue.Empty:
+            return False
+        if error is not None:
+            raise error
+        return True

@@ -1,0 +1,167 @@
+"""quota: how much may be held and waited for, by prefix or identity."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.groups import InOrder
+from lockd.cli.output import terminal
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.stderr import say
+from lockd.cli.output.text import aligned
+from lockd.cli.params import TEXT
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Quota
+
+_HEADINGS = ("PREFIX", "IDENTITY", "HOLDS", "WAITERS", "SESSIONS")
+_COUNTED = ("holds", "waiters", "sessions")
+"""The fields of a Quota that are bounds."""
+
+_MOST = click.IntRange(min=0, max=2**32 - 1)
+
+
+def _whose(command: Callable[..., Any]) -> Callable[..., Any]:
+    """--prefix and --identity."""
+    prefix = click.option("--prefix", type=TEXT, default="", metavar="P", help="Of locks whose names begin so.")
+    identity = click.option("--identity", type=TEXT, default="", metavar="NAME", help="Of the caller with this name.")
+    return prefix(identity(command))
+
+
+@click.group("quota", cls=InOrder, short_help="Bound how much teams and callers may take.")
+def quota_command() -> None:
+    """Show and change quotas: how many locks may be held and waited for under a prefix, or by one caller.
+
+    A quota counts in the whole cluster, and takes effect at once. A request beyond it is refused. What is held already
+    stays. To change quotas, you need the token of an admin that is for all names.
+
+    \b
+    lockd quota set --prefix ci/ --holds 500 --waiters 200
+    lockd quota set --identity ci-runner --sessions 50
+    lockd quota list
+    lockd quota remove --prefix ci/
+    """
+
+
+@quota_command.command("set", short_help="Set or change a quota.")
+@_whose
+@click.option("--holds", type=_MOST, metavar="N", help="So many locks may be held. 0: no new ones.")
+@click.option("--waiters", type=_MOST, metavar="N", help="So many may wait.")
+@click.option("--sessions", type=_MOST, metavar="N", help="So many sessions may be open. Only with --identity.")
+@cluster_options
+def set_command(
+    prefix: str,
+    identity: str,
+    holds: int | None,
+    waiters: int | None,
+    sessions: int | None,
+    cluster: Cluster,
+    timeout: float,
+) -> None:
+    """Bound what may be held and waited for under a prefix, or by a caller. What you do not name stays as it was.
+
+    A lock counts once for each request that holds it or waits for it. So a set of three locks counts three times, and a
+    lock that two share counts twice. If more is held than the new quota allows, it stays held, and the command says so.
+
+    The quota is looked at when a request arrives. A request that waits gets its lock when its turn comes, even if the
+    quota of holds is used up by then.
+
+    \b
+    Examples:
+      lockd quota set --prefix ci/ --holds 500 --waiters 200
+      lockd quota set --identity ci-runner --sessions 50
+    """
+    _check_whose(prefix, identity)
+    if holds is waiters is sessions is None:
+        raise click.UsageError("give --holds, --waiters or --sessions")
+    if prefix and sessions is not None:
+        raise click.UsageError("--sessions takes --identity: a session belongs to a caller, not to names")
+    if prefix.endswith("*"):
+        say(f"{escaped(repr(prefix))} is taken letter by letter: it means names that have a * there")
+    with connected(cluster, timeout) as client, _older_nodes():
+        quota = client.set_quota(prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions)
+    for line in _beyond(quota):
+        say(line)
+
+
+@quota_command.command("list", short_help="List the quotas, and how much of them is used.")
+@output_option
+@cluster_options
+def list_command(output: str, cluster: Cluster, timeout: float) -> None:
+    """List the quotas that you may see, and how much of them is used: `12 of 500`."""
+    with connected(cluster, timeout) as client, _older_nodes():
+        quotas = client.list_quotas()
+    if output == "json":
+        click.echo(as_json({"quotas": [asdict(quota) for quota in quotas]}))
+    elif quotas:
+        rows = [_row(quota) for quota in quotas]
+        for line in aligned(_HEADINGS, rows, terminal.width(), flexible=("PREFIX", "IDENTITY")):
+            click.echo(line)
+    else:
+        say("there are no quotas")
+
+
+@quota_command.command("remove", short_help="Remove a quota.")
+@_whose
+@cluster_options
+def remove_command(prefix: str, identity: str, cluster: Cluster, timeout: float) -> None:
+    """Remove all bounds of a prefix or of a caller. If there are none, the exit code is 1.
+
+    \b
+    Example:
+      lockd quota remove --prefix ci/
+    """
+    _check_whose(prefix, identity)
+    with connected(cluster, timeout) as client, _older_nodes():
+        was_there = client.remove_quota(prefix=prefix, identity=identity)
+    if not was_there:
+        exits.fail(f"there is no quota of {escaped(prefix or identity)}; see `lockd quota list`", exits.ANSWER_IS_NO)
+
+
+def _check_whose(prefix: str, identity: str) -> None:
+    if bool(prefix) == bool(identity):
+        raise click.UsageError("give --prefix or --identity, one of them")
+
+
+@contextmanager
+def _older_nodes() -> Iterator[None]:
+    """Nodes that do not know quotas say so in two ways."""
+    from lockd_client import CallFailed
+
+    try:
+        yield
+    except CallFailed as error:
+        if error.reason == "OLDER_NODES":
+            why = error.last_error.partition("OLDER_NODES: ")[2]
+        elif error.reason == "UNIMPLEMENTED":
+            why = f"{error.endpoints[-1]} runs an older lockd, which does not know quotas: upgrade all nodes first"
+        else:
+            raise
+        exits.fail(f"nothing was changed: {escaped(why)}", exits.ANSWER_IS_NO)
+
+
+# ---- words
+
+
+def _row(quota: "Quota") -> tuple[str, ...]:
+    bounds = [getattr(quota, field) for field in _COUNTED]
+    used = [f"{bound.used} of {bound.most}" if bound else "" for bound in bounds]
+    return (escaped(quota.prefix), escaped(quota.identity), *used)
+
+
+def _beyond(quota: "Quota") -> Iterator[str]:
+    """What is there already of which there may not be so many."""
+    whose = escaped(quota.prefix or quota.identity)
+    for field in _COUNTED:
+        bound = getattr(quota, field)
+        if bound and bound.used > bound.most:
+            yield (
+                f"{whose} has more than the quota allows ({field}: {bound.used} of {bound.most}). What it has stays; "
+                "new ones are refused until there is room"
+            )

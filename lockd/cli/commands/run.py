@@ -1,0 +1,312 @@
+"""run."""
+
+import math
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import click
+from click.core import ParameterSource
+
+from lockd.cli import exits
+from lockd.cli.commands.locks import Attempt
+from lockd.cli.connect import Cluster, cluster_options, connected
+from lockd.cli.diagnosis.cluster_ids import warn_if_cluster_changed
+from lockd.cli.output import suggestions
+from lockd.cli.output.stderr import clock, is_terminal, say, stamp
+from lockd.cli.output.text import duration
+from lockd.cli.params import NAME, SECONDS, TEXT, WAIT
+from lockd.cli.run.child import NOT_FOUND, Child
+from lockd.cli.run.loss_reason import how_it_ended
+from lockd.cli.run.signals import Signals
+from lockd.cli.run.supervisor import Holding, Why
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Lock, LockdClient
+
+TTL_S = 30.0
+GRACE_PART = 6  # of the ttl
+GRACE_MAX_S = 10.0
+SHORT_TTL_S = 10.0  # the least that --at-least makes of the default
+
+_COMMAND = "lockd.cli.commands.run.command"  # what stands after `--`
+_ALL = "lockd.cli.commands.run.all"  # what stands after `lockd run`
+
+
+class _WithCommand(click.Command):
+    """What stands after the first `--` is not for click."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.meta[_ALL] = list(args)
+        if "--" in args:
+            at = args.index("--")
+            args, ctx.meta[_COMMAND] = args[:at], args[at + 1 :]
+            return super().parse_args(ctx, args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:  # often of an option that is the command's
+            raise click.UsageError(f"{error.format_message()} {self.without_dashes(ctx)}", ctx) from None
+
+    def without_dashes(self, ctx: click.Context) -> str:
+        meant = suggestions.with_dashes(self, ctx, ctx.meta[_ALL])
+        return f"Say what to run after `--`, which ends the names. Type:\n  {meant}"
+
+
+@click.command("run", cls=_WithCommand, short_help="Run a command while a lock is held.")
+@click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, required=True, type=NAME)
+@click.option("-s", "--shared", is_flag=True, help="Hold it beside others who hold it shared.")
+@click.option(
+    "-w",
+    "--wait",
+    type=WAIT,
+    default=math.inf,
+    metavar="SECONDS",
+    help="How long to wait in the queue. Default: as long as it takes; with --at-least not at all.",
+)
+@click.option("-n", "--no-wait", is_flag=True, help="Do not wait at all.")
+@click.option(
+    "-E",
+    "--conflict-exit-code",
+    "conflict_code",
+    type=click.IntRange(0, 255),
+    default=exits.ANSWER_IS_NO,
+    metavar="CODE",
+    help="What to end with where the lock was not acquired. Default: 1.",
+)
+@click.option("-q", "--quiet", is_flag=True, help="Do not say that the lock was not acquired.")
+@click.option(
+    "--at-least",
+    type=SECONDS,
+    default=0.0,
+    metavar="SECONDS",
+    help="Keep the lock for so long after it was acquired, however soon COMMAND is done: another host whose clock is "
+    "late does not run it again.",
+)
+@click.option(
+    "-o",
+    "--close",
+    is_flag=True,
+    help="Release the lock when COMMAND itself has ended. Default: when the processes that it leaves running, other "
+    "than daemons, have ended too.",
+)
+@click.option(
+    "--ttl",
+    type=SECONDS,
+    metavar="SECONDS",
+    help="It is renewed as long as COMMAND runs; after so long without, others get it. Default: 30; with a shorter "
+    "--at-least that time, but no less than 10.",
+)
+@click.option(
+    "--grace",
+    type=SECONDS,
+    metavar="SECONDS",
+    help="How long the command has to end where the lock cannot be renewed. Default: a sixth of the ttl, at most 10.",
+)
+@click.option(
+    "--lock-delay",
+    type=SECONDS,
+    default=0.0,
+    metavar="SECONDS",
+    help="After a loss, or a break, keep others out for so long, at most 60. Default: 0.",
+)
+@click.option("--reason", type=TEXT, help="Why it is held, for people to read. Default: the command's name.")
+@click.option("--owner", type=TEXT, help="Who holds it, for people to read. Default: user@host:pid.")
+@cluster_options
+def run_command(
+    names: tuple[str, ...],
+    shared: bool,
+    wait: float,
+    no_wait: bool,
+    conflict_code: int,
+    quiet: bool,
+    at_least: float,
+    close: bool,
+    ttl: float | None,
+    grace: float | None,
+    lock_delay: float,
+    reason: str | None,
+    owner: str | None,
+    cluster: Cluster,
+    timeout: float,
+) -> int:
+    """Take the lock NAME, run COMMAND, and release the lock when it ends, with COMMAND's exit code.
+
+    Several names are taken together or not at all. COMMAND has stdin, the terminal and its signals, and finds the name
+    in LOCKD_NAME and the fencing token in LOCKD_FENCE. Ended by a signal: exit code 128 and the signal's number.
+
+    If the lock cannot be renewed, COMMAND and what it started get SIGTERM, and SIGKILL before another can have the
+    lock; then the exit code is 75.
+
+    \b
+    Examples:
+      lockd run nightly-report -- make report
+      lockd run -w 60 db/main -- pg_dump main -f main.sql
+      lockd run --at-least 50 cron/mail -- send-mail
+    """
+    ctx = click.get_current_context()
+    command: list[str] = ctx.meta.get(_COMMAND, [])
+    if not command:
+        assert isinstance(ctx.command, _WithCommand)
+        raise click.UsageError(ctx.command.without_dashes(ctx))
+    if no_wait and not math.isinf(wait):
+        raise click.UsageError("--no-wait and --wait exclude each other.")
+    if at_least and ctx.get_parameter_source("wait") is ParameterSource.DEFAULT:
+        no_wait = True  # who waited would run it again
+    if shutil.which(command[0]) is None:
+        exits.fail(_not_found(ctx, names, command), NOT_FOUND)
+    if ttl is None:
+        ttl = min(TTL_S, max(SHORT_TTL_S, at_least)) if at_least else TTL_S
+    given = _grace(ctx, ttl, grace)
+    child = Child(command)
+    signals = Signals(child)
+    attempt = Attempt(names, "SHARED" if shared else "EXCLUSIVE", ttl, 0.0 if no_wait else wait)
+    try:
+        with signals, connected(cluster, timeout) as client:
+            lock = client.lock_all(
+                [(name, shared) for name in names],
+                ttl,
+                owner=owner,
+                reason=_reason(command, at_least) if reason is None else reason,
+                lock_delay=lock_delay,
+            )
+            holding = Holding(child, lock, escaped(os.path.basename(command[0])), given, signals, not close)
+            least = _AtLeast(client, lock, at_least, signals, may_expire=not lock_delay)
+            try:
+                with _times_explained(ctx, "--ttl"):
+                    attempt.make(client, lock)
+                warn_if_cluster_changed(client)
+                if not attempt.token:
+                    if quiet:
+                        return conflict_code
+                    exits.fail(attempt.refusal(), conflict_code)
+                with _times_explained(ctx, "--at-least"):
+                    least.begin(ttl)
+                lock.on_lost(signals.wake)
+                with signals.job_control():
+                    child.go({"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)})
+                    why = holding.watch()
+            except BaseException:
+                holding.end(releases=not (child.runs and least.left() > 0))
+                raise
+            return _end(client, holding, least, attempt.token, why)
+    finally:
+        if not child.runs:
+            child.give_up()
+
+
+def _reason(command: list[str], at_least: float) -> str:
+    kept = f", for at least {duration(at_least)}" if at_least else ""  # who looks may find that the command has ended
+    return os.path.basename(command[0]) + kept
+
+
+def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -> str:
+    text = f"{escaped(command[0])}: not found, or not to be executed"
+    if any(shutil.which(name) for name in names[1:]):  # its own `--` was taken for ours
+        meant = suggestions.with_dashes(ctx.command, ctx, ctx.meta[_ALL])
+        text += f". If that `--` is the command's own, another stands before the command. Type:\n  {meant}"
+    return text
+
+
+def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
+    if ttl == 0:
+        text = "--ttl is 0: a lock that outlives this host is taken with `lockd lock`"
+        exits.fail(f"{text}. {suggestions.instead(ctx.meta[_ALL], '--ttl', TTL_S)}", exits.DATA)
+    if grace is None:
+        return min(GRACE_MAX_S, ttl / GRACE_PART)
+    if grace > ttl / 2:
+        text = f"--grace is {grace:g}; with a ttl of {ttl:g} it is at most {ttl / 2:g}"
+        exits.fail(f"{text}. {suggestions.instead(ctx.meta[_ALL], '--grace', ttl / 2)}", exits.DATA)
+    return grace
+
+
+@contextmanager
+def _times_explained(ctx: click.Context, ttl_option: str) -> Iterator[None]:
+    """What a node refuses of them is said in terms of the options."""
+    from lockd_client import InvalidArgument
+
+    try:
+        yield
+    except InvalidArgument as error:
+        text = suggestions.within_bounds(ctx.meta[_ALL], error.last_error, ttl_option=ttl_option)
+        if text is None:
+            raise
+        exits.fail(text, exits.DATA)
+
+
+@dataclass(slots=True)
+class _AtLeast:
+    """How long the lock is held, however soon the command is done. seconds 0: no longer than that. may_expire: whether
+    it may be left to the end of its lease, as long as that is not later.
+    """
+
+    client: "LockdClient"
+    lock: "Lock"
+    seconds: float
+    signals: Signals
+    may_expire: bool
+    _until: float = 0.0
+
+    def begin(self, ttl: float) -> None:
+        """Once the lock is held. From then on it is, for so long, whatever becomes of this process and its host."""
+        from lockd_client import now
+
+        if self.seconds:
+            self._until = now() + self.seconds
+        if self.seconds > ttl:
+            self.client.renew(self.lock.token, self.seconds)
+
+    def left(self) -> float:
+        from lockd_client import now
+
+        return max(0.0, self._until - now()) if self._until else 0.0
+
+    def is_left(self) -> bool:
+        """After the command: whether the lock ends by itself. False: now is the time to release it."""
+        left = self.left()
+        if not left:
+            return False
+        leaves = self.may_expire and left >= self.lock.remaining()
+        if is_terminal():
+            how = "" if leaves else "; Ctrl-C leaves it until its ttl has passed"
+            say(f"lockd: --at-least keeps the lock for another {duration(left)}, until {clock(left)}{how}")
+        while not leaves and (left := self.left()) and self.lock.remaining() > 0:
+            self.signals.sleep(min(left, 1.0))
+            leaves = self.signals.ended_by > 0
+        return leaves
+
+
+def _end(client: "LockdClient", holding: Holding, least: _AtLeast, token: int, why: Why | None) -> int:
+    """The command has ended, by itself or not. Returns its exit code, or ends with what there is to say."""
+    from lockd_client import LockdError, LockLost
+
+    lock, code = holding.lock, holding.code()
+    names = [name for name, _ in lock.names]
+    if why is None:
+        holding.tell_of_daemons()
+    was_held = False  # when the command ended
+    try:
+        if why is None and least.left() > 0:
+            if not client.check_token(names[0], token):
+                raise LockLost
+            was_held = True
+            if least.is_left():
+                return code
+        if why is None or not least.left():
+            lock.release()
+    except LockLost:
+        if was_held:
+            how = how_it_ended(client, names, token)
+            say(f"lockd: {stamp()}: {how}, before --at-least was over: others may have it now")
+        elif why is None:
+            how = how_it_ended(client, names, token)
+            exits.fail(f"{stamp()}: {how}, before {holding.what} had ended", exits.TEMPFAIL)
+    except LockdError as error:
+        say(f"lockd: {stamp()}: {holding.names()} was not released and ends with its ttl: {escaped(error.last_error)}")
+    if why is not None:
+        how = holding.names() if why.is_cut_off else how_it_ended(client, names, token)
+        exits.fail(why.told(how), exits.TEMPFAIL)
+    return code

@@ -1,0 +1,146 @@
+"""status: what every node says of itself."""
+
+import os
+import sys
+import time
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.diagnosis.cluster_ids import clusters_of, problems_of, several_clusters
+from lockd.cli.diagnosis.convergence import Whole
+from lockd.cli.diagnosis.findings import quotas
+from lockd.cli.diagnosis.health import Asked, ask, expiring, health, held_back, plainly, why_no_leader
+from lockd.cli.output import terminal
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.stderr import say
+from lockd.cli.output.text import aligned, duration
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Status
+
+_FLEXIBLE = ("ADDRESS",)
+_SPARE = ("CLUSTER", "CLOCK", "SESSIONS", "LEADER", "APPLIED", "TERM")  # dropped first on a narrow terminal
+_HEADINGS = (
+    "NODE",
+    "ADDRESS",
+    "ROLE",
+    "LEADER",
+    "TERM",
+    "APPLIED",
+    "CLOCK",
+    "LOCKS",
+    "WAITS",
+    "SESSIONS",
+    "LINK",
+    "CLUSTER",
+)
+WAIT_S, WAIT_PAUSE_S = 60.0, 0.2
+_DEFAULT = ("127.0.0.1:2080",)  # where a client goes that was told nothing
+
+
+@click.command("status", short_help="Show how the nodes are.")
+@click.option(
+    "--wait",
+    type=click.FloatRange(0, 86400),
+    is_flag=False,
+    flag_value=WAIT_S,
+    metavar="[SECONDS]",
+    help="Return once all nodes are up and caught up, and one leads. Default: within 60.",
+)
+@output_option
+@cluster_options
+def status_command(wait: float | None, output: str, cluster: Cluster, timeout: float) -> None:
+    """Show which nodes are up, which of them leads, and whether the locks work.
+
+    It asks the nodes of --endpoint, --cluster or LOCKD_ENDPOINTS. Without these it asks 127.0.0.1:2080 and the other
+    nodes of its cluster. LINK says whether a node reaches the others, and CLUSTER is its cluster ID. Problems that
+    the nodes have noticed, such as a node from another cluster, are printed on stderr.
+
+    If no node knows a leader, the exit code is 69. That is so while no more than half of the nodes are up: then no lock
+    is granted, and none is released.
+
+    With --wait it returns when the cluster is whole: after a node was restarted, that is the time for the next one. If
+    that takes longer, the exit code is 1, and a message says what is missing.
+
+    \b
+    Examples:
+      lockd status --endpoint 10.0.0.1 --endpoint 10.0.0.2 --endpoint 10.0.0.3
+      lockd status --wait 120 --cluster /etc/lockd/cluster.yml
+    """
+    with connected(cluster, timeout) as client:
+        is_default = client.endpoints == _DEFAULT and not cluster.endpoints and not os.environ.get("LOCKD_ENDPOINTS")
+        whole, end = Whole(), time.monotonic() + (wait or 0)
+        while True:
+            answers = ask(client, client.endpoints)
+            if is_default:
+                answers += ask(client, _peers(answers))
+            lacking = [] if wait is None or answers[0].refusal else whole.lacks(answers)
+            if not lacking or time.monotonic() >= end:
+                break
+            time.sleep(WAIT_PAUSE_S)
+        refusals = [answer.refusal for answer in answers]
+        if refusals[0] is not None and None not in refusals:
+            raise refusals[0]
+    if output == "json":
+        click.echo(as_json([_json(answer) for answer in answers]))
+    else:
+        rows = [_row(answer) for answer in answers]
+        for line in aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE):
+            click.echo(line)
+    known = [answer.status for answer in answers if answer.status is not None]
+    for line in filter(None, [several_clusters(answers), *(escaped(each.message) for each in problems_of(known))]):
+        click.echo(f"lockd: {line}", err=True)
+    silent = [escaped(plainly(answer.error)) for answer in answers if answer.status is None]
+    if not any(answer.status is not None and answer.status.leader_id for answer in answers):
+        exits.fail("\n".join([why_no_leader(answers), *silent]), exits.UNAVAILABLE)
+    used_up = [finding.what for finding in quotas(known)]
+    for line in (*silent, *expiring(answers, cluster.cluster), *held_back(answers), *used_up):
+        click.echo(f"lockd: {line}", err=True)
+    if lacking:
+        exits.fail("\n".join([f"the cluster is not whole after {duration(wait or 0)}:", *lacking]), exits.ANSWER_IS_NO)
+    if output == "text" and terminal.is_terminal(sys.stdout):
+        ids = list(clusters_of(answers))
+        if len(ids) < 2:  # A narrow terminal has no CLUSTER column.
+            say("".join(f"cluster {escaped(id)}: " for id in ids) + health(answers))
+
+
+def _peers(answers: tuple[Asked, ...]) -> tuple[str, ...]:
+    return tuple(peer.address for answer in answers if answer.status for peer in answer.status.peers)
+
+
+def _row(answer: Asked) -> tuple[str, ...]:
+    status = answer.status
+    if status is None:
+        return ("?", answer.endpoint, "no answer", *["-"] * (len(_HEADINGS) - 4), "")
+    down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
+    link = "ok" if status.peers else "-"
+    return (
+        str(status.node_id),
+        answer.endpoint,
+        escaped(status.role),
+        str(status.leader_id) if status.leader_id else "none",
+        str(status.term),
+        str(status.applied_index),
+        duration(status.clock_ms / 1000),
+        *_totals(status),
+        f"down to {down}" if down else link,
+        escaped(status.cluster_id),
+    )
+
+
+def _totals(status: "Status") -> tuple[str, str, str]:
+    """Who is bound to prefixes is not told them."""
+    if status.prefixes:
+        return "-", "-", "-"
+    return str(status.held_locks), str(status.waiters), str(status.sessions)
+
+
+def _json(answer: Asked) -> dict[str, object]:
+    if answer.status is None:
+        return {"endpoint": answer.endpoint, "error": answer.error}
+    return {"endpoint": answer.endpoint, **asdict(answer.status)}

@@ -1,0 +1,118 @@
+"""watch: what happens to locks, as it happens."""
+
+import signal
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.completion import candidates as known
+from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.output.locks import as_json
+from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.text import shell_word
+from lockd.cli.params import TEXT
+from lockd.cli.visible_prefixes import seen_prefixes
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Event, LockdClient, Status
+
+_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
+_KIND_WIDTH = len("delay ended")
+
+
+@click.command("watch", short_help="Print what happens to locks, as it happens.")
+@click.argument("prefix", default="", type=TEXT, shell_complete=known.names)
+@click.option(
+    "--from",
+    "revision",
+    type=click.IntRange(min=1),
+    metavar="REVISION",
+    help="Begin with this revision, which may be in the past. Default: from now on.",
+)
+@output_option
+@cluster_options
+def watch_command(prefix: str, revision: int | None, output: str, cluster: Cluster, timeout: float) -> None:
+    """Print a line for each thing that happens to locks whose names begin with PREFIX. Ctrl-C ends it.
+
+    A line has the event's revision, the time, what happened, to which locks, and to whom. On a terminal the time is the
+    time of day. In a pipe it is in seconds on the cluster's clock. With -o json each line is one object.
+
+    If a node fails, the watch goes on through another one, without a gap. To go on later, use --from with the last
+    revision plus 1. A node keeps the last events only. If the ones that you ask for are gone, the exit code is 65.
+
+    \b
+    Examples:
+      lockd watch db/
+      lockd watch --from 4711 -o json
+    """
+    try:
+        with connected(cluster, timeout) as client:
+            watched = _one_prefix(client, prefix)
+            show: Callable[[Event], str] = _json if output == "json" else _line
+            if output == "text" and is_terminal(sys.stdout):
+                status = client.status()
+                show, revision = _for_people(status), revision or status.revision + 1
+                what = f"locks that begin with {escaped(watched)}" if watched else "all locks"
+                say(f"Watching {what}. Times are {time.strftime('%Z')}. Ctrl-C ends it.")
+            for event in client.watch(watched, revision or 0):
+                click.echo(show(event))
+    except KeyboardInterrupt:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # a second Ctrl-C must not interrupt the end
+        sys.exit(exits.INTERRUPTED)
+
+
+def _one_prefix(client: "LockdClient", prefix: str) -> str:
+    """What a caller may watch whose token is for some names alone."""
+    seen = seen_prefixes(client, prefix)
+    if len(seen) > 1:
+        lines = [f"lockd watch {shell_word(each)}" for each in seen]
+        exits.fail("\n".join(["one watch is for names with one beginning. Type one of these:", *lines]), exits.NOPERM)
+    return seen[0]
+
+
+def _json(event: "Event") -> str:
+    content = asdict(event)
+    content["wants"] = [{"name": name, "mode": mode} for name, mode in event.wants]
+    return as_json(content)
+
+
+def _line(event: "Event") -> str:
+    return _said(event, f"{event.clock_ms / 1000:.3f}s")
+
+
+def _for_people(status: "Status") -> "Callable[[Event], str]":
+    """With the time of day: of what happens from now on this host's; before, as far as the cluster's clock tells."""
+    began = time.time() - status.clock_ms / 1000
+
+    def line(event: "Event") -> str:
+        moment = time.time() if event.revision > status.revision else began + event.clock_ms / 1000
+        then, today = time.localtime(moment), time.localtime()
+        day = "" if then[:3] == today[:3] else time.strftime("%d %b ", then)
+        return _said(event, day + time.strftime("%H:%M:%S", then))
+
+    return line
+
+
+def _said(event: "Event", moment: str) -> str:
+    kind = event.kind.lower().replace("_", " ")
+    names = ", ".join(escaped(name) + (" (shared)" if mode == _SHARED else "") for name, mode in event.wants)
+    who = [f"token {event.token}"] if event.token else []
+    if event.owner:
+        who.append(escaped(event.owner))
+    if event.by or event.by_identity:
+        who.append(_breaker(event))
+    line = f"{event.revision}  {moment}  {kind:{_KIND_WIDTH}}  {names}  {', '.join(who)}"
+    return (f"{line}: {escaped(event.reason)}" if event.reason else line).rstrip()
+
+
+def _breaker(event: "Event") -> str:
+    """Who broke a hold: by their own label, and as the cluster knows them."""
+    known = ", ".join(escaped(each) for each in (event.by_identity, event.by_credential) if each)
+    return f"by {escaped(event.by)} ({known})" if event.by and known else f"by {escaped(event.by) or known}"

@@ -1,0 +1,82 @@
+"""What a shell can complete with the help of a node: names of locks, tokens, owners. Nothing, where none answers."""
+
+import os
+from collections.abc import Callable
+from dataclasses import fields
+from itertools import islice
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+from click.shell_completion import CompletionItem
+
+from lockd.cli.connect import Cluster
+from lockd.cli.output.locks import held_line
+from lockd.cli.output.text import duration
+from lockd.cli.visible_prefixes import own_prefixes
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Holder, LockdClient
+
+    Items = list[CompletionItem[str]]
+
+T = TypeVar("T")
+
+TIMEOUT_S = 1.0  # somebody waits with a finger on the key
+MOST = 200
+
+
+def names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Of locks that are held, with their holders."""
+    found: dict[str, Holder] = {}
+    for holder in _held(ctx, incomplete):
+        found.setdefault(holder.name, holder)
+    return [
+        CompletionItem(name, help=f"{escaped(holder.owner)}, {duration(holder.age)}") for name, holder in found.items()
+    ]
+
+
+def tokens(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Of those who hold the lock that the command names."""
+    name = ctx.params.get("name")
+    held = [holder for holder in _held(ctx, str(name)) if holder.name == name] if name else []
+    return [
+        CompletionItem(str(holder.token), help=held_line(holder))
+        for holder in held
+        if str(holder.token).startswith(incomplete)
+    ]
+
+
+def owners(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Users and hosts that hold locks."""
+    labels = {holder.owner.rpartition(":")[0] or holder.owner for holder in _held(ctx, "")}
+    return [CompletionItem(label) for label in sorted(labels) if label.startswith(incomplete)]
+
+
+def endpoints(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
+    """Of the nodes that a command would ask, and of their peers."""
+
+    def ask(client: "LockdClient") -> list[str]:
+        return [*client.endpoints, *(peer.address for peer in client.status().peers)]
+
+    return [CompletionItem(each) for each in dict.fromkeys(_asked(ctx, ask)) if each.startswith(incomplete)]
+
+
+def _held(ctx: click.Context, prefix: str) -> "list[Holder]":
+    def ask(client: "LockdClient") -> "list[Holder]":
+        return [hold for seen in own_prefixes(client, prefix) for hold in islice(client.list(seen), MOST)]
+
+    return _asked(ctx, ask)
+
+
+def _asked(ctx: click.Context, ask: "Callable[[LockdClient], list[T]]") -> "list[T]":
+    """By the options that stand on the line already. Whatever fails: a shell shows nothing then."""
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    from lockd_client import LockdError
+
+    given: dict[str, Any] = {each.name: ctx.params[each.name] for each in fields(Cluster) if ctx.params.get(each.name)}
+    try:
+        with Cluster(**given).with_its_file().client(TIMEOUT_S) as client:
+            return ask(client)
+    except (LockdError, click.ClickException, OSError):
+        return []

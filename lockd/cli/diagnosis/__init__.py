@@ -1,0 +1,1 @@
+"""Judges a cluster's health from the status of its nodes."""

@@ -1,0 +1,95 @@
+"""Tells the user when a command's endpoints lead to several clusters, or to another one than before.
+
+Each run of a command is a new client. If only one cluster answers in one run and only another in the next, neither run
+can notice that by itself. So the ID that was last seen is stored for each set of endpoints, like ssh's known hosts.
+"""
+
+import hashlib
+import logging
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from lockd.cli.diagnosis.health import Asked
+from lockd.cli.output.stderr import say
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import LockdClient, Problem, Status
+
+
+class _Warnings(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        say(f"lockd: warning: {escaped(record.getMessage())}")
+
+
+@contextmanager
+def client_warnings_shown() -> Iterator[None]:
+    """Print the client's warnings on stderr, in the form of the command's own messages."""
+    logger, handler = logging.getLogger("lockd_client"), _Warnings(logging.WARNING)
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+
+
+def warn_if_cluster_changed(client: "LockdClient") -> None:
+    """Warn if an earlier command reached another cluster at the client's endpoints, and store the present one."""
+    present = client.cluster_id
+    file = _state_file(client.endpoints) if present else None
+    if file is None:
+        return
+    from lockd.private_files import NewFile, replace
+
+    previous = ""
+    with suppress(OSError):
+        previous = file.read_text(errors="replace").strip()
+    if previous == present:
+        return
+    if previous:
+        say(
+            f"lockd: warning: this command used cluster {escaped(present)}, but the last one with these endpoints "
+            f"({', '.join(client.endpoints)}) used cluster {escaped(previous)}. Unless the cluster was restored or set "
+            "up again, a lock may be held in both: see `lockd doctor`."
+        )
+    with suppress(OSError):  # A command must work without a writable home directory.
+        replace(NewFile(file, f"{present}\n".encode()))
+
+
+def _state_file(endpoints: Sequence[str]) -> Path | None:
+    """Return the file for these endpoints, or None for a single node on this machine, which is often thrown away."""
+    from lockd_client.endpoints import is_loopback
+
+    if len(set(endpoints)) == 1 and is_loopback(endpoints[0]):
+        return None
+    folder = os.environ.get("XDG_STATE_HOME", "")
+    if not os.path.isabs(folder):
+        folder = os.path.expanduser("~/.local/state")
+    name = hashlib.sha256(",".join(sorted(set(endpoints))).encode()).hexdigest()[:32]
+    return Path(folder, "lockd", "clusters", name) if os.path.isabs(folder) else None
+
+
+# ---- what status and doctor show
+
+
+def clusters_of(answers: Iterable[Asked]) -> dict[str, list[str]]:
+    """Return the endpoints of each cluster ID, the cluster with the most endpoints first."""
+    found: dict[str, list[str]] = {}
+    for answer in answers:
+        if answer.status is not None and answer.status.cluster_id:
+            found.setdefault(answer.status.cluster_id, []).append(answer.endpoint)
+    return dict(sorted(found.items(), key=lambda each: -len(each[1])))
+
+
+def several_clusters(answers: Iterable[Asked]) -> str:
+    """Return a message that names each cluster and its endpoints, or an empty string if there is at most one."""
+    places = [f"cluster {id} at {', '.join(endpoints)}" for id, endpoints in clusters_of(answers).items()]
+    return escaped(f"the endpoints lead to {' and to '.join(places)}") if len(places) > 1 else ""
+
+
+def problems_of(known: Iterable["Status"]) -> list["Problem"]:
+    """Return the problems that the nodes report, each one once."""
+    return list(dict.fromkeys(problem for status in known for problem in status.problems))

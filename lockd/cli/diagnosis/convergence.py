@@ -1,0 +1,62 @@
+"""What a cluster lacks to be whole: every node up and caught up, and one leader that all of them know."""
+
+from typing import TYPE_CHECKING
+
+from lockd.cli.diagnosis.cluster_ids import problems_of, several_clusters
+from lockd.cli.diagnosis.health import Asked, plainly, waiting_in
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Status
+
+
+class Whole:
+    """Asked again and again. What a node has to have applied is fixed when a leader is seen first, since a cluster at
+    work goes on all the time.
+    """
+
+    def __init__(self) -> None:
+        self._goal = 0
+
+    def lacks(self, answers: tuple[Asked, ...]) -> list[str]:
+        """In words; nothing: the cluster is whole."""
+        known = {answer.status.node_id: answer.status for answer in answers if answer.status is not None}
+        lacking = [f"{escaped(plainly(answer.error))}" for answer in answers if answer.status is None]
+        lacking += filter(None, [several_clusters(answers)])
+        lacking += [escaped(problem.message) for problem in problems_of(known.values())]
+        leader = next((status for status in known.values() if status.leader_id == status.node_id), None)
+        if leader is None:
+            return [*lacking, "no node leads"]
+        self._goal = self._goal or leader.commit_index
+        for peer in leader.peers:
+            if not peer.connected:
+                lacking.append(f"node {peer.node_id} is not connected to node {leader.node_id}, which leads")
+            elif peer.match_index < self._goal:
+                lacking.append(f"node {peer.node_id} lacks {self._goal - peer.match_index} entries of the log")
+        lacking += [each for status in known.values() if (each := self._of(status, leader))]
+        return lacking or [  # the next step may leave these two alone
+            f"node {status.node_id} is not connected to node {peer.node_id}"
+            for status in known.values()
+            for peer in status.peers
+            if peer.node_id in known and not peer.connected
+        ]
+
+    def _of(self, status: "Status", leader: "Status") -> str:
+        if status.role == "joining" and status.node_id in waiting_in([leader]):
+            return f"node {status.node_id} waits to be let in: lockd member add {status.node_id}"
+        if status.role == "joining":
+            return f"node {status.node_id} joins the cluster and does not vote yet"
+        if status.leader_id != leader.node_id:
+            return f"node {status.node_id} does not know yet that node {leader.node_id} leads"
+        if status.applied_index < self._goal:
+            return f"node {status.node_id} has {self._goal - status.applied_index} entries of the log to apply"
+        if not status.cluster_id and _all_know_cluster_ids(leader):
+            return f"node {status.node_id} does not have the cluster ID yet"
+        return ""
+
+
+def _all_know_cluster_ids(leader: "Status") -> bool:
+    """Return whether every member is new enough for the cluster to have an ID, which it then gets within moments."""
+    from lockd.machine.versions import IDENTITY
+
+    return min([leader.machine_version, *(peer.machine_version for peer in leader.peers)]) >= IDENTITY

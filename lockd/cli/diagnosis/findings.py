@@ -1,0 +1,223 @@
+"""What is wrong with a cluster, by the answers of its nodes, and what to do about each. Pure."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import combinations
+from typing import TYPE_CHECKING
+
+from lockd.cli.diagnosis.cluster_ids import problems_of, several_clusters
+from lockd.cli.diagnosis.health import Asked, plainly, waiting_in, why_no_leader
+from lockd.cli.output.text import duration, shell_word
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Status
+
+CLOCKS_APART_S = 2.0
+LAG_ENTRIES = 1_000
+SLOW_WRITE_S, LONG_WRITE_S = 0.05, 1.0
+STATE_PART = 0.8
+LITTLE_BYTES, LITTLE_PART = 1024**3, 5  # metrics.disk has the same: importing it would load structlog
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """about: the name of the check."""
+
+    about: str
+    what: str
+    do: str
+
+
+Known = Sequence["Status"]
+
+
+def identity(answers: tuple[Asked, ...]) -> Iterator[Finding]:
+    """Report endpoints that lead to different clusters, and each problem that a node has noticed."""
+    if several := several_clusters(answers):
+        do = "Remove the endpoints that do not belong, or restart those nodes with the right data directory."
+        yield Finding("clusters", several, f"The same lock can be granted in each cluster. {do}")
+    for problem in problems_of(answer.status for answer in answers if answer.status):
+        what, _, do = escaped(problem.message).partition(". ")
+        yield Finding(escaped(problem.kind), what, do or f"See the log of node {problem.node_id}.")
+
+
+def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
+    known = [answer.status for answer in answers if answer.status]
+    waiting = waiting_in(known)
+    if ids := [str(status.node_id) for status in known if status.role == "joining" and status.node_id in waiting]:
+        what = f"node {ids[0]} waits" if len(ids) == 1 else f"nodes {', '.join(ids)} wait"
+        yield Finding("nodes", f"{what} to be let into the cluster", f"To do so: lockd member add {' '.join(ids)}")
+    for answer in answers:
+        if answer.status is None:
+            error = escaped(plainly(answer.error))
+            yield Finding("nodes", f"a node does not answer: {error}", _why_silent(error))
+        elif answer.status.role == "joining" and answer.status.node_id not in waiting:
+            yield Finding(
+                "nodes",
+                f"node {answer.status.node_id} has joined nobody yet, and grants nothing",
+                "Start all other nodes: it asks each of them first. Its log names those that are missing.",
+            )
+    if any(answer.status for answer in answers) and not any(
+        answer.status and answer.status.leader_id for answer in answers
+    ):
+        do = "Start the nodes that are down. No lock is lost meanwhile."
+        if all(answer.status for answer in answers):
+            do = "If that lasts, the network between them is slow, or cut: the log of each node says what it sees."
+        yield Finding("nodes", why_no_leader(answers), do)
+
+
+def _why_silent(error: str) -> str:
+    if "refused" in error:
+        return "Does lockd run on that host (systemctl status lockd), and does it listen at this address?"
+    if "TLS" in error or "cacert" in error or "certificate" in error:
+        return "Give the ca.crt of this cluster: --cacert, or --cluster FILE."
+    if "resol" in error.lower() or "DNS" in error:
+        return "The name of the host is not known here: look at the DNS, or /etc/hosts."
+    return "Is the host up, and does the firewall let its client port (2080) through?"
+
+
+def links(known: Known) -> Iterator[Finding]:
+    up = {status.node_id for status in known}
+    explained = {problem.node_id for problem in problems_of(known)}  # A firewall is not the reason for these.
+    for status in known:
+        for peer in status.peers:
+            if explained & {status.node_id, peer.node_id}:
+                continue
+            if peer.node_id in up and not peer.connected:
+                yield Finding(
+                    "links",
+                    f"node {status.node_id} does not reach node {peer.node_id}, and both are up",
+                    "Open the peer port (2082) between their hosts. The log of either says `peer not reached` and why.",
+                )
+            elif peer.connected and 0 < peer.match_index < status.commit_index - LAG_ENTRIES:
+                yield Finding(
+                    "links",
+                    f"node {peer.node_id} lacks {status.commit_index - peer.match_index} entries of the log",
+                    "It does not count for the majority until it has them. Look at its disk and its network.",
+                )
+
+
+def files(known: Known) -> Iterator[Finding]:
+    """What the nodes read in cluster.yml, each in its own copy."""
+    waiting = waiting_in(known)
+    members = {status.node_id: _members(status) for status in known if status.node_id not in waiting}
+    do = "Put the same file on all nodes, and restart those that had another one."
+    for one, other in combinations(sorted(members), 2):
+        if members[one] != members[other]:
+            lists = [f"node {id} knows the members {', '.join(map(str, members[id]))}" for id in (one, other)]
+            yield Finding("files", " and ".join(lists), do)
+    for status in known:
+        if status.members_complaint:
+            what = f"node {status.node_id}: {escaped(status.members_complaint)}"
+            yield Finding("files", what, "Correct that file, and have the node read it again (systemctl reload lockd).")
+    places: dict[int, dict[str, int]] = {}
+    for status in known:
+        for peer in status.peers:
+            places.setdefault(peer.node_id, {}).setdefault(peer.address, status.node_id)
+    for id, found in sorted(places.items()):
+        if len(found) > 1:
+            said = " and ".join(f"at {escaped(place)} for node {by}" for place, by in found.items())
+            yield Finding("files", f"node {id} is {said}", do)
+
+
+def _members(status: "Status") -> list[int]:
+    """As this node knows them. An older one tells only who votes."""
+    if status.members:
+        return [member.node_id for member in status.members if member.part != "waits"]
+    return sorted({status.node_id, *(peer.node_id for peer in status.peers)})
+
+
+def versions(known: Known) -> Iterator[Finding]:
+    found = {status.version: status.node_id for status in known}
+    if len(found) > 1:
+        said = ", ".join(f"{escaped(version)} on node {id}" for version, id in sorted(found.items()))
+        yield Finding("versions", f"the nodes run several versions of lockd: {said}", "Upgrade the others, too.")
+
+
+def clocks(answers: tuple[Asked, ...]) -> Iterator[Finding]:
+    told = [(each.status, each.asked_at, each.unsure_s) for each in answers if each.status and each.status.unix_time]
+    least = {status.node_id: status.unix_time - asked_at - unsure_s for status, asked_at, unsure_s in told}
+    most = {status.node_id: status.unix_time - asked_at + unsure_s for status, asked_at, unsure_s in told}
+    if told and (apart := max(least.values()) - min(most.values())) > CLOCKS_APART_S:
+        first, last = max(least, key=least.__getitem__), min(most, key=most.__getitem__)
+        yield Finding(
+            "clocks",
+            f"the clock of node {first} is {duration(apart)} ahead of that of node {last}",
+            "Set the clocks by NTP (timedatectl status). Locks do not depend on them; the times in histories and logs, "
+            "and certificates, do.",
+        )
+
+
+def disks(known: Known) -> Iterator[Finding]:
+    for status in known:
+        if status.disk_free < min(LITTLE_BYTES, status.disk_size // LITTLE_PART):
+            yield Finding(
+                "disks",
+                f"node {status.node_id} has {amount(status.disk_free)} of {amount(status.disk_size)} left for its data",
+                "Make room on the file system of its data directory, before the node stops.",
+            )
+        if status.write_time > SLOW_WRITE_S or status.write_time_max > LONG_WRITE_S:
+            yield Finding(
+                "disks",
+                f"writes of node {status.node_id} take {_ms(status.write_time)}, at most {_ms(status.write_time_max)}",
+                "Every lock waits for the disks of the leader and of a majority. Look who else writes there (iostat -x "
+                "1). If this node leads, lockd transfer has another one lead.",
+            )
+
+
+def limits(known: Known) -> Iterator[Finding]:
+    for status in known:
+        for limit, count in sorted(status.refused.items()):
+            if not limit.isupper():
+                yield Finding(
+                    "limits",
+                    f"node {status.node_id} refused {count} call{'' if count == 1 else 's'} since its start because of "
+                    f"{escaped(limit)}",
+                    f"Find the caller: it was told LIMIT_REACHED. If it needs more, raise limits.{escaped(limit)} in "
+                    "cluster.yml.",
+                )
+        if status.state_bytes_max and status.state_bytes > STATE_PART * status.state_bytes_max:
+            used, most = amount(status.state_bytes), amount(status.state_bytes_max)
+            yield Finding(
+                "limits",
+                f"node {status.node_id} uses {used} of {most} of memory for locks",
+                "From there on nobody gets a new lock. Find out who takes so many (lockd list), or raise "
+                "limits.state_bytes_max.",
+            )
+
+
+def quotas(known: Known) -> Iterator[Finding]:
+    """Each once: all nodes know them."""
+    found = {(quota.prefix, quota.identity): quota for status in known for quota in status.quotas}
+    for (prefix, identity), quota in sorted(found.items()):
+        whose, option = escaped(prefix or identity), "--prefix" if prefix else "--identity"
+        for counted in ("holds", "waiters", "sessions"):
+            if bound := getattr(quota, counted):
+                what = "is used up" if bound.used >= bound.most else "is nearly used up"
+                yield Finding(
+                    "quotas",
+                    f"the quota of {whose} {what}: {bound.used} of {bound.most} {counted}",
+                    f"Find out who takes so many ({_look(prefix)}), or raise it: lockd quota set {option} "
+                    f"{shell_word(prefix or identity)} --{counted} N",
+                )
+
+
+def _look(prefix: str) -> str:
+    return f"lockd list {shell_word(prefix)}" if prefix else "lockd list"
+
+
+CHECKS: tuple[Callable[[Known], Iterator[Finding]], ...] = (links, files, versions, disks, limits, quotas)
+
+
+def amount(size: int) -> str:
+    """1.5 GiB"""
+    value, units = float(size), ["bytes", "KiB", "MiB", "GiB", "TiB"]
+    while value >= 1024 and len(units) > 1:
+        value /= 1024
+        units.pop(0)
+    return f"{value:.0f} {units[0]}" if value >= 10 or units[0] == "bytes" else f"{value:.1f} {units[0]}"
+
+
+def _ms(seconds: float) -> str:
+    return f"{seconds * 1000:.0f} ms"

@@ -1,0 +1,116 @@
+"""Locks in words: who holds one, and who waits. And as JSON, for programs."""
+
+import json
+from collections.abc import Iterable
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+from lockd.cli.output.hints import command_line
+from lockd.cli.output.text import duration, since
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Holder, LockInfo, Waiter
+
+HOLDERS_SAID = 5  # of one lock, where they stand in an error
+
+MINUTE_S = 60.0  # what is older is said with the time of day, too
+
+RENEWED_S = 0.2  # by so much a renewal is later than the grant
+
+_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
+
+
+# ---- sentences
+
+
+def held_line(holder: "Holder") -> str:
+    """Who holds a lock, since when, until when and why."""
+    shared = " shared" if holder.mode == _SHARED else ""
+    parts = [f"for {duration(holder.age)}", f"token {holder.token}", _until(holder)]
+    if holder.age >= MINUTE_S:
+        parts.insert(1, f"since {since(holder.age)}")
+    if holder.identity:
+        parts.append(f"identity {escaped(holder.identity)}")
+    if holder.names > 1:
+        parts.append(f"one of {holder.names} locks")
+    if holder.reason:
+        parts.append(f"reason: {escaped(holder.reason)}")
+    return f"{escaped(holder.name)} is held{shared} by {escaped(holder.owner)}: {', '.join(parts)}"
+
+
+def _until(holder: "Holder") -> str:
+    if not holder.ttl:
+        return "until it is unlocked"
+    remain = f"{duration(holder.lease_remaining)} remain"
+    return f"{remain} unless its session is kept alive" if holder.session_id else remain
+
+
+def renewals(holder: "Holder") -> list[str]:
+    """When its lease was renewed last."""
+    since = max(0.0, holder.ttl - holder.lease_remaining)
+    if not holder.ttl:
+        return ["no lease: it outlives whoever took it"]
+    if holder.age - since < RENEWED_S:
+        return [f"a ttl of {duration(holder.ttl)}, not renewed since the grant"]
+    return [f"a ttl of {duration(holder.ttl)}, renewed {duration(since)} ago"]
+
+
+def in_the_way(info: "LockInfo", access: str = "") -> list[str]:
+    """Why a lock is not to be had at once: holders, a lock delay, and how many wait. Empty: it is free.
+
+    access: the options that lead to the cluster, for a command to type.
+    """
+    lines = [held_line(holder) for holder in info.holders[:HOLDERS_SAID]]
+    more = info.holders_count - len(lines)
+    if more > 0:
+        lines.append(f"{escaped(info.name)} is held by {more} more: {command_line('info', info.name, access=access)}")
+    if info.delayed_until_ms:
+        lines.append(f"{escaped(info.name)} has a lock delay: nobody gets it for another {duration(delay(info))}")
+    if info.waiters_count:
+        lines.append(f"{escaped(info.name)}: {waiting(info.waiters_count)}")
+    return lines
+
+
+def waiting(count: int) -> str:
+    return "1 waits" if count == 1 else f"{count} wait"
+
+
+def delay(info: "LockInfo") -> float:
+    """Seconds that its lock delay still lasts; 0 where there is none."""
+    return max(0, info.delayed_until_ms - info.clock_ms) / 1000
+
+
+def is_free(info: "LockInfo") -> bool:
+    """Not held, nobody waits, no lock delay."""
+    return not (info.holders_count or info.waiters_count or info.delayed_until_ms)
+
+
+def state_line(info: "LockInfo") -> str:
+    """One lock in a sentence."""
+    parts = []
+    if info.holders_count:
+        shared = info.holders[0].mode == _SHARED
+        parts.append(f"held shared by {info.holders_count}" if shared else "held")
+    else:
+        parts.append("not held")
+    parts.append(waiting(info.waiters_count) if info.waiters_count else "nobody waits")
+    if info.delayed_until_ms:
+        parts.append(f"lock delay for another {duration(delay(info))}")
+    return f"{escaped(info.name)}: {', '.join(parts)}"
+
+
+# ---- JSON: the names are those of lockd_client's values
+
+
+def as_json(content: object) -> str:
+    """One line, in ASCII: no name can move a terminal's cursor."""
+    return json.dumps(content)
+
+
+def all_json(values: "Iterable[Holder | Waiter]") -> list[dict[str, object]]:
+    return [asdict(value) for value in values]
+
+
+def info_json(info: "LockInfo") -> dict[str, object]:
+    return {**asdict(info), "is_free": is_free(info), "delay_remaining": delay(info)}

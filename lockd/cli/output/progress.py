@@ -1,0 +1,76 @@
+"""How far a piece of work is: a line that changes on a terminal, and nothing elsewhere."""
+
+import sys
+import threading
+import time
+from types import TracebackType
+
+import click
+
+from lockd.cli.output import terminal
+from lockd.cli.output.text import duration, shortened
+
+TICK_S = 1.0
+BAR = 20  # columns
+_CLEAR = "\r\x1b[K"
+
+
+class Progress:
+    """On stderr, below the lines that say() prints on stdout."""
+
+    def __init__(self) -> None:
+        self._is_shown = terminal.is_terminal(sys.stderr)
+        self._began = time.monotonic()
+        self._text, self._done, self._all = "", 0, 0
+        self._lock = threading.Lock()
+        self._ends = threading.Event()
+        self._thread = threading.Thread(target=self._tick, name="lockd-progress", daemon=True)
+
+    def say(self, line: str) -> None:
+        """Raises OSError."""
+        with self._lock:
+            self._clear()
+            click.echo(line)
+            self._draw()
+
+    def set(self, text: str, done: int, all: int) -> None:
+        """text: what is going on."""
+        with self._lock:
+            self._text, self._done, self._all = text, done, all
+            self._clear()
+            self._draw()
+
+    def __enter__(self) -> "Progress":
+        if self._is_shown:
+            self._thread.start()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._ends.set()
+        with self._lock:
+            self._clear()
+            self._is_shown = False
+
+    def _tick(self) -> None:
+        while not self._ends.wait(TICK_S):
+            with self._lock:
+                self._clear()
+                self._draw()
+
+    def _clear(self) -> None:
+        if self._is_shown:
+            click.echo(_CLEAR, nl=False, err=True)
+
+    def _draw(self) -> None:
+        if self._is_shown and self._text:
+            click.echo(bar(self._text, self._done, self._all, time.monotonic() - self._began), nl=False, err=True)
+
+
+def bar(text: str, done: int, all: int, seconds: float) -> str:
+    """[======>             ] 1 of 3, 45s: copy"""
+    filled = BAR * done // all if all else 0
+    head = "" if filled >= BAR else ">"
+    head = f"[{'=' * filled}{head}{' ' * (BAR - filled - len(head))}] {done} of {all}, {duration(seconds)}: "
+    return head + shortened(text, 78 - len(head))

@@ -1,0 +1,124 @@
+"""Tables of locks, of those who hold them and of those who wait."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from lockd.cli.output import terminal
+from lockd.cli.output.text import aligned, duration
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Holder, Waiter
+
+_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
+
+_LISTED = ("NAME", "TURN", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON")
+_HELD = ("TOKEN", "MODE", "OWNER", "IDENTITY", "AGE", "REMAINING", "SESSION", "COUNT", "LOCKS", "REASON", "METADATA")
+_WAITING = ("TURN", "MODE", "OWNER", "IDENTITY", "AGE", "GIVES UP IN", "SESSION", "REASON", "METADATA")
+_FLEXIBLE = ("NAME", "OWNER", "IDENTITY", "REASON", "METADATA")  # what callers chose, and may be long
+
+INDENT = "  "
+"""Before the lines of a table that has a heading."""
+
+
+def listed(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> list[str]:
+    """Locks in the order of their names; of each its holders, then its waiters in the order of their turns."""
+    shared = _any_shared(holders) or _any_shared(waiters)
+    rows = [
+        (
+            (each.name, 0, each.token),
+            (
+                escaped(each.name),
+                "holds" if waiters else "",
+                _mode(each, shared),
+                str(each.token),
+                escaped(each.owner),
+                escaped(each.identity),
+                duration(each.age),
+                _remaining(each),
+                escaped(each.reason),
+            ),
+        )
+        for each in holders
+    ] + [
+        (
+            (each.name, 1, each.position),
+            (
+                escaped(each.name),
+                str(each.position + 1),
+                _mode(each, shared),
+                "",
+                escaped(each.owner),
+                escaped(each.identity),
+                duration(each.waited),
+                "",
+                escaped(each.reason),
+            ),
+        )
+        for each in waiters
+    ]
+    return _fitted(_LISTED, [row for _, row in sorted(rows, key=lambda pair: pair[0])])
+
+
+def holders_table(holders: "Sequence[Holder]") -> list[str]:
+    """All there is to know of them: nothing is shortened."""
+    shared = _any_shared(holders)
+    rows = [
+        (
+            str(each.token),
+            _mode(each, shared),
+            escaped(each.owner),
+            escaped(each.identity),
+            duration(each.age),
+            _remaining(each),
+            str(each.session_id) if each.session_id else "",
+            str(each.count) if each.count > 1 else "",
+            str(each.names) if each.names > 1 else "",
+            escaped(each.reason),
+            _metadata(each),
+        )
+        for each in holders
+    ]
+    return _fitted(_HELD, rows, indent=INDENT, flexible=())
+
+
+def waiters_table(waiters: "Sequence[Waiter]", clock_ms: int) -> list[str]:
+    """In the order of their turns, the next one first."""
+    rows = [
+        (
+            str(each.position + 1),
+            each.mode.lower(),
+            escaped(each.owner),
+            escaped(each.identity),
+            duration(each.waited),
+            duration(max(0, each.until_ms - clock_ms) / 1000) if each.until_ms else "",
+            str(each.session_id) if each.session_id else "",
+            escaped(each.reason),
+            _metadata(each),
+        )
+        for each in waiters
+    ]
+    return _fitted(_WAITING, rows, indent=INDENT)
+
+
+def _fitted(
+    headings: Sequence[str], rows: Sequence[Sequence[str]], *, indent: str = "", flexible: Sequence[str] = _FLEXIBLE
+) -> list[str]:
+    lines = aligned(headings, rows, terminal.width() - len(indent), flexible=flexible)
+    return [f"{indent}{line}".rstrip() for line in lines]
+
+
+def _any_shared(those: "Sequence[Holder | Waiter]") -> bool:
+    return any(each.mode == _SHARED for each in those)
+
+
+def _mode(each: "Holder | Waiter", is_shown: bool) -> str:
+    return each.mode.lower() if is_shown else ""
+
+
+def _remaining(holder: "Holder") -> str:
+    return duration(holder.lease_remaining) if holder.ttl else "no ttl"
+
+
+def _metadata(each: "Holder | Waiter") -> str:
+    return escaped(", ".join(f"{key}={value}" for key, value in sorted(each.metadata.items())))

@@ -1,0 +1,1 @@
+"""Supervises the child process of `lockd run` while the lock is held."""

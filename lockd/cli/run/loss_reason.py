@@ -1,0 +1,63 @@
+"""Who or what has ended a hold, as the cluster's events tell it."""
+
+import queue
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from lockd.cli.output.stderr import clock
+from lockd.cli.output.text import duration
+from lockd.escape import escaped
+
+if TYPE_CHECKING:
+    from lockd_client import Event, LockdClient
+
+EVENTS_S = 2.0  # how long it may take to learn that
+_EVENTS_BACK = (100_000, 10_000, 1000, 100)  # how far to look back for that; nodes keep a bounded number
+
+
+def how_it_ended(client: "LockdClient", names: Sequence[str], token: int) -> str:
+    """Such as `the lock a was broken by ann@web1:7 at 03:12:07, 5.0s ago: its host is gone`; where nobody knows, `the
+    lock a was lost`.
+    """
+    from lockd_client import LockdError
+
+    what = f"the lock {escaped(names[0])}" if len(names) == 1 else f"the locks {escaped(', '.join(names))}"
+    verb = "was" if len(names) == 1 else "were"
+    found: queue.SimpleQueue[str] = queue.SimpleQueue()
+
+    def look() -> None:
+        with suppress(LockdError):  # the loss is told all the same
+            found.put(_ending(client, names[0], token))
+
+    threading.Thread(target=look, daemon=True).start()
+    try:
+        return f"{what} {verb} {found.get(timeout=EVENTS_S)}"
+    except queue.Empty:
+        return f"{what} {verb} lost"
+
+
+def _ending(client: "LockdClient", name: str, token: int) -> str:
+    from lockd_client import Compacted, EventKind
+
+    status = client.status()
+    for back in _EVENTS_BACK:
+        try:
+            for event in client.watch(name, max(1, status.revision - back)):
+                if event.token == token and event.kind in (EventKind.BROKEN, EventKind.EXPIRED, EventKind.RELEASED):
+                    return _said_of(event, max(0, status.clock_ms - event.clock_ms) / 1000)
+        except Compacted:
+            continue
+    return "lost"
+
+
+def _said_of(event: "Event", ago: float) -> str:
+    when = f" at {clock(-ago)}, {duration(ago)} ago" if ago >= 1 else ""
+    if event.kind == "EXPIRED":
+        return f"lost{when}: no renewal had reached a node in time"
+    who = f" by {escaped(event.by)}" if event.by else ""
+    if event.by_identity:
+        who += f" (identity {escaped(event.by_identity)})"
+    why = f": {escaped(event.reason)}" if event.reason else ""
+    return f"broken{who}{when}{why}" if event.kind == "BROKEN" else f"released{when} by its token"

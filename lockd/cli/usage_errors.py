@@ -1,0 +1,144 @@
+"""What is said of a command line that is wrong: in the words that were typed, with the command that was meant."""
+
+import re
+from collections.abc import Iterable, Sequence
+from difflib import get_close_matches
+
+import click
+
+from lockd.cli.output.text import shell_word
+from lockd.escape import escaped
+
+_ELSEWHERE = {
+    "acquire": "lock",
+    "release": "unlock",
+    "free": "unlock",
+    "ls": "list",
+    "ps": "list",
+    "show": "info",
+    "get": "info",
+    "who": "info",
+    "why": "explain",
+    "steal": "break",
+    "kill": "break",
+    "exec": "run",
+    "start": "serve",
+    "server": "serve",
+    "daemon": "serve",
+    "events": "watch",
+    "tail": "watch",
+    "nodes": "status",
+    "health": "status",
+    "version": "--version",
+}
+"""What other programs call our commands."""
+
+_INTEGER = re.compile("is not a valid integer( range)?")  # what click says
+_RANGE = re.compile(r"(\S+) is not in the range ([^<]+)<(=?)x<=(\S+)\.")
+_EXTRA = re.compile(r"unexpected extra arguments? \((.*)\)")
+_SPAN = re.compile(r"(?:(\d+)d)?(?:(\d+)h)?(?:(\d+)(?:m|min))?(?:(\d+)s)?")
+_UNITS_S = (86400, 3600, 60, 1)
+
+
+class NoSuchVerb(click.UsageError):
+    """verb: as it was typed."""
+
+    def __init__(self, verb: str, ctx: click.Context) -> None:
+        super().__init__(f"there is no command {escaped(verb)}", ctx)
+        self.verb = verb
+
+
+def explained(error: click.UsageError, typed: Sequence[str], root: click.Group) -> str:
+    """typed: all that followed `lockd`."""
+    command, path = _found(typed, root)
+    verb = " ".join(path) or "lockd"
+    lines = _said(error, command, verb, typed)
+    return "\n".join([*lines, f"Help: {' '.join(['lockd help', *path])}"])
+
+
+def _said(error: click.UsageError, command: click.Command, verb: str, typed: Sequence[str]) -> list[str]:
+    match error:
+        case NoSuchVerb():
+            return [error.message, *_meant(typed, error.verb, _verbs_like(error.verb, command))]
+        case click.NoSuchOption():
+            options = [name for param in command.params for name in (*param.opts, *param.secondary_opts)]
+            plain = {name.lstrip("-"): name for name in options}
+            near = [plain[name] for name in get_close_matches(error.option_name.lstrip("-"), plain, n=1)]
+            return [f"{verb} has no option {error.option_name}", *_meant(typed, error.option_name, near)]
+        case click.BadOptionUsage():
+            return [f"{error.option_name} takes a value, and nothing follows it", *_example(command)]
+        case click.MissingParameter(param=click.Parameter() as param):
+            what = param.opts[-1] if isinstance(param, click.Option) else param.metavar or param.human_readable_name
+            return [f"{verb} needs {what}", *_example(command)]
+        case click.BadParameter(param=click.Parameter() as param):
+            if isinstance(param, click.Option) and (seconds := _in_seconds(typed, param)):
+                given, number = seconds
+                return [f"{param.opts[-1]} takes a number of seconds", *_meant(typed, given, [number])]
+            what = param.opts[-1] if isinstance(param, click.Option) else param.human_readable_name
+            if found := _RANGE.fullmatch(error.message):
+                takes = f"{found[2]} to {found[4]}" if found[3] else f"more than {found[2]}, and at most {found[4]}"
+                return [f"{what} is {found[1]}; it takes {takes}", *_example(command)]
+            message = _INTEGER.sub("is not a whole number", error.message).rstrip(".")
+            return [f"{what}: {message}", *_example(command)]
+    if extra := _EXTRA.search(error.format_message()):
+        arguments = [param for param in command.params if isinstance(param, click.Argument)]
+        what = " ".join(param.metavar or param.human_readable_name for param in arguments)
+        takes = f"takes {what} alone" if what else "takes no name"
+        return [f"{verb} {takes}, and there is also: {extra[1]}", *_example(command)]
+    return [error.format_message().rstrip(".")]
+
+
+def _found(typed: Sequence[str], root: click.Group) -> tuple[click.Command, list[str]]:
+    """The command that was typed, and its words."""
+    command: click.Command = root
+    path: list[str] = []
+    for word in typed:
+        inner = command.commands.get(word) if isinstance(command, click.Group) else None
+        if inner is None:
+            break
+        command = inner
+        path.append(word)
+    return command, path
+
+
+def _verbs_like(verb: str, group: click.Command) -> list[str]:
+    known = list(group.commands) if isinstance(group, click.Group) else []
+    other = _ELSEWHERE.get(verb.lower())
+    return [other] if other in (*known, "--version") else get_close_matches(verb.lower(), known, n=1)
+
+
+def _meant(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:
+    """The command line with another word in the place of a wrong one."""
+    for word in right:
+        words = list(typed)
+        for place, each in enumerate(words):
+            if each == wrong or each.startswith(f"{wrong}="):
+                words[place] = word + each.removeprefix(wrong)
+                break
+            if each.endswith(f"={wrong}"):
+                words[place] = each.removesuffix(wrong) + word
+                break
+        return ["Did you mean this?", f"  lockd {' '.join(map(shell_word, words))}"]
+    return []
+
+
+def _example(command: click.Command) -> list[str]:
+    """The first one of its help."""
+    lines = (line.strip() for line in (command.help or "").splitlines())
+    first = next((line for line in lines if line.startswith("lockd ")), "")
+    return ["For example:", f"  {first}"] if first else []
+
+
+def _in_seconds(typed: Sequence[str], param: click.Option) -> tuple[str, str] | None:
+    """A time with its unit, as 5m or 1h30m, and the same in seconds."""
+    if param.metavar != "SECONDS":
+        return None
+    for place, word in enumerate(typed):
+        option, equals, value = word.partition("=")
+        if option in param.opts:
+            given = value if equals else typed[place + 1]
+            parts = _SPAN.fullmatch(given.replace(" ", ""))
+            if parts and any(parts.groups()):
+                total = sum(int(part or 0) * unit for part, unit in zip(parts.groups(), _UNITS_S, strict=True))
+                return given, str(total)
+    return None

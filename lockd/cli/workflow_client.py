@@ -1,0 +1,288 @@
+"""The way to a workflow service: the options that its verbs share, its calls, and what their errors end in."""
+
+import json
+import os
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.connect import Command
+from lockd.cli.diagnosis.health import plainly
+from lockd.cli.output.text import shell_word
+from lockd.escape import escaped
+from lockd.workflows.passwords import has_password
+
+TRY_AGAIN_S = 0.5
+"""Before a service is asked again that did not answer."""
+
+BACK_S = 60.0
+"""How long somebody who follows a job waits for a service that was there: it may be started again."""
+
+MISSING_S = 3.0
+"""How long somebody waits for a service that is not there: it may be starting."""
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """name: of the command. variable: of the environment, with the service's address."""
+
+    name: str
+    port: int
+    variable: str
+    protocol: str
+
+    @property
+    def default(self) -> str:
+        return f"127.0.0.1:{self.port}"
+
+
+HANDOVER = Service("handover", 2180, "LOCKD_HANDOVER", "lockd.handover.v1.HandoverService")
+EVENT = Service("event", 2190, "LOCKD_EVENT", "lockd.event.v1.EventService")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """What the command line says of where the service is, and who calls."""
+
+    service: Service
+    at: str | None = None
+    cacert: Path | None = None
+    token_file: Path | None = None
+    insecure: bool = False
+    timeout: float = 10.0
+
+    @property
+    def words(self) -> str:
+        """The options as they were given, for the next command that somebody types."""
+        files = {"--cacert": self.cacert, "--token-file": self.token_file}
+        given = [("--service", self.at)] + [(option, str(path)) for option, path in files.items() if path]
+        return "".join(f" {option} {shell_word(value)}" for option, value in given if value)
+
+
+def access_options(service: Service, timeout: float = 10.0) -> Callable[[Command], Command]:
+    """As one argument `access`."""
+    options = (
+        click.option(
+            "--service",
+            "at",
+            metavar="HOST:PORT",
+            help=f"The address of the service. Default: {service.variable}, else {service.default}.",
+        ),
+        click.option(
+            "--cacert",
+            type=click.Path(path_type=Path),
+            metavar="FILE",
+            help="The authorities whose services are believed, in PEM. With it TLS is spoken. Default: LOCKD_CACERT.",
+        ),
+        click.option(
+            "--token-file",
+            type=click.Path(path_type=Path),
+            metavar="FILE",
+            help="The file with your token of lockd. Default: LOCKD_TOKEN, else LOCKD_TOKEN_FILE.",
+        ),
+        click.option(
+            "--insecure",
+            is_flag=True,
+            help="Send the token to other hosts without TLS, too. Default: LOCKD_INSECURE=1.",
+        ),
+        click.option(
+            "--timeout",
+            type=click.FloatRange(min=0, min_open=True, max=86400),
+            default=timeout,
+            metavar="SECONDS",
+            help=f"How long to try to get an answer. Default: {timeout:g}.",
+        ),
+    )
+
+    def decorate(command: Command) -> Command:
+        @wraps(command)
+        def gathered(
+            at: str | None,
+            cacert: Path | None,
+            token_file: Path | None,
+            insecure: bool,
+            timeout: float,
+            **rest: object,
+        ) -> object:
+            access = Access(
+                service=service, at=at, cacert=cacert, token_file=token_file, insecure=insecure, timeout=timeout
+            )
+            return command(access=access, **rest)
+
+        for option in reversed(options):
+            gathered = option(gathered)
+        return gathered
+
+    return decorate
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """Calls end the command where they fail."""
+
+    access: Access
+    endpoint: str
+    _channel: Any = field(repr=False)
+    _credentials: Any = field(repr=False)
+
+    def ask(self, call: str, message: Any, response: Any) -> Any:
+        """response: its class. A service that does not answer is asked again until the time is up: each call here does
+        twice what it does once.
+        """
+        began = time.monotonic()
+        end = began + self.access.timeout
+        while True:
+            left = max(0.01, end - time.monotonic())
+            try:
+                return self._method("unary_unary", call, response)(
+                    message, timeout=left, metadata=self._credentials.metadata
+                )
+            except _rpc_error() as error:
+                failure = self._failure(error)
+                may_pass = failure.code == "UNAVAILABLE" and failure.patience and failure.reason != "OUTAGE"
+                if not failure.sent:  # nobody is there, or not yet
+                    end = min(end, began + MISSING_S)
+                if not may_pass or time.monotonic() + TRY_AGAIN_S > end:
+                    self._end(failure)
+                time.sleep(TRY_AGAIN_S)
+
+    def watch(self, call: str, message: Any, response: Any) -> Iterator[Any]:
+        """Goes on from the beginning where the connection breaks: whoever reads it leaves out what it knows."""
+        from lockd_client.watching import as_lost_connection
+
+        fails_since: float | None = None
+        while True:
+            try:
+                for each in self._method("unary_stream", call, response)(message, metadata=self._credentials.metadata):
+                    fails_since = None
+                    yield each
+            except _rpc_error() as error:
+                failure = as_lost_connection(self._failure(error))
+                fails_since = fails_since or time.monotonic()
+                is_over = time.monotonic() - fails_since > max(self.access.timeout, BACK_S)
+                if failure.code != "UNAVAILABLE" or not failure.patience or is_over:
+                    self._end(failure)
+                time.sleep(TRY_AGAIN_S)
+            else:
+                return
+
+    def _method(self, kind: str, call: str, response: Any) -> Any:
+        return getattr(self._channel, kind)(
+            f"/{self.access.service.protocol}/{call}",
+            request_serializer=lambda message: message.SerializeToString(),
+            response_deserializer=response.FromString,
+        )
+
+    def _failure(self, error: Any) -> Any:
+        from lockd_client.channels import failure_of
+
+        return failure_of(self.endpoint, error, self._credentials.pem)
+
+    def _end(self, failure: Any) -> None:
+        """Ends the command."""
+        name, said = self.access.service.name, escaped(failure.details)
+        match failure.code:
+            case "NOT_FOUND":
+                exits.fail(f"{said}; see `lockd {name} list`", exits.ANSWER_IS_NO)
+            case "FAILED_PRECONDITION":
+                exits.fail(f"refused, and nothing was changed: {said}", exits.ANSWER_IS_NO)
+            case "INVALID_ARGUMENT":
+                exits.fail(f"refused, and nothing was changed: {said}", exits.DATA)
+            case "UNAUTHENTICATED":
+                exits.fail(f"refused, and nothing was changed: {said}", exits.NOPERM)
+            case "PERMISSION_DENIED":
+                remedy = "use the token of one that may (LOCKD_TOKEN, --token-file)"
+                exits.fail(f"refused, and nothing was changed: {said}; {remedy}", exits.NOPERM)
+            case "UNIMPLEMENTED":
+                exits.fail(f"the {name} service at {self.endpoint} is too old for this; upgrade it", exits.UNAVAILABLE)
+            case "RESOURCE_EXHAUSTED":
+                exits.fail(f"refused, and nothing was changed: {said}", exits.UNAVAILABLE)
+            case "DEADLINE_EXCEEDED":
+                exits.fail(f"no answer from {self.endpoint} in time; see `lockd {name} list`", exits.TEMPFAIL)
+            case "UNAVAILABLE" if failure.reason:
+                exits.fail(f"nothing was changed: {said}", exits.UNAVAILABLE)
+            case "UNAVAILABLE":
+                why = escaped(plainly(f"{failure.code}: {failure.details}")).removeprefix(f"{failure.code}: ")
+                start = f"\nTo start one on this machine:\n  lockd {name} serve" if "refused" in why else ""
+                exits.fail(f"no {name} service answers at {self.endpoint}: {why}{start}", exits.UNAVAILABLE)
+        exits.fail(f"the service failed the call: {said}", exits.SOFTWARE)
+
+
+def _rpc_error() -> type[Exception]:
+    from lockd_client.channels import grpc
+
+    found: type[Exception] = grpc.RpcError
+    return found
+
+
+@contextmanager
+def connected(access: Access) -> Iterator[Connection]:
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's core would write to stderr beside our messages
+    from lockd_client.channels import grpc, make
+    from lockd_client.credentials import Credentials
+    from lockd_client.errors import InvalidArgument
+    from lockd_client.settings import Given, resolve
+
+    service = access.service
+    at = access.at or os.environ.get(service.variable) or service.default
+    try:
+        given = Given(
+            endpoints=[at if ":" in at else f"{at}:{service.port}"],
+            cacert=access.cacert,
+            token_file=access.token_file,
+            insecure=access.insecure,
+        )
+        settings = resolve(given, os.environ)
+        credentials = Credentials(settings)
+    except InvalidArgument as error:
+        exits.fail(escaped(error.last_error), exits.DATA)
+    (endpoint,), pem = settings.endpoints, credentials.pem
+    with make(grpc, endpoint, pem) as channel:
+        yield Connection(access, endpoint, channel, credentials)
+
+
+def refuse_password(name: str, text: str, instead: str) -> None:
+    """Ends the command where an argument has a password in a URI. instead: what to do."""
+    if has_password(text):
+        exits.fail(
+            f"{name} has a password, which everybody on this machine could read in the list of processes, and which "
+            f"your shell would keep. {instead}",
+            exits.DATA,
+        )
+
+
+def new_id() -> str:
+    """For what is submitted: sent again, it is the same."""
+    return str(uuid.uuid4())
+
+
+def as_content(message: Any) -> Any:
+    """A message as what JSON can hold, with the names of its fields as they are. Numbers stay numbers."""
+    found: dict[str, Any] = {}
+    for each in message.DESCRIPTOR.fields:
+        value = getattr(message, each.name)
+        if each.enum_type is not None:
+            found[each.name] = each.enum_type.values_by_number[value].name
+        elif each.message_type is None:
+            found[each.name] = list(value) if each.is_repeated else value
+        elif each.message_type.full_name == "google.protobuf.Struct":
+            found[each.name] = _object(value) if message.HasField(each.name) else None
+        else:
+            found[each.name] = [as_content(one) for one in value]
+    return found
+
+
+def _object(struct: Any) -> Any:
+    """All of its numbers are floats; whole ones are shown as such."""
+    from google.protobuf import json_format
+
+    text = json.dumps(json_format.MessageToDict(struct))
+    return json.loads(text, parse_float=lambda number: int(float(number)) if number.endswith(".0") else float(number))

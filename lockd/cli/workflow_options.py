@@ -1,0 +1,107 @@
+"""serve and worker of the workflow services: their options, which are the same."""
+
+import os
+import sys
+from collections.abc import Callable
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from lockd.cli import exits
+from lockd.cli.commands.serve import FORMATS, LEVELS
+from lockd.cli.connect import Command
+from lockd.escape import escaped
+from lockd.workflows.passwords import has_password, hidden
+
+if TYPE_CHECKING:
+    from lockd.logs import Format, Level
+
+MISSING = "this needs more packages than lockd alone: pip install 'lockd[workflows]'"
+
+_OPTIONS: tuple[Callable[[Any], Any], ...] = (
+    click.option(
+        "--config",
+        type=click.Path(path_type=Path),
+        metavar="FILE",
+        help="A YAML file with settings. --settings shows them.",
+    ),
+    click.option(
+        "--set",
+        "given",
+        multiple=True,
+        metavar="NAME=VALUE",
+        help="One setting, before the environment and the file; may be repeated.",
+    ),
+    click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Where to keep the state."),
+    click.option("--settings", is_flag=True, help="Print all settings as a YAML file to begin with, and exit."),
+    click.option("--log-level", type=click.Choice(LEVELS), default="info", show_default=True),
+    click.option(
+        "--log-format",
+        type=click.Choice(FORMATS),
+        default="auto",
+        show_default=True,
+        help="auto: text on a terminal, JSON lines elsewhere.",
+    ),
+)
+
+
+def service_options(command: Command) -> Command:
+    """As one argument `options`: settings by their names, and data_dir."""
+
+    @wraps(command)
+    def gathered(
+        config: Path | None,
+        given: tuple[str, ...],
+        data_dir: Path | None,
+        settings: bool,
+        log_level: "Level",
+        log_format: "Format",
+        **rest: Any,
+    ) -> object:
+        if not settings:
+            _set_up(log_level, log_format)
+        options = dict(map(_pair, given)) | {name: value for name, value in rest.items() if value not in (None, "")}
+        return command(config=config, options=options, data_dir=data_dir, settings=settings)
+
+    for option in reversed(_OPTIONS):
+        gathered = option(gathered)
+    return gathered
+
+
+def run(
+    kind: str, verb: str, config: Path | None, options: dict[str, Any], data_dir: Path | None, settings: bool
+) -> None:
+    """Ends the process."""
+    try:
+        from lockd.workflows.serving import process
+    except ModuleNotFoundError as error:
+        if (error.name or "").startswith("lockd"):
+            raise
+        exits.fail(f"{MISSING} ({error.name} is missing)", exits.CONFIG)
+    if settings:
+        for name, help in process.names(kind).items():  # type: ignore[arg-type]  # one of its two
+            click.echo(f"# {help}\n#{name}:\n")
+        return
+    sys.exit(getattr(process, verb)(kind, config, options, data_dir))
+
+
+def _set_up(level: "Level", format: "Format") -> None:
+    from lockd import logs
+
+    logs.configure(level, format, redact=hidden)
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
+
+def _pair(text: str) -> tuple[str, str]:
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise click.UsageError(f"--set takes NAME=VALUE, and not {escaped(hidden(text))}")
+    if has_password(value):
+        exits.fail(
+            f"--set {escaped(name)} has a password, which everybody on this machine could read in the list of "
+            f"processes. Put it into the environment ({escaped(name.upper())}) or into --config FILE",
+            exits.CONFIG,
+        )
+    return name.lower().replace("-", "_"), value
