@@ -22,10 +22,10 @@ sys.path.insert(0, str(ROOT))
 
 from bench.figures import load, table  # noqa: E402  # These imports need the path that was just added.
 from lockd.workflows.databases import Address, drop, fingerprint_of, restore  # noqa: E402
-from lockd.workflows.databases.mysql_session import asking, names  # noqa: E402
-from lockd.workflows.databases.placing import plan_mysql_copy  # noqa: E402
+from lockd.workflows.databases.heartbeat import Pulse  # noqa: E402
+from lockd.workflows.databases.mysql.connection import asking, names  # noqa: E402
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, check_copy  # noqa: E402
-from lockd.workflows.databases.pulse import Pulse  # noqa: E402
+from lockd.workflows.databases.swap import plan_mysql_copy  # noqa: E402
 from tests.fence import databases  # noqa: E402
 from tests.integration.cluster import free_port  # noqa: E402
 

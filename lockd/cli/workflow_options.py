@@ -75,16 +75,16 @@ def run(
 ) -> None:
     """Ends the process."""
     try:
-        from lockd.workflows.serving import process
+        from lockd.workflows.serving import main
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("lockd"):
             raise
         exits.fail(f"{MISSING} ({error.name} is missing)", exits.CONFIG)
     if settings:
-        for name, help in process.names(kind).items():  # type: ignore[arg-type]  # one of its two
+        for name, help in main.names(kind).items():  # type: ignore[arg-type]  # one of its two
             click.echo(f"# {help}\n#{name}:\n")
         return
-    sys.exit(getattr(process, verb)(kind, config, options, data_dir))
+    sys.exit(getattr(main, verb)(kind, config, options, data_dir))
 
 
 def _set_up(level: "Level", format: "Format") -> None:

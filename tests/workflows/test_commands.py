@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from lockd.workflows import commands
+from lockd.workflows import subprocesses
 from lockd.workflows.steps import Failed, Stopped
 from tests.eventually import eventually
 
@@ -18,8 +18,8 @@ wait = threading.Event().wait
 SLEEPERS = "sleep 1000 & setsid sleep 1000 & echo $! > {}; "
 
 
-def run(script: str, pause=wait, **environment: str) -> commands.Ended:
-    return commands.run(["sh", "-c", script], '{"type": "new"}', environment, pause)
+def run(script: str, pause=wait, **environment: str) -> subprocesses.Ended:
+    return subprocesses.run(["sh", "-c", script], '{"type": "new"}', environment, pause)
 
 
 def gone(file: Path) -> bool:
@@ -28,7 +28,7 @@ def gone(file: Path) -> bool:
 
 def test_a_command_gets_the_event_and_its_output_is_kept():
     ended = run("cat; echo $EVENT >&2; exit 3", EVENT="é")
-    assert ended == commands.Ended(3, '{"type": "new"}', "é\n")
+    assert ended == subprocesses.Ended(3, '{"type": "new"}', "é\n")
 
 
 def test_the_end_of_a_long_output_is_kept():
@@ -37,7 +37,7 @@ def test_the_end_of_a_long_output_is_kept():
 
 
 def test_a_large_event_that_nobody_reads_does_no_harm():
-    ended = commands.run(["true"], "x" * 1_000_000, {}, wait)
+    ended = subprocesses.run(["true"], "x" * 1_000_000, {}, wait)
     assert ended.status == 0
 
 
@@ -47,7 +47,7 @@ def test_a_command_that_was_killed_says_so():
 
 def test_a_command_that_is_not_there():
     with pytest.raises(Failed, match="/no/such cannot be started: No such file or directory"):
-        commands.run(["/no/such"], "", {}, wait)
+        subprocesses.run(["/no/such"], "", {}, wait)
 
 
 def test_what_it_has_started_ends_with_it(tmp_path):

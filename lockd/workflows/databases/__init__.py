@@ -7,7 +7,7 @@ placing         how it is copied, and how the copy takes its target's place
 
 from lockd.workflows.databases.address import Address, BadAddress
 from lockd.workflows.databases.connections import connected, drop, exists, meta, tables
-from lockd.workflows.databases.placing import (
+from lockd.workflows.databases.swap import (
     copy,
     fingerprint_of,
     is_placed,

@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, ResourceClosedError
 
 from lockd.escape import escaped
-from lockd.workflows import commands
+from lockd.workflows import subprocesses
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, trouble_of
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
@@ -134,7 +134,7 @@ def _of_command(address: Address, datacheck: Datacheck, check: Callable[[], None
         program = os.path.join(datacheck.folder, program)
     told = {"DATABASE": address.name, "DATABASE_URI": address.shown}
     try:
-        ended = commands.run([program, *arguments], address.uri + "\n", told, pause)
+        ended = subprocesses.run([program, *arguments], address.uri + "\n", told, pause)
     except TimeoutError:
         return f"{datacheck.command[0]} did not come to an end within {datacheck.seconds:g} s"
     if ended.status == 0:

@@ -5,10 +5,11 @@ import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from lockd.workflows.databases import mysql_places, mysql_preflight, sqlite_copy
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists
 from lockd.workflows.databases.fingerprint import listed
+from lockd.workflows.databases.mysql import preflight, swap
+from lockd.workflows.databases.sqlite import copy
 from lockd.workflows.steps import Failed
 
 DEFAULT_THREADS = 4
@@ -52,9 +53,9 @@ def check_copy(source: Address, target: Address, options: CopyOptions = CopyOpti
         return Preflight([problem])
     if source.engine == "sqlite":
         size = sum(os.path.getsize(path) for path in (source.path, f"{source.path}-wal") if os.path.exists(path))
-        return Preflight(list(_file_problems(target, size)), (), sqlite_copy.count_tables(source), size)
-    side = mysql_places.side(target, "0" * mysql_places.OWNER_LENGTH)
-    found = mysql_preflight.inspect(source, target, side, options.definer, needs_client=not options.is_external)
+        return Preflight(list(_file_problems(target, size)), (), copy.count_tables(source), size)
+    side = swap.side(target, "0" * swap.OWNER_LENGTH)
+    found = preflight.inspect(source, target, side, options.definer, needs_client=not options.is_external)
     tables = found.schema.tables.values()
     return Preflight(found.problems, found.warnings, len(tables), sum(table.size for table in tables))
 

@@ -11,7 +11,8 @@ from itertools import count, islice
 from typing import Any, Final, Literal
 
 from lockd.workflows.databases import Address
-from lockd.workflows.event import ehive, starting
+from lockd.workflows.event import ehive
+from lockd.workflows.event import submit as starting
 from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, checked, processes_of
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
 from lockd.workflows.event.settings import Settings

@@ -11,11 +11,11 @@ services            Ensembl's services, which may do some of the steps
 """
 
 from lockd.workflows.handover.dry_run import Forecast, dry_run
-from lockd.workflows.handover.flow import workflow
-from lockd.workflows.handover.rejected import Forbidden, Rejected
-from lockd.workflows.handover.retrying import rewound
+from lockd.workflows.handover.errors import Forbidden, Rejected
+from lockd.workflows.handover.resume import rewound
 from lockd.workflows.handover.settings import NAMES, Settings
 from lockd.workflows.handover.submission import check, is_repeat, locks
+from lockd.workflows.handover.workflow import workflow
 
 __all__ = [
     "NAMES",

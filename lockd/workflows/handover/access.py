@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from lockd.workflows.databases import Address, exists, tables
 from lockd.workflows.databases.connections import SQLITE_BESIDE
-from lockd.workflows.handover.rejected import Forbidden, Rejected
+from lockd.workflows.handover.errors import Forbidden, Rejected
 from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.steps import Failed

@@ -8,11 +8,11 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected, exists, meta, tables
 from lockd.workflows.handover.access import SOURCE, TARGET, check_allowed, check_not_own, check_prefixes, is_covered
+from lockd.workflows.handover.errors import Rejected, as_answer
 from lockd.workflows.handover.names import BadName, DatabaseName
-from lockd.workflows.handover.plan import Plan
-from lockd.workflows.handover.rejected import Rejected, as_answer
 from lockd.workflows.handover.servers import spelled_as_known
 from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import check_target, requested_target, staging_target
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.steps import Failed

@@ -9,11 +9,11 @@ from typing import Any
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.preflight import check_copy
-from lockd.workflows.handover import datachecks
 from lockd.workflows.handover.checks import check_access
-from lockd.workflows.handover.plan import Plan
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.superseding import would_drop
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.steps import datachecks
+from lockd.workflows.handover.steps.drop_superseded import would_drop
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from lockd.workflows.databases import Address
 from lockd.workflows.handover.checks import checked, fields_of
-from lockd.workflows.handover.plan import Plan
-from lockd.workflows.handover.rejected import as_answer
+from lockd.workflows.handover.errors import as_answer
 from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import requested_target
 from lockd.workflows.jobs import Job, Submission
 

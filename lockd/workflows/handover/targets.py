@@ -7,7 +7,7 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.handover.access import check_not_own
-from lockd.workflows.handover.rejected import Rejected, as_answer
+from lockd.workflows.handover.errors import Rejected, as_answer
 from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.steps import TryAgain

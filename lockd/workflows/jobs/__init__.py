@@ -4,7 +4,7 @@ A service makes a Database, Jobs over it, reports.Reports, and Workers, which do
 """
 
 from lockd.workflows.jobs.database import Database, DatabaseDown, WrongDatabase
-from lockd.workflows.jobs.service import Workers
+from lockd.workflows.jobs.pool import Workers
 from lockd.workflows.jobs.store import RETRIES, Jobs, OtherJob, Seen, UnknownJob, WrongState
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
 

@@ -24,9 +24,9 @@ from kombu.exceptions import KombuError
 from kombu.exceptions import OperationalError as BrokerDown
 
 from lockd.workflows.jobs.claims import Said
-from lockd.workflows.jobs.service import STOP_S, Workers
+from lockd.workflows.jobs.pool import STOP_S, Workers
+from lockd.workflows.jobs.retry import delay, told
 from lockd.workflows.jobs.store import Jobs
-from lockd.workflows.jobs.trouble import delay, told
 from lockd.workflows.jobs.values import Job
 from lockd.workflows.settings import Common
 from lockd.workflows.steps import Workflow

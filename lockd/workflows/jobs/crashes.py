@@ -7,7 +7,7 @@ import hashlib
 import json
 import random
 
-from lockd.workflows.jobs.run import CRASHES, JobRun
+from lockd.workflows.jobs.context import CRASHES, JobRun
 from lockd.workflows.jobs.values import Job, State
 from lockd.workflows.steps import Failed
 

@@ -8,10 +8,10 @@ import structlog
 
 from lockd.workflows.jobs import claims
 from lockd.workflows.jobs.claims import Cancelled, Claim, Ref, Said, Taken, seen_token
-from lockd.workflows.jobs.course import finish
+from lockd.workflows.jobs.context import Halt, JobRun, Phase
 from lockd.workflows.jobs.database import Database, DatabaseDown
-from lockd.workflows.jobs.hand import Hand, Lost
-from lockd.workflows.jobs.run import Halt, JobRun, Phase
+from lockd.workflows.jobs.executor import finish
+from lockd.workflows.jobs.locks import Hand, Lost
 from lockd.workflows.jobs.values import Job, State
 from lockd.workflows.steps import Stopped, Workflow
 from lockd_client import LockdClient

@@ -9,7 +9,7 @@ from kombu.connection import Connection
 from kombu.exceptions import EncodeError
 from kombu.messaging import Producer
 
-from lockd.workflows.reports.content import routing_key
+from lockd.workflows.reports.formats import routing_key
 from lockd.workflows.reports.outbox import Item, PermanentError, TemporaryError
 
 TIMEOUT_S: Final = 10.0

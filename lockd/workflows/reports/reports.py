@@ -14,8 +14,8 @@ from lockd.workflows.jobs.claims import Delivery, Said, deliver
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.values import Job, Level
 from lockd.workflows.passwords import hidden
-from lockd.workflows.reports.content import for_amqp, for_mail
-from lockd.workflows.reports.courier import Courier
+from lockd.workflows.reports.formats import for_amqp, for_mail
+from lockd.workflows.reports.sender import Courier
 from lockd.workflows.settings import Common
 
 log = structlog.get_logger("lockd.workflows.reports")

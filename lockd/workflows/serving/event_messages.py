@@ -8,7 +8,7 @@ from google.protobuf.struct_pb2 import Struct, Value
 
 from lockd.workflows.event import EventJob
 from lockd.workflows.event.portable import EXACT_MAX
-from lockd.workflows.serving.desk import milliseconds
+from lockd.workflows.serving.job_api import milliseconds
 from lockd.workflows.serving.paging import RESPONSE_BYTES
 from lockd_client.proto import event_pb2 as pb
 

@@ -21,9 +21,9 @@ from lockd.workflows.event.portable import portable
 from lockd.workflows.event.values import ALL_LOCKS, lock_of
 from lockd.workflows.jobs import State
 from lockd.workflows.serving.callers import Callers
-from lockd.workflows.serving.condition import Condition
-from lockd.workflows.serving.desk import Desk, Reject, page_size, place
 from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
+from lockd.workflows.serving.health import Condition
+from lockd.workflows.serving.job_api import Desk, Reject, page_size, place
 from lockd.workflows.serving.paging import PageBuilder
 from lockd_client.proto import event_pb2 as pb
 

@@ -8,10 +8,10 @@ from lockd.machine.commands import Role
 from lockd.workflows import event, handover
 from lockd.workflows.serving import rest_events, rest_handovers
 from lockd.workflows.serving.callers import Callers
-from lockd.workflows.serving.condition import Condition
-from lockd.workflows.serving.desk import Desk, Reject
 from lockd.workflows.serving.events import EventCalls
 from lockd.workflows.serving.handovers import Handovers, reportable
+from lockd.workflows.serving.health import Condition
+from lockd.workflows.serving.job_api import Desk, Reject
 from lockd.workflows.serving.pages import EVENTS, HANDOVERS
 from lockd.workflows.serving.server import Offer
 

@@ -28,8 +28,8 @@ from lockd.server.rpc import Edge, generic_handler
 from lockd.server.standard import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.tls import ServerTls
 from lockd.workflows.serving.callers import Callers
-from lockd.workflows.serving.condition import Condition
-from lockd.workflows.serving.places import Place
+from lockd.workflows.serving.health import Condition
+from lockd.workflows.serving.listen_settings import Place
 from lockd.workflows.settings import BadSetting
 
 log = structlog.get_logger("lockd.workflows")

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql_session import asking, names
+from lockd.workflows.databases.mysql.connection import asking, names
 
 _NAMES = st.text("ab `'\"%\\,;()-#/*é日", min_size=1, max_size=5).map(lambda name: name + "x")
 _AWKWARD = st.sampled_from(["", " ", "NULL", "a ", "\\", "'", "\x1a\n", "\x1a\x1a", "\0", "\r\n", "),(", "%s", "😀"])

@@ -2,8 +2,8 @@
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql_session import asking
-from lockd.workflows.databases.mysql_tools import run
+from lockd.workflows.databases.mysql.connection import asking
+from lockd.workflows.databases.mysql.tools import run
 
 EVERYTHING = r"""
 CREATE TABLE gene (

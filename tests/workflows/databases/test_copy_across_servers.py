@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from lockd.workflows.databases import Address, copy, drop, fingerprint_of, replace, restore, settle
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.fingerprint import CopyDiffers
-from lockd.workflows.databases.mysql_session import asking, names
-from lockd.workflows.databases.placing import plan_mysql_copy
+from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.mysql.connection import asking, names
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
-from lockd.workflows.databases.pulse import Pulse
+from lockd.workflows.databases.swap import plan_mysql_copy
 from lockd.workflows.steps import Failed
 from tests.workflows import mysql_server
 from tests.workflows.databases.random_databases import DAMAGES, DATABASES, build, dump

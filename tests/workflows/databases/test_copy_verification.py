@@ -11,13 +11,15 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lockd.workflows.databases import Address, copy, fingerprint_of, mysql_rows, replace, restore, sqlite_copy
+from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore
 from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
-from lockd.workflows.databases.mysql_session import asking
-from lockd.workflows.databases.mysql_tools import querying
-from lockd.workflows.databases.placing import plan_mysql_copy
+from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.mysql import rows as mysql_rows
+from lockd.workflows.databases.mysql.connection import asking
+from lockd.workflows.databases.mysql.tools import querying
 from lockd.workflows.databases.preflight import CopyOptions
-from lockd.workflows.databases.pulse import Pulse
+from lockd.workflows.databases.sqlite import copy as sqlite_copy
+from lockd.workflows.databases.swap import plan_mysql_copy
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.eventually import eventually
 from tests.workflows.databases.rich import create, rows

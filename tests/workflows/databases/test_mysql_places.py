@@ -12,21 +12,10 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.databases import (
-    Address,
-    copy,
-    drop,
-    exists,
-    mysql_places,
-    replace,
-    restore,
-    restore_all,
-    settle,
-    side,
-    tables,
-)
-from lockd.workflows.databases.mysql_session import Ask, asking
-from lockd.workflows.databases.mysql_tools import querying, run
+from lockd.workflows.databases import Address, copy, drop, exists, replace, restore, restore_all, settle, side, tables
+from lockd.workflows.databases.mysql import swap
+from lockd.workflows.databases.mysql.connection import Ask, asking
+from lockd.workflows.databases.mysql.tools import querying, run
 from lockd.workflows.steps import Failed, TryAgain
 from tests.eventually import eventually
 from tests.workflows.databases.rich import create, described, rows
@@ -145,14 +134,14 @@ def test_a_value_that_an_option_file_cannot_hold_is_refused(field: str, value: A
 
 def test_a_swap_that_an_earlier_version_began_can_be_undone(mariadb: Address, target: Address) -> None:
     """Up to version 0.4.5, the notes held the objects as a script for the command-line client."""
-    old = mysql_places.places(target, "0123abcd").old
+    old = swap.places(target, "0123abcd").old
     script = "ALTER DATABASE CHARACTER SET latin1;\nDELIMITER ;;\nCREATE PROCEDURE former() BEGIN SELECT 7; END ;;\n"
     create(
         mariadb.with_name(old),
         "CREATE TABLE kept (a INT); CREATE TABLE _lockd_copy (part VARCHAR(16) PRIMARY KEY, script LONGBLOB);",
     )
     with asking(mariadb) as ask:
-        ask(f"CREATE DATABASE {mysql_places.places(target, '0123abcd').new}")
+        ask(f"CREATE DATABASE {swap.places(target, '0123abcd').new}")
         ask(f"INSERT INTO {old}._lockd_copy VALUES ('before', %s), ('after', '')", script)
     restore_all(target)
     assert rows(target, "SHOW TABLES") == [("kept",)]
@@ -162,7 +151,7 @@ def test_a_swap_that_an_earlier_version_began_can_be_undone(mariadb: Address, ta
 def test_a_target_in_use_is_waited_for_and_keeps_its_triggers(
     source: Address, target: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lockd.workflows.databases.mysql_places.IN_USE_S", 1)
+    monkeypatch.setattr("lockd.workflows.databases.mysql.swap.IN_USE_S", 1)
     former = described(target)
     copy(source, target, TOKEN)
     with asking(target) as reader:
@@ -222,7 +211,7 @@ class Killed(BaseException):
 def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
     """Lets the session that changes the target run so many statements. The result says how many it has run."""
     count = 0
-    real = mysql_places._turn
+    real = swap._turn
 
     @contextmanager
     def turn(target: Address) -> Iterator[Ask]:
@@ -238,7 +227,7 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
 
             yield counting
 
-    monkeypatch.setattr(mysql_places, "_turn", turn)
+    monkeypatch.setattr(swap, "_turn", turn)
     return lambda: count
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows.databases import Address, copy, exists, replace, settle
-from lockd.workflows.databases.mysql_definers import escape_of
-from lockd.workflows.databases.mysql_objects import StoredObject
-from lockd.workflows.databases.mysql_session import asking, names
+from lockd.workflows.databases.mysql.connection import asking, names
+from lockd.workflows.databases.mysql.definers import escape_of
+from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.steps import Failed
 from tests.workflows.databases.rich import create, described, rows

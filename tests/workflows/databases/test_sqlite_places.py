@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.databases import Address, copy, replace, restore, settle, sqlite_places
+from lockd.workflows.databases import Address, copy, replace, restore, settle
+from lockd.workflows.databases.sqlite import swap
 from lockd.workflows.steps import Failed, TryAgain
 
 TOKEN = "token-a"
@@ -134,7 +135,7 @@ def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
             replace(target, TOKEN)
         with pytest.MonkeyPatch.context() as monkeypatch:
             counted = Os(after)
-            monkeypatch.setattr(sqlite_places, "os", counted)
+            monkeypatch.setattr(swap, "os", counted)
             monkeypatch.setattr("lockd.workflows.databases.connections.os", counted)
             with suppress(Killed):
                 act(target, TOKEN)

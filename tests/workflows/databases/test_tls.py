@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows.databases import Address, copy, replace, settle, tables
-from lockd.workflows.databases.mysql_tools import run
+from lockd.workflows.databases.mysql.tools import run
 from lockd.workflows.steps import TryAgain
 from tests.certificates import Authority
 from tests.fence import databases

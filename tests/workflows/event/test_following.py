@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from lockd.workflows import event
-from lockd.workflows.event import EventJob, Events, Settings, State, following, starting
+from lockd.workflows.event import EventJob, Events, Settings, State, submit, workflow
 from lockd.workflows.jobs import Jobs, Workers, WrongState
 from lockd.workflows.settings import Common, Lockd
 from lockd_client import LockdClient
@@ -44,7 +44,7 @@ def lockd_client(cluster: Cluster) -> Iterator[LockdClient]:
 def quick(monkeypatch) -> None:
     """Looks at eHive often."""
     for name in ("LOOK_S", "TURN_S", "REST_S"):
-        monkeypatch.setattr(following, name, 0.1)
+        monkeypatch.setattr(workflow, name, 0.1)
 
 
 @pytest.fixture
@@ -300,7 +300,7 @@ def test_a_command_whose_job_is_deleted_ends(events, serve, jobs, lockd_client, 
 
 
 def test_a_large_output_stays_in_ehive(events, hive, serve, jobs, monkeypatch):
-    monkeypatch.setattr(following, "OUTPUT_MAX", 5)
+    monkeypatch.setattr(workflow, "OUTPUT_MAX", 5)
     (job,) = events.submit(EVENT)
     hive.say("INSERT INTO result VALUES (1, '[1, 2, 3]')")
     serve(events)
@@ -359,7 +359,7 @@ def test_an_output_that_json_cannot_hold_does_not_fail_the_job(events, hive, ser
 
 
 def test_a_stored_event_that_ehive_would_evaluate_is_not_started(events, hive, serve, jobs):
-    (stored,) = starting.start(jobs, "old", EVENT | {"a": "#expr(1)expr#"}, events.settings.lookups.of("assembled"))
+    (stored,) = submit.start(jobs, "old", EVENT | {"a": "#expr(1)expr#"}, events.settings.lookups.of("assembled"))
     serve(events)
     assert "eHive would evaluate" in is_now(events, events.shown(stored), State.FAILED).message
     assert hive.jobs() == {}

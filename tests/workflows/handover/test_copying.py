@@ -8,8 +8,8 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.handover import Settings
-from lockd.workflows.handover.changes import fingerprint_in, has_changed, state_of
 from lockd.workflows.handover.copy_progress import CopyProgress
+from lockd.workflows.handover.source_state import fingerprint_in, has_changed, state_of
 from lockd.workflows.settings import BadSetting
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples

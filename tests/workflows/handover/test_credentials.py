@@ -8,7 +8,7 @@ import pytest
 
 from lockd.config import Auth
 from lockd.workflows.credentials import ServiceCredentials
-from lockd.workflows.handover.services import Service, ask
+from lockd.workflows.handover.ensembl_services import Service, ask
 from lockd.workflows.serving.callers import Holders
 from lockd.workflows.settings import Lockd
 from lockd.workflows.steps import Failed

@@ -100,7 +100,7 @@ def test_databases_that_would_be_each_others_targets(service, monkeypatch):
     gate = Gate(monkeypatch, "copy")
     one, other = service.source(3), service.source(5)
     reaches = threading.Barrier(2)
-    monkeypatch.setattr("lockd.workflows.handover.datachecks.check_source", lambda *_: reaches.wait(WITHIN_S))
+    monkeypatch.setattr("lockd.workflows.handover.steps.datachecks.check_source", lambda *_: reaches.wait(WITHIN_S))
     service.submit(one, "one", target=other)
     service.submit(other, "other", target=one)
     eventually(lambda: gate.came, WITHIN_S)

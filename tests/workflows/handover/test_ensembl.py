@@ -10,7 +10,7 @@ from sqlalchemy import text
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, connected, metadata
 from lockd.workflows.handover import Settings, check, workflow
-from lockd.workflows.handover.superseding import drop_superseded
+from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover import samples
 from tests.workflows.handover.ensembl import Ensembl, Job, serving

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from lockd.workflows.databases import Address
-from lockd.workflows.handover.services import Bounds, Service, finished, forgotten, shared_uri, words
+from lockd.workflows.handover.ensembl_services import Bounds, Service, finished, forgotten, shared_uri, words
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.handover.small_run import SmallRun

@@ -15,7 +15,7 @@ from lockd.workflows.jobs import Database, Jobs
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import Common
 from lockd.workflows.steps import Run, Step, Workflow
-from lockd.workflows.working import work_until_stopped, workers_of_service
+from lockd.workflows.worker_main import work_until_stopped, workers_of_service
 
 
 def workflow(notes: Path) -> Workflow:

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from lockd.workflows.jobs import Job, Jobs, State, Submission, crashes
-from lockd.workflows.jobs import run as job_run
+from lockd.workflows.jobs import context as job_run
 from lockd.workflows.jobs.claims import Ref
 from lockd.workflows.jobs.worker import Worker
 from lockd.workflows.steps import Run, Step, Workflow

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.jobs.hand import Circle, Hand, Lost
+from lockd.workflows.jobs.locks import Circle, Hand, Lost
 from lockd.workflows.steps import TryAgain
 from lockd_client import LockdClient
 from lockd_client.errors import OutcomeUnknown

@@ -13,7 +13,7 @@ from lockd.workflows.jobs import Job, Jobs, State, Submission
 from lockd.workflows.jobs.broker import FINDS_EVERY_S
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import Common
-from lockd.workflows.working import workers_of_service
+from lockd.workflows.worker_main import workers_of_service
 from lockd_client import LockdClient
 from tests.eventually import eventually
 from tests.integration.cluster import Cluster

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows.jobs import Database
-from lockd.workflows.reports import courier, outbox
+from lockd.workflows.reports import outbox, sender
 
 
 @pytest.fixture
@@ -18,6 +18,6 @@ def database(tmp_path: Path) -> Iterator[Database]:
 
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(courier, "POLL_S", 0.02)
-    monkeypatch.setattr(courier, "delay", lambda _failures: 0.02)
+    monkeypatch.setattr(sender, "POLL_S", 0.02)
+    monkeypatch.setattr(sender, "delay", lambda _failures: 0.02)
     monkeypatch.setattr(outbox, "RETRY_MAX_MS", 50)

@@ -16,7 +16,7 @@ from lockd.workflows.jobs import Database, Jobs, Level, Submission
 from lockd.workflows.jobs.broker import Announcer
 from lockd.workflows.jobs.claims import Claim, Said
 from lockd.workflows.reports import Reports
-from lockd.workflows.reports.content import for_amqp, for_mail
+from lockd.workflows.reports.formats import for_amqp, for_mail
 from lockd.workflows.settings import Common
 from lockd.workflows.steps import Workflow
 from tests.eventually import eventually

@@ -17,9 +17,9 @@ from lockd.workflows import handover
 from lockd.workflows.jobs import Database, Jobs, Level, tables
 from lockd.workflows.serving import offers
 from lockd.workflows.serving.callers import Callers, Everybody
-from lockd.workflows.serving.condition import Condition
-from lockd.workflows.serving.desk import Desk
-from lockd.workflows.serving.places import Place
+from lockd.workflows.serving.health import Condition
+from lockd.workflows.serving.job_api import Desk
+from lockd.workflows.serving.listen_settings import Place
 from lockd.workflows.serving.server import Server
 
 WITHIN_S = 30.0

@@ -135,7 +135,7 @@ def test_while_lockd_is_down_only_those_are_let_in_who_were_before(
 
 def test_a_watch_is_begun_anew_now_and_then(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """So that a token that was revoked does not follow for ever."""
-    monkeypatch.setattr("lockd.workflows.serving.desk.WATCH_S", 0.0)
+    monkeypatch.setattr("lockd.workflows.serving.job_api.WATCH_S", 0.0)
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
     spec = {"srcUri": uri, "contact": "a@b.c", "comment": "x"}
 

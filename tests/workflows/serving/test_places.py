@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from lockd.cli import main
-from lockd.workflows.serving.places import Place
+from lockd.workflows.serving.listen_settings import Place
 from lockd.workflows.settings import BadSetting
 from tests.certificates import Authority
 from tests.eventually import async_eventually

@@ -9,8 +9,8 @@ encoding       reads text in any encoding
 tables         the tables of eHive that are used
 """
 
-from lockd.workflows.event.ehive.looking import NoSuchJob, Seen, look, look_at, newest
 from lockd.workflows.event.ehive.pipeline import InHand, add, check, forget, reset_failed, start, withdraw
+from lockd.workflows.event.ehive.status import NoSuchJob, Seen, look, look_at, newest
 from lockd.workflows.event.ehive.tree import Status
 
 __all__ = [

@@ -18,7 +18,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.event.ehive import perl, tree
 from lockd.workflows.event.ehive.dependencies import Dependencies, batches
 from lockd.workflows.event.ehive.encoding import open_hive
-from lockd.workflows.event.ehive.looking import NoSuchJob, look
+from lockd.workflows.event.ehive.status import NoSuchJob, look
 from lockd.workflows.event.ehive.tables import (
     EXTENDED,
     INPUT_MAX,

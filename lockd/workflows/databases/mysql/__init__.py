@@ -1,0 +1,1 @@
+"""Copies, verifies and swaps MySQL and MariaDB databases."""

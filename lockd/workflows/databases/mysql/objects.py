@@ -1,0 +1,245 @@
+"""Reads, creates and drops the stored objects of a MySQL or MariaDB database: views, routines, triggers and events.
+
+Each object is created by one statement on a connection that refuses multiple statements. Nothing in its body can
+therefore run as a statement of its own, as it could in a script with delimiters.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Self
+
+import pymysql
+
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.mysql.connection import Ask, copy_session, names, naming, version_of
+from lockd.workflows.databases.mysql.tables import portable_name
+from lockd.workflows.databases.mysql.tokens import Token, tokens, without
+
+_ACCESS_DENIED = (1044, 1142, 1143, 1227)
+_NO_SUCH_TABLE = 1146
+_VIEW_INVALID = 1356
+_ACCOUNT_PART = r"""(?:`(?:[^`]|``)*`|"(?:[^"]|"")*"|'(?:[^']|'')*'|[^\s@]+)"""
+_DEFINER = re.compile(rf"DEFINER={_ACCOUNT_PART}(?:@{_ACCOUNT_PART})?")
+_BEFORE_SECURITY = re.compile(r"\n(?:    (?:NO SQL|READS SQL DATA|MODIFIES SQL DATA|DETERMINISTIC)\n)*")
+_LISTS = (  # In the order of creation: views may call routines, and the order of triggers is the order of their firing.
+    (
+        "SELECT ROUTINE_TYPE, ROUTINE_NAME, DEFINER, SECURITY_TYPE,"
+        " CONCAT_WS(' ', ROUTINE_COMMENT, ROUTINE_DEFINITION) FROM information_schema.ROUTINES"
+        " WHERE ROUTINE_SCHEMA = %s ORDER BY CONCAT(ROUTINE_TYPE), ROUTINE_NAME"
+    ),
+    (
+        "SELECT 'VIEW', TABLE_NAME, DEFINER, SECURITY_TYPE, '' FROM information_schema.VIEWS"
+        " WHERE TABLE_SCHEMA = %s ORDER BY TABLE_NAME"
+    ),
+    (
+        "SELECT 'TRIGGER', TRIGGER_NAME, DEFINER, 'DEFINER',"
+        " CONCAT_WS(' ', ACTION_TIMING, EVENT_MANIPULATION, EVENT_OBJECT_TABLE, ACTION_ORDER, ACTION_STATEMENT)"
+        " FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA = %s ORDER BY ACTION_ORDER, TRIGGER_NAME"
+    ),
+    (
+        "SELECT 'EVENT', EVENT_NAME, DEFINER, 'DEFINER',"
+        " CONCAT_WS(' ', INTERVAL_VALUE, INTERVAL_FIELD, EXECUTE_AT, STARTS, ENDS, EVENT_COMMENT, EVENT_DEFINITION)"
+        " FROM information_schema.EVENTS WHERE EVENT_SCHEMA = %s ORDER BY EVENT_NAME"
+    ),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class StoredObject:
+    """A view, routine, trigger or event, with the session settings under which it was created."""
+
+    kind: str
+    name: str
+    definer: str
+    """An account, written as user@host."""
+    security: str
+    """DEFINER or INVOKER: whose privileges it runs with."""
+    body: str
+    """What every server version reports alike: the code of a stored program, or the column names of a view."""
+    statement: str = ""
+    """The CREATE statement. It is empty if the user may not read it."""
+    charset: str = "utf8mb4"
+    collation: str = ""
+    database_collation: str = ""
+    sql_mode: str = ""
+    time_zone: str = "+00:00"
+    is_broken: bool = False
+    """Whether it is a view that refers to something that no longer exists."""
+
+    def __str__(self) -> str:
+        return f"{self.kind.lower()} {self.name}"
+
+    @property
+    def tokens(self) -> list[Token]:
+        return tokens(self.statement, self.sql_mode)
+
+    def defined_by(self, account: str) -> Self:
+        if account == self.definer:
+            return self
+        user, _, host = account.rpartition("@")
+        clause = f"DEFINER={quoted(user)}@{quoted(host)}"
+        statement, count = _DEFINER.subn(lambda _: clause, self.statement, count=1)
+        assert count, f"the server printed {self} without a definer"
+        return replace(self, definer=account, statement=statement)
+
+    def as_invoker(self) -> Self:
+        """Returns this view, function or procedure with SQL SECURITY INVOKER."""
+        if self.security == "INVOKER":
+            return self
+        words = self.tokens
+        if self.kind == "VIEW":
+            old = next(words[index + 1] for index, token in enumerate(words) if token.key == "SECURITY")
+            statement = f"{self.statement[: old.start]}INVOKER{self.statement[old.end :]}"
+        else:
+            characteristics = _BEFORE_SECURITY.search(self.statement, _end_of_signature(self.statement, words))
+            assert characteristics is not None
+            at = characteristics.end()
+            statement = f"{self.statement[:at]}    SQL SECURITY INVOKER\n{self.statement[at:]}"
+        return replace(self, security="INVOKER", statement=statement)
+
+    def disabled(self) -> Self:
+        """Returns this event in a form that never runs. Other objects are returned as they are."""
+        for token in self.tokens if self.kind == "EVENT" else ():
+            if token.key == "ENABLE":
+                return replace(self, statement=f"{self.statement[: token.start]}DISABLE{self.statement[token.end :]}")
+            if token.key == "DO":
+                break
+        return self
+
+
+def read_objects(ask: Ask, database: str) -> list[StoredObject]:
+    """Returns the objects that the user can see. `ask` must be a copy_session() whose current database is this one."""
+    return [_with_statement(ask, StoredObject(*row), database) for query in _LISTS for row in ask(query, database)]
+
+
+def create_objects(database: Address, collation: str, objects: Sequence[StoredObject]) -> None:
+    """Creates the objects in a database that has none, and leaves it with this default collation."""
+    with copy_session(database) as ask:
+        is_mariadb = version_of(ask).is_mariadb
+        waiting = list(objects)
+        postponed = 0
+        while waiting:
+            item = waiting.pop(0)
+            with naming(database, str(item)):
+                try:
+                    _create(ask, item, collation, is_mariadb)
+                    postponed = 0
+                except pymysql.err.Error as error:
+                    # A view may select from a view that has not been created yet.
+                    if item.kind != "VIEW" or error.args[0] != _NO_SUCH_TABLE or postponed > len(waiting):
+                        raise
+                    waiting.append(item)
+                    postponed += 1
+        _set_collation(ask, collation)
+
+
+def object_differences(
+    expected: Sequence[StoredObject], found: Sequence[StoredObject], same_version: bool
+) -> Iterator[str]:
+    """Describes each way in which the objects that were found differ from the expected ones."""
+    old, new = ({str(item): item for item in objects} for objects in (expected, found))
+    for name in sorted(old.keys() ^ new.keys()):
+        yield f"{name} is missing" if name in old else f"{name} is not in the source"
+    for name in sorted(old.keys() & new.keys()):
+        if new[name].is_broken:
+            yield f"{name} does not work, perhaps because its definer {new[name].definer} may not read its tables"
+            continue
+        before, after = _compared(old[name], same_version), _compared(new[name], same_version)
+        if aspects := [aspect for aspect in before if before[aspect] != after[aspect]]:
+            yield f"{name} has a different {' and '.join(aspects)}"
+
+
+def portable_mode(sql_mode: str, is_mariadb: bool) -> str:
+    """Returns an sql_mode without the flag that MySQL 8 has removed because it always applies there."""
+    return ",".join(flag for flag in sql_mode.split(",") if is_mariadb or flag != "NO_AUTO_CREATE_USER")
+
+
+def drop_objects(ask: Ask, database: str, kinds: Sequence[str] = ()) -> None:
+    """Drops the objects of these kinds, or all of them."""
+    for query in reversed(_LISTS):
+        for kind, name, *_ in ask(query, database):
+            if not kinds or kind in kinds:
+                ask(f"DROP {kind} IF EXISTS {quoted(database)}.{quoted(name)}")
+
+
+def trigger_names(ask: Ask, database: str) -> list[str]:
+    return names(ask, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA = %s", database)
+
+
+def view_names(ask: Ask, database: str) -> list[str]:
+    return names(ask, "SELECT TABLE_NAME FROM information_schema.VIEWS WHERE TABLE_SCHEMA = %s", database)
+
+
+def _with_statement(ask: Ask, item: StoredObject, database: str) -> StoredObject:
+    try:
+        if item.kind == "VIEW":
+            item = replace(item, body=", ".join(names(ask, f"SHOW FIELDS FROM {quoted(item.name)}")))
+        row = ask(f"SHOW CREATE {item.kind} {quoted(item.name)}")[0]
+    except pymysql.err.Error as error:
+        if error.args[0] not in (*_ACCESS_DENIED, _VIEW_INVALID):
+            raise
+        return replace(item, is_broken=error.args[0] == _VIEW_INVALID)
+    if item.kind == "VIEW":
+        item = replace(item, statement=row[1], charset=row[2], collation=row[3])
+    else:
+        if item.kind == "EVENT":
+            item, row = replace(item, time_zone=row[2]), row[:2] + row[3:]
+        sql_mode, statement, charset, collation, database_collation = row[1:6]
+        item = replace(item, statement=statement or "", sql_mode=sql_mode, charset=charset, collation=collation)
+        item = replace(item, database_collation=database_collation)
+    return replace(item, statement=without(item.statement, _own_qualifiers(item, database)))
+
+
+def _own_qualifiers(item: StoredObject, database: str) -> Iterator[Token]:
+    """Yields the tokens that tie a view, or the header of a trigger, to the database that it was read from."""
+    words = item.tokens if item.kind in ("VIEW", "TRIGGER") else []
+    for index, token in enumerate(words[1:-1], 1):
+        if item.kind == "TRIGGER" and token.key == "EACH" and words[index - 1].key == "FOR":
+            return
+        is_qualifier = words[index + 1].key == "." and words[index - 1].key != "."
+        if is_qualifier and (item.kind == "TRIGGER" or token.name == database):
+            yield from (token, words[index + 1])
+
+
+def _end_of_signature(statement: str, words: Sequence[Token]) -> int:
+    """Returns where the parameters and the return type of a routine end. The server prints a newline there."""
+    depth, has_parameters = 0, False
+    for token in words:
+        depth += (token.key == "(") - (token.key == ")")
+        has_parameters |= token.key == ")"
+        if has_parameters and not depth and statement.startswith("\n", token.end):
+            return token.end
+    raise AssertionError("the server printed a routine without a body")
+
+
+def _create(ask: Ask, item: StoredObject, default_collation: str, is_mariadb: bool) -> None:
+    _set_collation(ask, item.database_collation or default_collation)  # A stored program's variables inherit it.
+    settings = "SET SESSION sql_mode = %s, time_zone = %s, collation_connection = %s, character_set_client = %s"
+    ask(settings, portable_mode(item.sql_mode, is_mariadb), item.time_zone, item.collation, item.charset)
+    try:
+        ask(item.statement)
+    finally:
+        ask("SET SESSION sql_mode = DEFAULT, character_set_client = utf8mb4, character_set_connection = utf8mb4")
+
+
+def _set_collation(ask: Ask, collation: str) -> None:
+    query = "SELECT DEFAULT_COLLATION_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = DATABASE()"
+    if portable_name(names(ask, query)[0]) != portable_name(collation):
+        ask(f"ALTER DATABASE COLLATE {quoted(collation)}")
+
+
+def _compared(item: StoredObject, same_version: bool) -> dict[str, object]:
+    """Returns what must be equal in an object and its copy.
+
+    A server rewrites a view each time it is created, adding parentheses and character set introducers.
+    """
+    words = [token.text for token in item.tokens if token.key not in ("(", ")") and not token.key.startswith("_")]
+    return {
+        "definer": (item.definer, item.security),
+        "definition": (item.body, words if same_version else None),
+        "sql_mode": portable_mode(item.sql_mode, is_mariadb=False),
+        "collation": portable_name(item.collation),
+        "time zone": item.time_zone,
+    }

@@ -1,0 +1,117 @@
+"""Works on several tables at once, with one thread and one connection for each."""
+
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import FIRST_EXCEPTION, Future, wait
+from contextlib import ExitStack, suppress
+from typing import Generic, TypeVar
+
+import pymysql
+
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.mysql.connection import Ask, asking, copy_session
+from lockd.workflows.steps import Failed, TryAgain
+
+POLL_S = 0.2
+STOP_TIMEOUT_S = 10.0
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+def in_parallel(
+    database: Address,
+    work: Callable[[Ask, Item], Result],
+    items: Sequence[Item],
+    threads: int,
+    pulse: Pulse,
+    *,
+    share: Callable[[], float] = lambda: 0.0,
+    interrupt: Callable[[], None] = lambda: None,
+) -> list[Result]:
+    """Calls `work` with a connection to the database for each item, and returns the results in order.
+
+    The calling thread keeps the pulse going, and reports `share()` as the progress. If the pulse or any call raises,
+    the running statements are killed, `interrupt` is called to end whatever else the threads wait for, and the
+    exception is raised again.
+    """
+    pool = _Pool(database, work, items)
+    try:
+        pool.connect(min(threads, len(items)))
+        # No connection is opened after this check. A later attempt at the copy kills the existing ones, so a worker
+        # that is paused and loses its locks cannot write into that attempt's tables.
+        pulse.check()
+        pool.start()
+        while True:
+            done, running = wait(pool.futures, POLL_S, FIRST_EXCEPTION)
+            for future in done:
+                future.result()
+            pulse.beat(share())
+            if not running:
+                return [pool.results[index] for index in range(len(items))]
+    except BaseException:
+        pool.cancel(interrupt)
+        raise
+
+
+class _Pool(Generic[Item, Result]):
+    """Threads that take items from one queue.
+
+    They are daemon threads, unlike those of ThreadPoolExecutor, so a server that hangs cannot block a shutdown.
+    """
+
+    def __init__(self, database: Address, work: Callable[[Ask, Item], Result], items: Sequence[Item]) -> None:
+        self.futures: list[Future[None]] = []
+        self.results: dict[int, Result] = {}
+        self._database, self._work = database, work
+        self._queue = deque(enumerate(items))
+        self._unused: list[tuple[ExitStack, Ask]] = []
+        self._connection_ids: list[int] = []
+
+    def connect(self, count: int) -> None:
+        """Opens up to `count` connections. One is enough if the server refuses more."""
+        for _ in range(count):
+            try:
+                with ExitStack() as stack:
+                    ask = stack.enter_context(copy_session(self._database))
+                    self._connection_ids.append(int(ask("SELECT CONNECTION_ID()")[0][0]))
+                    self._unused.append((stack.pop_all(), ask))
+            except TryAgain:
+                if not self._unused:
+                    raise
+                return
+
+    def start(self) -> None:
+        while self._unused:
+            future: Future[None] = Future()
+            self.futures.append(future)
+            threading.Thread(target=self._run, args=(*self._unused.pop(), future), name="copy", daemon=True).start()
+
+    def cancel(self, interrupt: Callable[[], None]) -> None:
+        self._queue.clear()
+        interrupt()
+        for stack, _ in self._unused:
+            stack.close()
+        if all(future.done() for future in self.futures):
+            return
+        with suppress(Failed, TryAgain), asking(self._database.place, read_timeout=STOP_TIMEOUT_S) as ask:
+            for connection_id in self._connection_ids:
+                with suppress(pymysql.err.Error):  # It may have ended by itself.
+                    ask(f"KILL {connection_id}")
+        wait(self.futures, STOP_TIMEOUT_S)
+
+    def _run(self, connection: ExitStack, ask: Ask, future: Future[None]) -> None:
+        try:
+            with connection:
+                while True:
+                    try:
+                        index, item = self._queue.popleft()
+                    except IndexError:
+                        break
+                    self.results[index] = self._work(ask, item)
+        except BaseException as error:  # noqa: BLE001 - the calling thread raises it
+            future.set_exception(error)
+        else:
+            future.set_result(None)

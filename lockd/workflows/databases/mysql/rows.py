@@ -1,0 +1,154 @@
+"""Copies the rows of a MySQL or MariaDB table, and computes their checksum.
+
+Dump tools round FLOAT values to six digits and convert text to UTF-8, which loses characters of some older character
+sets. Here the source server formats each row as an exact SQL tuple instead. The command-line client streams these
+tuples, and Python only cuts the stream into INSERT statements, so it never handles a single row.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.fingerprint import Content
+from lockd.workflows.databases.mysql import tools
+from lockd.workflows.databases.mysql.connection import Ask, Version, naming
+from lockd.workflows.databases.mysql.tables import Column, Table
+from lockd.workflows.steps import Failed
+
+BATCH_BYTES = 1 << 20
+
+_END = b"\x1a\n"  # QUOTE() escapes the byte 0x1A, so this sequence occurs only at the end of a row.
+_TOO_LARGE = b"\x1a\x1a"
+_NUMBERS = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "decimal"})
+_CODED = frozenset({"bit", "enum", "set", "year"})  # Their text is ambiguous, but their number is not.
+_FLOATS = frozenset({"float", "double"})
+_TIMES = frozenset({"date", "time", "datetime", "timestamp"})
+_SHORT_STRINGS = frozenset({"char", "varchar", "binary", "varbinary", "tinytext", "tinyblob"})
+_PARSED = frozenset({"json", "inet4", "inet6", "uuid"})  # They are read from text, not from bytes.
+
+
+class RowCopier:
+    """Copies tables from one source. Several threads may use it at once."""
+
+    def __init__(self, source: Address, version: Version, copy: Address) -> None:
+        self.rows_copied: dict[str, int] = {}
+        self._source, self._version, self._copy = source, version, copy
+        self._clients: dict[str, tools.Client] = {}
+
+    def copy(self, ask: Ask, table: Table) -> None:
+        """Fills the empty table of the same name in the database that `ask` is connected to."""
+        name = quoted(table.name)
+        defers_indexes = table.engine in ("myisam", "aria") and table.kind != "SEQUENCE"
+        with naming(self._copy, f"table {table.name}"):
+            ask("SET SESSION character_set_connection = binary")  # String literals are stored without conversion.
+            if table.is_versioned:
+                ask("SET SESSION system_versioning_insert_history = 1")
+            if defers_indexes:
+                ask(f"ALTER TABLE {name} DISABLE KEYS")
+            self._insert(ask, table)
+            if defers_indexes:  # The source query has ended by now, so it cannot time out during a long index build.
+                ask(f"ALTER TABLE {name} ENABLE KEYS")
+
+    def interrupt(self) -> None:
+        """Kills the running clients, which makes copy() raise."""
+        for client in list(self._clients.values()):
+            client.kill()
+
+    def _insert(self, ask: Ask, table: Table) -> None:
+        columns = [column for column in table.columns if column.generated in ("", "period")]
+        values = ", ',', ".join(_literal(column, self._version) for column in columns) or "''"
+        # CONCAT() and QUOTE() return NULL if their result exceeds max_allowed_packet.
+        query = f"SELECT IFNULL(CONCAT('(', {values}, ')', X'1A'), X'{_TOO_LARGE.hex()}') FROM {_all_rows(table)}"  # noqa: S608 - quoted names
+        insert = f"INSERT INTO {quoted(table.name)} ({', '.join(quoted(c.name) for c in columns)}) VALUES ".encode()  # noqa: S608 - quoted names
+        room = int(ask("SELECT @@max_allowed_packet")[0][0]) - len(insert) - 2
+        with tools.querying(self._source, query) as client:
+            self._clients[table.name] = client
+            for batch in _batches(client.read, min(BATCH_BYTES, room)):
+                if _TOO_LARGE in batch or len(batch) > room:
+                    server = self._source if _TOO_LARGE in batch else self._copy
+                    raise Failed(f"table {table.name} has a row too large for max_allowed_packet on {server.place}")
+                ask(insert + batch[: -len(_END)].replace(_END, b","))
+                self.rows_copied[table.name] = self.rows_copied.get(table.name, 0) + batch.count(_END)
+            client.finish()
+        del self._clients[table.name]
+
+
+def content_of(ask: Ask, table: Table, columns: Sequence[Column] | None = None) -> Content:
+    """Has the server count and checksum the rows of a table, or only some of its columns.
+
+    The checksum is the sum of the first 64 bits of each row's SHA-256. It does not depend on the order of the rows, on
+    the storage engine, or on the server version. Virtual columns are left out, because they store nothing.
+    """
+    stored = [column for column in columns or table.columns if column.generated != "virtual"]
+    row = ", ',', ".join(map(_encoded, stored)) or "''"
+    # CONCAT() returns NULL if its result exceeds max_allowed_packet. Such a row must not go unnoticed.
+    value = f"IFNULL(CAST(CONV(LEFT(SHA2(CONCAT({row}), 256), 16), 16, 10) AS UNSIGNED), -1{'0' * 40})"
+    rows, total = ask(f"SELECT COUNT(*), SUM({value}) FROM {_all_rows(table)}")[0]  # noqa: S608 - quoted names
+    if int(total or 0) < 0:
+        raise Failed(f"table {table.name} has a row too large for the server's max_allowed_packet")
+    return Content(int(rows), f"{int(total or 0):x}")
+
+
+def _all_rows(table: Table) -> str:
+    return quoted(table.name) + (" FOR SYSTEM_TIME ALL" if table.is_versioned else "")
+
+
+def _literal(column: Column, version: Version) -> str:
+    """Returns an expression for the SQL literal that stores exactly this column's value."""
+    name = quoted(column.name)
+    if column.type in _NUMBERS:
+        return f"IFNULL(CONCAT({name}), 'NULL')" if column.is_nullable else name
+    if column.type in _CODED:
+        return f"IFNULL(CONCAT(CAST({name} AS UNSIGNED)), 'NULL')"
+    if column.type in _FLOATS:
+        # As a DOUBLE, a FLOAT prints all its digits. MySQL cuts the result to 22 characters, except in JSON.
+        is_cut = not version.is_mariadb and version.series >= (5, 7)
+        return f"QUOTE(CAST({name} * 1e0 AS JSON))" if is_cut else f"QUOTE({name} * 1e0)"
+    if column.type in _PARSED:
+        return f"'CONVERT(', {_quoted_bytes(f'CONCAT({name})')}, ' USING utf8mb4)'"
+    return _quoted_bytes(name)
+
+
+def _encoded(column: Column) -> str:
+    """Returns an expression that encodes a column's value unambiguously, in the same way on every server."""
+    name = quoted(column.name)
+    if column.type in _NUMBERS or column.type in _TIMES:
+        value = f"CONCAT({name})"
+    elif column.type in ("enum", "set"):
+        value = f"CONCAT(CAST({name} AS UNSIGNED), {_quoted_bytes(name)})"
+    elif column.type in _CODED:
+        value = f"CONCAT(CAST({name} AS UNSIGNED))"
+    elif column.type in _FLOATS:
+        # A point holds the IEEE 754 bytes, which are much cheaper than digits. MariaDB reads and prints a negative zero
+        # as 0, so its sign is dropped there.
+        value = f"CAST(POINT({name} /*M! + 0e0 */, 0) AS BINARY)"
+    elif column.type in _SHORT_STRINGS:
+        return _quoted_bytes(name)
+    elif column.type in _PARSED:
+        value = f"SHA2(CONCAT({name}), 256)"
+    else:
+        value = f"SHA2({name}, 256)"
+    return f"IFNULL({value}, 'NULL')"
+
+
+def _quoted_bytes(value: str) -> str:
+    """Returns an expression that quotes the bytes of a value. MySQL's QUOTE() would take binary data for UTF-8."""
+    return f"CAST(QUOTE(CONVERT(CAST({value} AS BINARY) USING latin1)) AS BINARY)"
+
+
+def _batches(read: Callable[[int], bytes], size: int) -> Iterator[bytes]:
+    """Cuts a stream into batches of whole rows. A batch has at most `size` bytes, unless it is one larger row.
+
+    An incomplete row at the end is dropped. It means that the client has failed, which its exit code will show.
+    """
+    buffer = bytearray()
+    while True:
+        block = read(size - len(buffer) if len(buffer) < size else size)
+        searched = max(len(buffer) - 1, 0) if len(buffer) >= size else 0
+        buffer += block
+        while (end := buffer.rfind(_END, 0, size)) >= 0 or (end := buffer.find(_END, searched)) >= 0:
+            yield bytes(buffer[: end + len(_END)])
+            del buffer[: end + len(_END)]
+            searched = 0
+        if not block:
+            return

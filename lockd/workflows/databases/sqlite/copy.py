@@ -1,0 +1,131 @@
+"""Copies a SQLite file beside its target, verifies the copy, and takes fingerprints of such files."""
+
+import hashlib
+import marshal
+import os
+import secrets
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.connections import quoted, raw_connection
+from lockd.workflows.databases.fingerprint import (
+    Content,
+    CopyDiffers,
+    Fingerprint,
+    SourceChanged,
+    content_difference,
+    digest,
+    listed,
+)
+from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.sqlite.swap import remove_database, sync, translating_errors
+from lockd.workflows.steps import Failed
+
+PAGES_PER_STEP = 1024
+ROWS_PER_BEAT = 256
+INSTRUCTIONS_PER_BEAT = 100_000
+
+_MARSHAL_VERSION = 2  # Later versions encode equal values differently if they are the same object.
+_VIRTUAL_COLUMN = 2
+
+
+def copy(source: Address, target: Address, side: Address, expected: Fingerprint, pulse: Pulse) -> None:
+    """Copies the source with SQLite's backup API. The file `side` appears only once the copy is verified."""
+    path = os.path.realpath(target.path)
+    growing = f"{side.path}.{secrets.token_hex(4)}"  # A paused worker has another name, and so does no harm.
+    try:
+        with _reading(source) as reading, closing(sqlite3.connect(growing)) as writing:
+            writing.execute("PRAGMA synchronous = OFF")  # The file is synced once, at the end.
+            reading.backup(
+                writing, pages=PAGES_PER_STEP, progress=lambda _, left, total: pulse.beat(1 - left / max(total, 1))
+            )
+        verify(source, Address("sqlite", side.name, path=growing), expected, pulse)
+        with translating_errors(target):
+            shutil.copymode(path if os.path.exists(path) else source.path, growing)
+            sync(growing)
+            os.replace(growing, side.path)
+            sync(os.path.dirname(path))
+    finally:
+        remove_database(growing)
+
+
+def verify(source: Address, copy: Address, expected: Fingerprint, pulse: Pulse) -> None:
+    """Raises SourceChanged or CopyDiffers unless the copy has the expected fingerprint, and Failed if it is corrupt."""
+    found = fingerprint(copy, pulse)
+    if found != expected:
+        if fingerprint(source, pulse) != expected:
+            raise SourceChanged(source, "its definitions or rows")
+        if found.definitions != expected.definitions:
+            raise CopyDiffers(source, ["it has different definitions"])
+        wrong = [name for name, content in expected.tables.items() if found.tables[name] != content]
+        raise CopyDiffers(source, [content_difference(n, expected.tables[n], found.tables[n]) for n in wrong])
+    if damage := _damage(copy, pulse):
+        raise Failed(f"the copy of {source} fails SQLite's integrity check: {listed(damage)}")
+
+
+def fingerprint(database: Address, pulse: Pulse) -> Fingerprint:
+    """Reads all definitions and rows in one transaction."""
+    with _reading(database) as connection:
+        schema = connection.execute("SELECT type, name, rootpage > 0, sql FROM sqlite_master ORDER BY 1, 2").fetchall()
+        header = [connection.execute(f"PRAGMA {name}").fetchone() for name in ("user_version", "application_id")]
+        # A scan compares nothing, but SQLite refuses some unless it knows the collations that the table names.
+        for _, name in connection.execute("PRAGMA collation_list").fetchall():
+            if name.upper() not in ("BINARY", "NOCASE", "RTRIM"):
+                connection.create_collation(name, lambda _left, _right: 0)
+        # A virtual table has no pages of its own. What it stores is in ordinary tables.
+        tables = [name for kind, name, has_pages, _ in schema if kind == "table" and has_pages]
+        return Fingerprint(digest([schema, header]), {name: _content(connection, name, pulse) for name in tables})
+
+
+def count_tables(database: Address) -> int:
+    with _reading(database) as connection:
+        query = r"SELECT COUNT(*) FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'"
+        return int(connection.execute(query).fetchone()[0])
+
+
+def _content(connection: sqlite3.Connection, table: str, pulse: Pulse) -> Content:
+    described = connection.execute("SELECT name, hidden FROM pragma_table_xinfo(?)", (table,))
+    columns = ", ".join(quoted(name) for name, hidden in described if hidden != _VIRTUAL_COLUMN)
+    checksum, rows = hashlib.sha256(), 0
+    for rows, row in enumerate(connection.execute(f"SELECT {columns} FROM {quoted(table)} NOT INDEXED"), 1):  # noqa: S608 - quoted names
+        checksum.update(marshal.dumps(row, _MARSHAL_VERSION))
+        if rows % ROWS_PER_BEAT == 0:
+            pulse.beat()
+    return Content(rows, checksum.hexdigest()[:32])
+
+
+def _damage(database: Address, pulse: Pulse) -> list[str]:
+    """Returns what SQLite's integrity check finds. Unlike the fingerprint, it also reads the indexes."""
+    stopped: list[Exception] = []
+
+    def beat() -> bool:
+        try:
+            pulse.beat()
+        except Exception as error:  # noqa: BLE001 - sqlite3 would discard it, so it is raised below
+            stopped.append(error)
+        return bool(stopped)
+
+    with _reading(database) as connection:
+        connection.execute("PRAGMA ignore_check_constraints = ON")
+        connection.set_progress_handler(beat, INSTRUCTIONS_PER_BEAT)
+        try:
+            return [line for (line,) in connection.execute("PRAGMA integrity_check") if line != "ok"]
+        except sqlite3.OperationalError as error:
+            if stopped:
+                raise stopped[0] from None
+            if str(error).startswith(("no such", "unknown function")):
+                return []  # The check needs a collation, function or module that only the owner's program has.
+            raise
+
+
+@contextmanager
+def _reading(database: Address) -> Iterator[sqlite3.Connection]:
+    """Opens a file read-only, in a transaction that sees it as of one moment."""
+    with translating_errors(database), closing(raw_connection(database)) as connection:
+        connection.text_factory = lambda text: text.decode(errors="surrogateescape")
+        connection.execute("BEGIN")
+        connection.execute("SELECT COUNT(*) FROM sqlite_master").fetchone()
+        yield connection

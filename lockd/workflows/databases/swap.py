@@ -1,0 +1,153 @@
+"""Makes a copy beside its target, swaps it in, and can undo the swap until it is settled.
+
+    copy()      fills and verifies a database beside the target; the target is untouched
+    replace()   makes the copy the target, and keeps the former content beside it
+    settle()    drops the former content; or
+    restore()   makes the former content the target again, and drops the copy
+
+Each takes a token, such as a handover's, to which the databases beside the target belong. Each can be called again
+after an interruption. The target always has either its former or its new content in full, with one exception that
+docs/copying.md describes: MySQL and MariaDB move tables atomically, but not views, routines, triggers and events.
+
+The caller's locks must keep others away from the target. `check` is called right before each action that cannot be
+undone, and periodically during long work. An exception from it ends the call.
+
+All functions raise Failed and TryAgain.
+"""
+
+import hashlib
+from collections.abc import Callable
+from typing import Protocol
+
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.fingerprint import Fingerprint
+from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.mysql import copy as mysql_copy
+from lockd.workflows.databases.mysql import preflight, schema, swap
+from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, Preflight, check_copy, pairing_problem
+from lockd.workflows.databases.sqlite import copy as sqlite_copy
+from lockd.workflows.databases.sqlite import swap as sqlite_places
+
+PROGRESS_EVERY_S = 3.0
+DEFAULT_OPTIONS = CopyOptions()
+
+Check = Callable[[], None]
+Progress = Callable[[float], None]
+
+
+def fingerprint_of(database: Address, check: Check = lambda: None, threads: int = DEFAULT_THREADS) -> Fingerprint:
+    """Reads all definitions and rows of a database, and returns its fingerprint."""
+    if database.engine == "sqlite":
+        return sqlite_copy.fingerprint(database, Pulse(check))
+    return schema.fingerprint(database, threads, Pulse(check))
+
+
+def copy(
+    source: Address,
+    target: Address,
+    token: str,
+    *,
+    expected: Fingerprint | None = None,
+    options: CopyOptions = DEFAULT_OPTIONS,
+    check: Check = lambda: None,
+    progress: Progress = lambda _share: None,
+    every: float = PROGRESS_EVERY_S,
+) -> None:
+    """Fills side(target, token) with a verified copy of the source, after undoing what others left beside the target.
+
+    The copy must have the fingerprint `expected`, which defaults to the source's present one. SourceChanged is raised
+    if the source no longer has it, and CopyDiffers if the copy is wrong for any other reason.
+
+    `progress` is called every `every` seconds with the share of the bytes that has been copied, from 0.0 to 1.0.
+    """
+    if problem := pairing_problem(source, target):
+        Preflight([problem]).raise_for_problems(source, target)
+    restore_all(target, check)
+    pulse = Pulse(check, progress, every)
+    if source.engine == "sqlite":
+        check_copy(source, target, options).raise_for_problems(source, target)
+        sqlite_copy.copy(source, target, side(target, token), expected or fingerprint_of(source, check), pulse)
+    else:
+        job = plan_mysql_copy(source, target, token, expected, options, pulse)
+        job.fill()
+        pulse.beat(1.0)
+        job.verify()
+    progress(1.0)
+
+
+def verify_external(
+    source: Address, target: Address, token: str, expected: Fingerprint, options: CopyOptions, check: Check
+) -> None:
+    """Verifies a MySQL or MariaDB copy that another service has made in side(), as copy() verifies its own.
+
+    The target will get the source's views, routines, triggers and events, whichever ones that service has created.
+    """
+    job = plan_mysql_copy(source, target, token, expected, options, Pulse(check))
+    swap.mark_unverified(job.side)
+    job.try_objects()
+    job.verify()
+
+
+def plan_mysql_copy(
+    source: Address, target: Address, token: str, expected: Fingerprint | None, options: CopyOptions, pulse: Pulse
+) -> mysql_copy.Copy:
+    """Runs the preflight checks, and returns a copy that is ready to be filled and verified."""
+    beside = side(target, token)
+    found = preflight.inspect(source, target, beside, options.definer, needs_client=not options.is_external)
+    Preflight(found.problems).raise_for_problems(source, target)
+    expected = expected or fingerprint_of(source, pulse.check, options.threads)
+    return mysql_copy.Copy(source, beside, found.schema, found.objects, expected, options.threads, pulse)
+
+
+def side(target: Address, token: str) -> Address:
+    """Returns the database beside the target in which the copy is made.
+
+    A caller that fills it without copy() must call restore_all() before, and verify_external() afterwards.
+    """
+    return _places(target).side(target, _id(token))
+
+
+def replace(target: Address, token: str, check: Check = lambda: None) -> None:
+    """Makes the copy in side() the target. Does nothing if that has already happened."""
+    _places(target).replace(target, _id(token), check)
+
+
+def is_placed(target: Address, token: str) -> bool:
+    """Returns whether replace() has swapped the copy in, and neither settle() nor restore() has followed."""
+    return _places(target).is_placed(target, _id(token))
+
+
+def settle(target: Address, token: str, check: Check = lambda: None) -> None:
+    """Drops the former content of a target that was replaced. Does nothing if it was not replaced."""
+    _places(target).settle(target, _id(token), check)
+
+
+def restore(target: Address, token: str, check: Check = lambda: None) -> None:
+    """Drops the copy and undoes replace(). A target that did not exist before is dropped too."""
+    _places(target).restore(target, _id(token), check)
+
+
+def restore_all(target: Address, check: Check = lambda: None) -> None:
+    """Does what restore() does, for every token that has left something beside this target."""
+    for owner in _places(target).owners(target):
+        _places(target).restore(target, owner, check)
+
+
+class _Places(Protocol):
+    """The functions that each engine's module provides. An owner is the result of _id()."""
+
+    def side(self, target: Address, owner: str) -> Address: ...
+    def owners(self, target: Address) -> list[str]: ...
+    def replace(self, target: Address, owner: str, check: Check) -> None: ...
+    def is_placed(self, target: Address, owner: str) -> bool: ...
+    def settle(self, target: Address, owner: str, check: Check) -> None: ...
+    def restore(self, target: Address, owner: str, check: Check) -> None: ...
+
+
+def _places(target: Address) -> _Places:
+    return sqlite_places if target.engine == "sqlite" else swap
+
+
+def _id(token: str) -> str:
+    """Shortens a token so that it fits into a database name."""
+    return hashlib.sha256(token.encode()).hexdigest()[: swap.OWNER_LENGTH]

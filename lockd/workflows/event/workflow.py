@@ -1,0 +1,190 @@
+"""What becomes of each job of an event: its process runs under the lock of its genome, is followed to its end, and then
+come the events that follow.
+
+The lock alone would not do. It ends when the service is dead for long enough, and eHive goes on without the service. So
+a job that has begun says so in the database of jobs, and the next one waits until that job has ended, too.
+"""
+
+import json
+import threading
+import time
+import uuid
+from functools import partial
+from typing import Any, Final
+
+from lockd.workflows import subprocesses
+from lockd.workflows.databases import Address
+from lockd.workflows.event import ehive
+from lockd.workflows.event.checks import check_for_ehive
+from lockd.workflows.event.client import post
+from lockd.workflows.event.lookups import Process
+from lockd.workflows.event.portable import portable
+from lockd.workflows.event.service import RESET_FAILED, UNFINISHED, Events
+from lockd.workflows.event.submit import hive_of
+from lockd.workflows.event.values import KIND, Rejected, State, lock_of, name_of
+from lockd.workflows.jobs import OtherJob
+from lockd.workflows.passwords import hidden
+from lockd.workflows.steps import Failed, Run, Step, Workflow
+
+AT_ONCE: Final = 1000  # jobs in a service or worker: nearly all of them wait for eHive, or for others
+OUTPUT_MAX: Final = 1_000_000  # bytes as JSON
+LOOK_FIRST_S: Final = 0.5
+LOOK_S: Final = 30.0
+REST_S: Final = 300.0
+"""After a failure, how long the other jobs that it led to may be left alone by eHive before they count as given up."""
+TURN_S: Final = 5.0
+PLACE_S: Final = 1.0  # how late a command that waits for its place hears that it may not go on
+_NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # of ids of events that follow
+
+
+def workflow(events: Events) -> Workflow:
+    places = threading.BoundedSemaphore(events.settings.commands_at_once)
+    steps = (Step("process", partial(_process, events, places)), Step("events", partial(_follow_up, events)))
+    return Workflow(KIND, steps, at_once=AT_ONCE)
+
+
+def _process(events: Events, places: threading.Semaphore, run: Run) -> None:
+    process = _known(events, run)
+    _take_turn(events, run)
+    note = ""
+    if process.command:
+        while not places.acquire(timeout=PLACE_S):
+            run.check()
+        try:
+            _run_command(process, run)
+        finally:
+            places.release()
+    elif reused := _run_in_ehive(events, run).reused:
+        note = f"; eHive reused {reused} of its jobs from an earlier run with the same input"
+    run.report(f"{process.name} has succeeded{note}")
+
+
+def _known(events: Events, run: Run) -> Process:
+    name = run.spec["process"]
+    if name not in events.settings.lookups.processes:
+        raise Failed(f"the process look-up file has no process {name} any more")
+    return events.settings.lookups.processes[name]
+
+
+def _take_turn(events: Events, run: Run) -> None:
+    """Returns once this job alone may run its process for its genome."""
+    process, genome = run.spec["process"], run.spec["event"]["genome"]
+    name = lock_of(process, genome)
+    run.lock(exclusive=[name])
+    told = None
+    while (other := _under_way(events, run, process, genome)) is not None:
+        if other != told:
+            told = other
+            run.report(f"waits for job {other}: {process} still runs there for {genome}")
+        run.unlock(name)  # that job needs it to go on
+        run.pause(TURN_S)
+        run.lock(exclusive=[name])
+    run.remember(under_way=True)
+
+
+def _under_way(events: Events, run: Run, process: str, genome: str) -> str | None:
+    """Another job that has begun and has not ended, whoever has the lock."""
+    before = 0
+    while True:
+        labels = {"process": process, "genome": genome}
+        page = events.jobs.list(kind=KIND, labels=labels, states=UNFINISHED, before=before, limit=1000)
+        for job in page.jobs:
+            if job.id != run.job_id and job.memory.get("under_way"):
+                return name_of(job)[1]
+        if not page.before:
+            return None
+        before = page.before
+
+
+def _run_command(process: Process, run: Run) -> None:
+    event = json.dumps(run.spec["event"])
+    environment = {
+        "EVENT": event,
+        "EVENT_TYPE": run.spec["event"]["type"],
+        "EVENT_GENOME": run.spec["event"]["genome"],
+        "EVENT_PROCESS": process.name,
+        "EVENT_JOB": run.spec["job"],
+    }
+    run.remember(state=State.RUNNING)
+    run.report(f"{process.name} runs")
+    ended = subprocesses.run(process.command, event, environment, run.pause)
+    output = {"exit_status": ended.status, "stdout": ended.stdout, "stderr": ended.stderr}
+    run.remember(under_way=False, output=output)
+    if ended.status:
+        said = (ended.stderr.strip() or ended.stdout.strip()).rpartition("\n")[2]
+        how = f"signal {-ended.status}" if ended.status < 0 else f"exit status {ended.status}"
+        raise Failed(f"{process.name} ended with {how}{': ' if said else ''}{hidden(said)[:1000]}")
+
+
+def _run_in_ehive(events: Events, run: Run) -> ehive.Seen:
+    """Starts the eHive job, follows it to its end, and returns its last state. Raises Failed if it has failed."""
+    hive, id = hive_of(run.spec, events.settings.lookups), int(run.spec["job"])
+    assert hive
+    try:
+        _start_in_ehive(hive, id, run)
+        last, changed, wait = None, time.monotonic(), LOOK_FIRST_S
+        while True:
+            seen = ehive.look(hive, id)
+            if seen != last:
+                _tell(run, seen, last)
+                last, changed, wait = seen, time.monotonic(), LOOK_FIRST_S
+            is_left = not seen.waiting or time.monotonic() - changed > REST_S
+            if seen.status is ehive.Status.COMPLETE or (
+                seen.status is ehive.Status.FAILED and not seen.working and is_left
+            ):
+                break
+            run.pause(wait)
+            wait = min(wait * 1.5, LOOK_S)
+    except ehive.NoSuchJob:
+        run.pause(TURN_S)  # who deletes a job deletes it there first
+        raise
+    output = portable(seen.output, events.depth_max)
+    size = len(json.dumps(output))
+    if size > OUTPUT_MAX:
+        output = None
+        run.report(f"its output has {size} bytes and is kept in eHive alone, in the table result", "WARN")
+    run.remember(under_way=False, output=output)
+    if seen.status is ehive.Status.FAILED:
+        raise Failed(seen.message)
+    return seen
+
+
+def _start_in_ehive(hive: Address, id: int, run: Run) -> None:
+    try:
+        check_for_ehive(run.spec["event"])
+    except Rejected as error:  # an earlier release accepted the event
+        if run.recall(RESET_FAILED) or ehive.look(hive, id).status is ehive.Status.SUBMITTED:
+            ehive.withdraw(hive, [id])
+            raise Failed(str(error)) from None
+    if run.recall(RESET_FAILED):
+        run.check()
+        if count := ehive.reset_failed(hive, id):
+            run.report(f"failed jobs reset in eHive: {count}")
+        run.remember(**{RESET_FAILED: False})
+    ehive.start(hive, id)
+
+
+def _tell(run: Run, seen: ehive.Seen, last: ehive.Seen | None) -> None:
+    run.progress(seen.complete, seen.total)
+    if seen.status is ehive.Status.COMPLETE or (last and (seen.status, seen.message) == (last.status, last.message)):
+        return
+    if seen.status is ehive.Status.FAILED:
+        run.report(f"{seen.message}; {seen.working + seen.waiting} of its other jobs may still run", "WARN")
+    else:
+        run.report(seen.message or f"job {run.spec['job']} of {seen.analysis} is {seen.status} in eHive")
+    run.remember(state=State[seen.status.name])
+
+
+def _follow_up(events: Events, run: Run) -> None:
+    for type in _known(events, run).events:
+        event: dict[str, Any] = {**run.spec["event"], "type": type}
+        id = str(uuid.uuid5(_NAMESPACE, f"{run.job_id} {type}"))  # beginning again, it is the same event
+        try:
+            if events.settings.event_uri:
+                post(events.settings.event_uri, event, id, events.settings.credentials)
+            else:
+                events.submit(event, id=id)
+        except (Rejected, OtherJob) as error:
+            run.report(f"{type}, which follows, was refused: {error}", "WARN")
+        else:
+            run.report(f"{type} follows")

@@ -1,0 +1,31 @@
+"""Decides where a failed or cancelled handover resumes."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from lockd.workflows.handover.ensembl_services import forgotten
+from lockd.workflows.handover.steps import copy, datachecks, metadata
+from lockd.workflows.handover.steps.drop_superseded import RETRY_PREFIXES
+from lockd.workflows.jobs import Job, WrongState
+
+
+def rewound(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> Job:
+    """Returns the job as it should resume; see Jobs.retry().
+
+    Until its metadata are loaded, a handover that ends is rolled back, so it resumes at the copy. The copy step repeats
+    the datachecks if the source has changed, and `recheck` repeats them in any case. Jobs in Ensembl's services are
+    submitted again. `prefixes` are those of the caller who retries.
+
+    Raises WrongState if `recheck` comes too late.
+    """
+    memory = {**job.memory, RETRY_PREFIXES: list(prefixes)}
+    if memory.get(metadata.LOADED):
+        if recheck:
+            raise WrongState(
+                f"the target of handover {job.id} already has the new content, so its datachecks cannot be repeated. "
+                "Retry it without a recheck, or submit the database again"
+            )
+        return replace(job, memory=memory | forgotten(copy.DISPATCH))
+    memory |= forgotten(datachecks.KEY, copy.COPY, metadata.KEY)
+    done = () if recheck or not memory.get(datachecks.CHECKED) else job.done[:1]
+    return replace(job, memory=memory, done=done, progress_complete=len(done))

@@ -1,0 +1,55 @@
+"""The last step: the event service is told what has changed, and with that the handover is done."""
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from lockd.workflows.handover.ensembl_services import Service, ask
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.steps import Failed, Run
+
+
+def send_events(settings: Settings, run: Run) -> None:
+    plan = Plan.of(settings, run.spec)
+    events: list[Mapping[str, Any]] = run.recall("events", [])
+    if not settings.events:
+        said = "no events were sent, since event_uri is not set"
+    elif not events:
+        said = "there were no events to send"
+    else:
+        said = _send(settings, run, plan, events)
+    run.report(f"Handover successful: {plan.target} has the new content; {said}")
+
+
+def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[str, Any]]) -> str:
+    """Each event once: those that were sent are remembered, and the event service knows an event by its event_id."""
+    service = Service("the event service", f"{settings.events}/jobs", settings.credentials, takes_token=True)
+    known = _known_types(settings, service)
+    sent: list[str] = run.recall("sent", [])
+    for place, event in enumerate(events):
+        id = f"{run.job_id}-{place}"
+        if id in sent or (known is not None and event["type"] not in known):
+            continue
+        run.check()
+        about = {"type": event["type"], "genome": event["genome"], "event_id": id, "database_uri": plan.target.shown}
+        try:
+            ask(service, "POST", service.jobs, about)
+        except Failed as error:
+            # Another handover would not find anything new in the same content.
+            name = f"{event['type']} of {event['genome']}"
+            raise Failed(f"{plan.target} has the new content, but its event {name} was not sent: {error}") from None
+        sent = [*sent, id]
+        run.remember(sent=sent)
+    left = sorted({event["type"] for event in events if known is not None and event["type"] not in known})
+    if not sent:
+        return f"nothing follows its events ({', '.join(left)})"
+    return f"{len(sent)} event{'s' * (len(sent) > 1)} sent" + (f"; nothing follows {', '.join(left)}" if left else "")
+
+
+def _known_types(settings: Settings, service: Service) -> Collection[str] | None:
+    """The types of events that something follows. None: the service does not tell."""
+    try:
+        answer = ask(service, "GET", f"{settings.events}/events")
+    except Failed:
+        return None
+    return answer if isinstance(answer, list | dict) else None

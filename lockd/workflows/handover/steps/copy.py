@@ -1,0 +1,210 @@
+"""The copy and dispatch steps, which bring the source to its target and to a further place if the site has one.
+
+A copy is made and verified beside the target first. The target's former content is kept until the metadata are loaded.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from lockd.workflows import databases
+from lockd.workflows.databases import Address
+from lockd.workflows.databases.fingerprint import SourceChanged, digest
+from lockd.workflows.databases.preflight import check_copy
+from lockd.workflows.handover.copy_progress import CopyProgress
+from lockd.workflows.handover.ensembl_services import Bounds, Service, finished, forgotten, words
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.steps.datachecks import CHECKED, check_data, is_as_checked
+from lockd.workflows.passwords import hidden
+from lockd.workflows.steps import Failed, Run, TryAgain
+
+COPY = "copy"
+DISPATCH = "dispatch"
+
+TRIES = 3
+"""How often a copy is made if the source keeps changing, or if the copy service keeps leaving tables out."""
+
+
+def copy_to_target(settings: Settings, run: Run) -> None:
+    """Copies the content that passed the datachecks. If the source has changed since, they are run again first."""
+    plan = Plan.of(settings, run.spec)
+    run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource])
+    is_checked = is_as_checked(run, plan)
+    for attempt in range(1, TRIES + 1):
+        if not is_checked:
+            is_old = is_from_earlier_version(run.recall(CHECKED))
+            reason = "was checked by an earlier version of lockd" if is_old else "has changed meanwhile"
+            run.report(f"{plan.source} {reason}: datachecks are done again", "WARN")
+            check_data(settings, run)
+        try:
+            _place(settings, run, COPY, plan.source, plan.target)
+            break
+        except SourceChanged as error:
+            if attempt == TRIES:
+                raise Failed(f"{error}, during each of {TRIES} copies: stop the program that writes to it") from None
+            is_checked = False
+    if not plan.dispatch:
+        run.unlock(plan.source.resource)
+    run.progress(2, plan.total)
+    run.report(f"Copying complete: {plan.target}")
+
+
+def dispatch(settings: Settings, run: Run) -> None:
+    """Copies the source once more, where the site wants databases of its type and species elsewhere too."""
+    plan = Plan.of(settings, run.spec)
+    if not plan.dispatch:
+        return
+    run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
+    if not is_as_checked(run, plan):
+        raise _changed_before_dispatch(plan)
+    try:
+        _place(settings, run, DISPATCH, plan.source, plan.dispatch)
+    except SourceChanged:
+        raise _changed_before_dispatch(plan) from None
+    keep(run, DISPATCH, plan.dispatch)
+    run.unlock(plan.dispatch.resource, plan.source.resource)
+    run.progress(4, plan.total)
+    run.report(f"Database dispatch complete: {plan.dispatch}")
+
+
+def _changed_before_dispatch(plan: Plan) -> Failed:
+    return Failed(
+        f"{plan.target} has the new content, but {plan.source} has changed before its copy to {plan.dispatch}"
+    )
+
+
+def _place(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+    """Replaces the target with a verified copy of the checked content, unless an earlier attempt has made that copy."""
+    token, state = run.job_id, run.recall(CHECKED)
+    if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
+        _discard(settings, run, key, source, target)
+    if not databases.is_placed(target, token):
+        found = check_copy(source, target, settings.copy_options)
+        found.raise_for_problems(source, target)
+        for warning in found.warnings:
+            run.report(warning, "WARN")
+        run.remember(**{_begun(key): True, _content(key): digest(state)})
+        expected, options = fingerprint_in(state), settings.copy_options
+        if settings.copies:
+            _ask_service(settings, run, key, source, target)
+            databases.verify_external(source, target, token, expected, options, run.check)
+        else:
+            progress = CopyProgress(run, target, found.size)
+            databases.copy(
+                source, target, token, expected=expected, options=options, check=run.check, progress=progress
+            )
+    databases.replace(target, token, run.check)
+
+
+def _discard(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+    """Undoes an earlier attempt, which copied content that the source no longer has."""
+    give_back(settings, run, key, source, target)
+    run.remember(**forgotten(key))
+
+
+def give_back(
+    settings: Settings,
+    run: Run,
+    key: str,
+    source: Address,
+    target: Address,
+    withdraw: Callable[[], None] = lambda: None,
+) -> None:
+    """Restores a target to its state before this handover, unless keep() has made the new content final.
+
+    `withdraw` is called before a target that was already replaced gets its former content back.
+    """
+    if not run.recall(_begun(key), False):
+        return
+    run.lock(exclusive=[target.resource])
+    if settings.copies and run.recall(key):
+        with suppress(Failed):  # The copy service's job cannot be stopped, so wait until it no longer writes.
+            _finished(settings, run, key, source, target)
+    was_placed = databases.is_placed(target, run.job_id)
+    if was_placed:
+        withdraw()
+    databases.restore(target, run.job_id, run.check)
+    if was_placed:
+        run.report(f"{target} has its former content again", "WARN")
+
+
+def keep(run: Run, key: str, target: Address) -> None:
+    """Drops the target's former content, which makes the new content final."""
+    databases.settle(target, run.job_id, run.check)
+    run.remember(**{_begun(key): False})
+
+
+def was_attempted(run: Run, key: str) -> bool:
+    """Returns whether this handover has ever started the copy with this key."""
+    return run.recall(_begun(key)) is not None
+
+
+def is_verified(run: Run, key: str) -> bool:
+    """Returns whether a finished copy was verified. Only lockd 0.4 and earlier placed copies that were not."""
+    return run.recall(_content(key)) is not None
+
+
+def mark_verified(run: Run, key: str) -> None:
+    """Records that a copy which is already in place has the content that passed the datachecks."""
+    run.remember(**{_content(key): digest(run.recall(CHECKED))})
+
+
+def _begun(key: str) -> str:
+    return f"{key}_begun"
+
+
+def _content(key: str) -> str:
+    """Returns the key under which a job remembers which state of the source it is copying."""
+    return f"{key}_content"
+
+
+def _ask_service(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+    side = databases.side(target, run.job_id)
+    if not run.recall(f"{key}_asked", False):
+        databases.restore_all(target, run.check)
+    job = _finished(settings, run, key, source, target)
+    id = run.recall(key)["id"]
+    if job["overall_status"] == "Failed":
+        said = words(str((job.get("detailed_status") or {}).get("status") or "it does not say why"))
+        raise Failed(f"the copy service could not copy {source}: {said}; see {hidden(settings.copies)}/{id}")
+    missing = set(databases.tables(source)) - set(databases.tables(side) if databases.exists(side) else ())
+    if missing:
+        # While this handover was held up, another one may have had the target, and cleared away what lay beside it.
+        what = f"the copy that the copy service made of {source} lacks {len(missing)} tables, such as {min(missing)}"
+        tries = run.recall(f"{key}_tries", 0) + 1
+        if tries == TRIES:
+            raise Failed(what)
+        run.remember(**forgotten(key), **{f"{key}_tries": tries})
+        raise TryAgain(f"{what}; it is made again")
+
+
+def _finished(settings: Settings, run: Run, key: str, source: Address, target: Address) -> Mapping[str, Any]:
+    """Submits the job to the copy service if necessary, and returns it once it has ended."""
+    request = {
+        "src_host": f"{source.host}:{source.port}",
+        "src_incl_db": source.name,
+        "src_skip_db": None,
+        "src_incl_tables": None,
+        "src_skip_tables": None,
+        "tgt_host": f"{target.host}:{target.port}",
+        "tgt_db_name": databases.side(target, run.job_id).name,
+        "skip_optimize": False,
+        "wipe_target": True,
+        "convert_innodb": False,
+        "email_list": settings.copy_email,
+        "user": settings.copy_user,
+    }
+
+    def is_it(job: Mapping[str, Any]) -> bool:
+        return all(job.get(name) == request[name] for name in ("src_host", "src_incl_db", "tgt_host", "tgt_db_name"))
+
+    service = Service("the copy service", settings.copies)
+    return finished(
+        run, key, service, request, is_it, _has_ended, Bounds(settings.retry_wait_s, settings.service_max_s)
+    )
+
+
+def _has_ended(job: Mapping[str, Any]) -> bool:
+    return job.get("overall_status") in ("Complete", "Failed")

@@ -1,0 +1,149 @@
+"""The first step: is the database fit to be handed over?"""
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+from urllib.parse import urlencode
+
+from lockd.workflows.databases import datachecks
+from lockd.workflows.handover.checks import check_access, check_source
+from lockd.workflows.handover.ensembl_services import (
+    Bounds,
+    Service,
+    ask,
+    finished,
+    forgotten,
+    part_of,
+    shared_uri,
+    words,
+)
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.source_state import has_changed, state_of
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.passwords import hidden
+from lockd.workflows.steps import Failed, Run
+
+KEY = "datachecks"
+CHECKED = "checked"  # the state of the source that passed the datachecks
+CHECKING = "checking"  # the state of the source that is being checked
+UNDER_WAY = ("incomplete", "running", "submitted")
+
+
+def check_data(settings: Settings, run: Run) -> None:
+    """Runs the datachecks before a copy, and reports their outcome."""
+    plan = Plan.of(settings, run.spec)
+    outcome = check_content(settings, run, plan)
+    run.progress(1, plan.total)
+    run.report(f"{outcome}, starting copy")
+
+
+def check_content(settings: Settings, run: Run, plan: Plan) -> str:
+    """Locks the source against writers, runs the datachecks, and describes the outcome.
+
+    CHECKED is cleared first and set last. However this is interrupted, the source does not count as checked until the
+    checks have passed on its present content.
+    """
+    run.lock(shared=[plan.source.resource])
+    check_access(settings, plan)
+    state = state_of(plan.source, run.check, settings.copy_options.threads)
+    before = run.recall(CHECKING) or run.recall(CHECKED)
+    outdated = forgotten(KEY) if before and has_changed(before, state) else {}  # that job saw other content
+    run.remember(**outdated, **{CHECKING: state, CHECKED: None})
+    check_source(settings, plan.source, plan.name)  # it may have changed since it was submitted
+    outcome = run_checks(settings, run, plan)
+    run.remember(**{CHECKING: None, CHECKED: state})
+    return outcome
+
+
+def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
+    """Runs the configured datachecks and describes the outcome. Raises Failed if they find a problem."""
+    if settings.datachecks:
+        _ask_service(settings, run, plan)
+    elif settings.datachecks_file:
+        groups = [plan.name.type, groups_of(plan.name.type)]
+        checks = [check for check in datachecks.read(settings.datachecks_file) if check.applies_to(groups)]
+        if not checks:
+            return f"No datacheck applies to databases of type {plan.name.type}"
+        if found := datachecks.problems(plan.source, checks, groups, run.check):
+            raise Failed(f"datachecks found problems in {plan.source}: {'; '.join(found)}")
+    else:
+        return "No datachecks are set up (dc_uri)"
+    return "Datachecks passed"
+
+
+def is_as_checked(run: Run, plan: Plan) -> bool:
+    """To be asked under the lock of the source."""
+    checked = run.recall(CHECKED)
+    return checked is not None and not has_changed(checked, state_of(plan.source, run.check))
+
+
+def groups_of(database_type: str) -> str:
+    """The group of datachecks for a type of database."""
+    return "corelike" if database_type in ("rnaseq", "cdna", "otherfeatures") else database_type
+
+
+def _ask_service(settings: Settings, run: Run, plan: Plan) -> None:
+    server_url = shared_uri(plan.source.place, settings.read_only_user)
+    hint = f"It answers like this if its list of servers lacks the exact text {server_url} (see read_only_user)"
+    service = Service("the datacheck service", f"{settings.datachecks}/jobs", settings.credentials, hint=hint)
+    request = {
+        "server_url": server_url,  # the service knows the passwords of its servers
+        "dbname": plan.source.name,
+        "species": None,
+        "division": None,
+        "db_type": "core" if plan.name.type == "ancestral" else plan.name.type,
+        "datacheck_names": [],
+        "datacheck_groups": [groups_of(plan.name.type)],
+        "datacheck_types": ["critical"],
+        "email": None,
+        "tag": run.job_id,
+        "target_url": shared_uri(plan.target.place, settings.read_only_user),
+    }
+    bounds = Bounds(settings.retry_wait_s, settings.service_max_s)
+    job = finished(
+        run, KEY, service, request, lambda job: _tag(job) == run.job_id, partial(_has_ended, service), bounds
+    )
+    output = part_of(job, "output")
+    id = run.recall(KEY)["id"]
+    if _count(output, "failed_total"):
+        results = f"{hidden(settings.datachecks)}/download_datacheck_outputs/{id}"
+        raise Failed(f"datachecks found problems in {plan.source}; the results are at {results}")
+    if _count(output, "passed_total") == 0:
+        raise Failed(f"the datacheck service ran no datachecks on {plan.source}: {hidden(service.jobs)}/{id}")
+    if job["status"] != "complete":
+        status = "their pipeline has failed" if job["status"] in UNDER_WAY else job["status"]
+        raise Failed(f"datachecks did not run to their end ({status}): {hidden(service.jobs)}/{id}")
+
+
+def _tag(job: Mapping[str, Any]) -> Any:
+    return part_of(job, "input").get("tag")
+
+
+def _count(values: Mapping[str, Any], name: str) -> int | None:
+    """Returns a counter of the service, which Perl may have written as a string."""
+    value = values.get(name)
+    try:
+        return None if value is None else int(value)
+    except (TypeError, ValueError):
+        raise Failed(f"the datacheck service gave {words(repr(value))} as {name}, which is not a number") from None
+
+
+def _has_ended(service: Service, job: Mapping[str, Any]) -> bool:
+    """Returns True if the job has a result, or if its pipeline has died and will never produce one.
+
+    A job without output is reported as incomplete forever. Only the service's list shows its true status.
+    """
+    if job.get("status") not in UNDER_WAY:
+        return True
+    progress = part_of(job, "progress")
+    failed, running = _count(progress, "failed"), _count(progress, "inprogress")
+    if failed and running == 0:
+        return True
+    if not failed and running != 0:
+        return False
+    try:
+        listed = ask(service, "GET", f"{service.jobs}?{urlencode({'job_id': job.get('id')})}")
+    except Failed:
+        return False
+    entries = [each for each in listed if isinstance(each, dict)] if isinstance(listed, list) else []
+    return any(each.get("id") == job.get("id") and each.get("status") == "failed" for each in entries)

@@ -1,0 +1,63 @@
+"""The step that drops the databases which a new one supersedes, such as that of a former assembly.
+
+databases.metadata defines what counts as superseded. This step adds the caller's prefixes, and checks everything again
+once it holds the lock.
+"""
+
+from collections.abc import Sequence
+
+from lockd.workflows import databases
+from lockd.workflows.databases import Address, metadata
+from lockd.workflows.handover.access import check_not_own, is_covered
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.steps import Failed, Run
+
+RETRY_PREFIXES = "retry_prefixes"  # the key in a job's memory for the prefixes of the caller who retried it
+
+
+def drop_superseded(settings: Settings, run: Run) -> None:
+    """Drops each database that the metadata step found, if it is still provably superseded."""
+    plan = Plan.of(settings, run.spec)
+    for name in run.recall("superseded", []):
+        old = plan.target.with_name(name)
+        if not (is_covered(plan.prefixes, old) and is_covered(run.recall(RETRY_PREFIXES, ()), old)):
+            run.report("A superseded database was kept, because it is outside of the caller's prefixes", "WARN")
+            continue
+        run.lock(exclusive=[old.resource])
+        if not databases.exists(old):
+            metadata.forget(settings.metadata_store, old)
+        elif reason := _reason_to_keep(settings, run, plan, old):
+            run.report(f"Kept {old}: {reason}", "WARN")
+        else:
+            if databases.drop(old, run.check):
+                run.report(f"Dropped {old}, which {plan.target.name} supersedes")
+            metadata.forget(settings.metadata_store, old)
+        run.unlock(old.resource)
+
+
+def would_drop(settings: Settings, plan: Plan) -> Sequence[Address]:
+    """Returns the databases that a handover would drop if it ran now. Raises Failed, TryAgain."""
+    if not plan.has_metadata:
+        return []
+    names = metadata.would_supersede(settings.metadata_store, plan.target, plan.source, plan.name.release)
+    found = [old for old in map(plan.target.with_name, names) if is_covered(plan.prefixes, old)]
+    return [old for old in found if databases.exists(old) and not _doubt_about_content(settings, old)]
+
+
+def _reason_to_keep(settings: Settings, run: Run, plan: Plan, old: Address) -> str:
+    if old.name not in metadata.superseded(settings.metadata_store, plan.target, token=run.job_id):
+        return f"this service's records do not show that {plan.target.name} supersedes it"
+    if not databases.exists(plan.target):
+        return f"{plan.target.name}, which supersedes it, no longer exists"
+    return _doubt_about_content(settings, old)
+
+
+def _doubt_about_content(settings: Settings, old: Address) -> str:
+    try:
+        check_not_own(settings, old)
+        if not metadata.is_as_recorded(settings.metadata_store, old):
+            return "its species, assembly or genebuild has changed since it was handed over"
+    except Failed as error:
+        return str(error)
+    return ""

@@ -1,0 +1,183 @@
+"""The third step: the metadata of what was copied. With them the target's new content stays, and without them the
+former one comes back.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from lockd.workflows import databases
+from lockd.workflows.databases import metadata
+from lockd.workflows.handover.ensembl_services import (
+    Bounds,
+    Service,
+    ask,
+    finished,
+    forgotten,
+    part_of,
+    shared_uri,
+    words,
+)
+from lockd.workflows.handover.names import BadName, DatabaseName
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.steps import copy, datachecks
+from lockd.workflows.passwords import hidden
+from lockd.workflows.steps import Failed, Run
+
+KEY = "metadata"
+LOADED = "loaded"  # set once the target keeps its new content, whatever happens next
+UNDER_WAY = ("incomplete", "running", "submitted")
+
+
+def load_metadata(settings: Settings, run: Run) -> None:
+    """It has an end once the former content is dropped: what happens before that is done again after a crash."""
+    plan = Plan.of(settings, run.spec)
+    if not run.recall(LOADED, False):
+        run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
+        if not databases.is_placed(plan.target, run.job_id):
+            _begin_again(settings, run, plan, f"{plan.target} was free for others meanwhile")
+        elif not copy.is_verified(run, copy.COPY) and not run.recall(f"{KEY}_asked"):
+            # A job in the metadata service cannot be stopped. If there is one, `upgrading` verifies the copy later.
+            roll_back_target(settings, run, plan)
+            _begin_again(settings, run, plan, f"An earlier version of lockd did not verify its copy to {plan.target}")
+        _load_and_keep(settings, run, plan)
+    run.unlock(plan.target.resource)
+    if plan.has_metadata:
+        run.progress(3, plan.total)
+        run.report("Metadata load complete")
+
+
+def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
+    """Gives the target its former content back, and withdraws the record of the content that is gone."""
+    withdraw = partial(metadata.withdraw, settings.metadata_store, run.job_id)
+    copy.give_back(settings, run, copy.COPY, plan.source, plan.target, withdraw)
+
+
+def _begin_again(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
+    """Repeats the datachecks and the copy. While this handover was held up, the source was free to change."""
+    run.report(f"{reason}: datachecks and copy are done again", "WARN")
+    run.unlock(plan.target.resource)
+    run.remember(**forgotten(datachecks.KEY, copy.COPY, KEY))
+    datachecks.check_data(settings, run)
+    copy.copy_to_target(settings, run)
+
+
+def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
+    """Before a rollback, waits for a job in the metadata service, and keeps the target if that job has loaded it.
+
+    The service cannot be stopped, and its metadata would otherwise describe content that is gone.
+    """
+    if not settings.metadata or not run.recall(KEY) or run.recall(LOADED, False):
+        return
+    run.lock(exclusive=[plan.target.resource])
+    if not databases.is_placed(plan.target, run.job_id):
+        return
+    with suppress(Failed):  # then the target is rolled back
+        _load_and_keep(settings, run, plan)
+
+
+def _load_and_keep(settings: Settings, run: Run, plan: Plan) -> None:
+    run.remember(**_load(settings, run, plan))
+    copy.keep(run, copy.COPY, plan.target)
+    run.remember(**{LOADED: True})
+
+
+def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
+    """Loads the metadata, and returns the events to send and the names of the databases to drop.
+
+    The handover is recorded here even if Ensembl's service keeps the metadata, since only recorded databases are ever
+    dropped.
+    """
+    if not plan.has_metadata:
+        metadata.forget(settings.metadata_store, plan.target)  # what was recorded under this name has been replaced
+        return {"events": [], "superseded": []}
+    loaded = metadata.load(
+        settings.metadata_store,
+        plan.target,
+        token=run.job_id,
+        release=plan.name.release,
+        contact=run.spec["contact"],
+        comment=hidden(run.spec["comment"]),
+        source=plan.source,
+    )
+    if settings.metadata:
+        return _ask_service(settings, run, plan)
+    return {"events": list(loaded.events), "superseded": list(loaded.supersedes)}
+
+
+def _ask_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
+    service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
+    comment = f"{hidden(run.spec['comment'])} (handover {run.job_id})"  # by which the job is found again
+    request = {
+        "database_uri": shared_uri(plan.target, settings.read_only_user),
+        "e_release": None,
+        "eg_release": None,
+        "release_date": None,
+        "current_release": None,
+        "email": run.spec["contact"],
+        "comment": comment,
+        "source": "Handover",
+    }
+
+    def is_it(job: Mapping[str, Any]) -> bool:
+        return bool(part_of(job, "input").get("comment") == comment)
+
+    job = finished(run, KEY, service, request, is_it, _has_ended, Bounds(settings.retry_wait_s, settings.service_max_s))
+    if job.get("status") != "complete":
+        url = f"{service.jobs}/{run.recall(KEY)['id']}?format=failures"
+        raise Failed(f"metadata of {plan.target} could not be loaded: {_why(service, url)}; see {hidden(url)}")
+    # The metadata are loaded now, so a malformed event must not fail the step and roll the target back.
+    listed = part_of(job, "output").get("events") or []
+    events = [each for each in (listed if isinstance(listed, list) else ()) if _is_event(each)]
+    if events != listed:
+        run.report(f"The metadata service listed events without a type or genome: {words(json.dumps(listed))}", "WARN")
+    return {"events": events, "superseded": _superseded(events, plan)}
+
+
+def _is_event(value: Any) -> bool:
+    return isinstance(value, dict) and all(isinstance(value.get(name), str) for name in ("type", "genome"))
+
+
+def _has_ended(job: Mapping[str, Any]) -> bool:
+    return job.get("status") not in UNDER_WAY
+
+
+def _why(service: Service, url: str) -> str:
+    try:
+        answer = ask(service, "GET", url)
+    except Failed:
+        answer = None
+    return words(str(answer.get("msg"))) if isinstance(answer, dict) else "the service does not say why"
+
+
+def _superseded(events: Sequence[Mapping[str, Any]], plan: Plan) -> list[str]:
+    """The former databases that events name in their details. If the new one is among them they stay, since nothing but
+    the content has changed.
+    """
+    found: dict[str, None] = {}
+    for event in events:
+        listed = _details(event).get("current_database_list")
+        names = [name for name in listed if isinstance(name, str)] if isinstance(listed, list) else []
+        found |= dict.fromkeys(names if plan.target.name not in names else ())
+    return [name for name in found if _is_of(plan.name.species, name)]
+
+
+def _details(event: Mapping[str, Any]) -> Mapping[str, Any]:
+    """They are JSON in a text."""
+    details = event.get("details") or {}
+    try:
+        details = json.loads(details) if isinstance(details, str) else details
+    except ValueError:
+        return {}
+    return details if isinstance(details, dict) else {}
+
+
+def _is_of(species: str, name: str) -> bool:
+    """Databases of other species are never dropped, whatever the service says."""
+    try:
+        return species != "" and DatabaseName.parse(name).species == species
+    except BadName:
+        return False

@@ -1,0 +1,54 @@
+"""Verifies the copies of a handover that lockd 0.4 or earlier left unfinished after loading its metadata.
+
+Those versions did not verify a copy. The target's former content is gone by then, and another handover may have used
+the target since, so the copy is compared with the source where it is instead of being made again.
+"""
+
+from lockd.workflows import databases
+from lockd.workflows.databases import Address
+from lockd.workflows.databases.fingerprint import listed
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.source_state import fingerprint_in
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.steps import copy
+from lockd.workflows.handover.steps.datachecks import CHECKED, check_content
+from lockd.workflows.steps import Failed, Run
+
+
+def verify_earlier_copies(settings: Settings, run: Run, *, has_dispatched: bool) -> None:
+    """Repeats the datachecks and compares the rows of each unverified copy with the source. Raises Failed, TryAgain.
+
+    This does nothing for a handover whose copies were verified when they were made.
+    """
+    plan = Plan.of(settings, run.spec)
+    copies = {copy.COPY: plan.target}
+    # Without the record of a dispatch, dispatch_targets was set only after that step.
+    if has_dispatched and plan.dispatch and copy.was_attempted(run, copy.DISPATCH):
+        copies[copy.DISPATCH] = plan.dispatch
+    for key, target in copies.items():
+        if copy.is_verified(run, key):
+            continue
+        try:
+            check_content(settings, run, plan)
+            run.lock(shared=[target.resource])
+            _compare_rows(settings, run, target)
+        except Failed as error:
+            raise Failed(
+                f"an earlier version of lockd copied {plan.source} to {target} without verifying the copy, and it "
+                f"cannot be verified now: {error}. Submit the database again. Then retry this handover, which sends "
+                "its remaining events"
+            ) from None
+        run.report(
+            f"An earlier version of lockd made the copy in {target}. Its rows match the source, but its definitions, "
+            "views, routines, triggers and events were not compared. Submit the database again to verify those too",
+            "WARN",
+        )
+        copy.mark_verified(run, key)
+        run.unlock(target.resource, plan.source.resource)
+
+
+def _compare_rows(settings: Settings, run: Run, target: Address) -> None:
+    expected = fingerprint_in(run.recall(CHECKED)).tables
+    found = databases.fingerprint_of(target, run.check, settings.copy_options.threads).tables
+    if different := [name for name in sorted({*expected, *found}) if expected.get(name) != found.get(name)]:
+        raise Failed(f"these tables differ from the source as it is now: {listed(different)}")

@@ -1,0 +1,82 @@
+"""A handover from its submission to its end."""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from lockd.workflows.databases.preflight import check_copy
+from lockd.workflows.handover.checks import check_access
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.spec import Plan
+from lockd.workflows.handover.steps.announce import send_events
+from lockd.workflows.handover.steps.copy import DISPATCH, copy_to_target, dispatch, give_back
+from lockd.workflows.handover.steps.datachecks import check_data
+from lockd.workflows.handover.steps.drop_superseded import drop_superseded
+from lockd.workflows.handover.steps.metadata import LOADED, keep_if_loaded, load_metadata, roll_back_target
+from lockd.workflows.handover.steps.verify_legacy import verify_earlier_copies
+from lockd.workflows.steps import Run, Step, TryAgain, Workflow
+
+KIND = "handover"
+
+
+def _check(settings: Settings, run: Run) -> None:
+    """Runs the datachecks, which may take hours, once the quick checks have shown that the copy can be made."""
+    plan = Plan.of(settings, run.spec)
+    run.lock(shared=[plan.source.resource])
+    check_access(settings, plan)
+    for target in plan.targets:
+        with suppress(TryAgain):  # a target that is down now is checked again before its copy
+            check_copy(plan.source, target, settings.copy_options).raise_for_problems(plan.source, target)
+    check_data(settings, run)
+
+
+def _copy(settings: Settings, run: Run) -> None:
+    plan = Plan.of(settings, run.spec)
+    run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource])
+    check_access(settings, plan, plan.target)
+    copy_to_target(settings, run)
+
+
+def _dispatch(settings: Settings, run: Run) -> None:
+    plan = Plan.of(settings, run.spec)
+    if plan.dispatch:
+        verify_earlier_copies(settings, run, has_dispatched=False)
+        run.lock(exclusive=[plan.dispatch.resource], shared=[plan.source.resource])
+        check_access(settings, plan, plan.dispatch)
+        dispatch(settings, run)
+
+
+def _drop_superseded(settings: Settings, run: Run) -> None:
+    verify_earlier_copies(settings, run, has_dispatched=True)
+    drop_superseded(settings, run)
+
+
+def _send_events(settings: Settings, run: Run) -> None:
+    verify_earlier_copies(settings, run, has_dispatched=True)
+    send_events(settings, run)
+
+
+_STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
+    "datachecks": _check,
+    "copy": _copy,
+    "metadata": load_metadata,
+    "dispatch": _dispatch,
+    "superseded": _drop_superseded,
+    "events": _send_events,
+}
+
+
+def workflow(settings: Settings) -> Workflow:
+    steps = tuple(Step(name, partial(act, settings)) for name, act in _STEPS.items())
+    return Workflow(KIND, steps, failed=partial(_give_back, settings))
+
+
+def _give_back(settings: Settings, run: Run, _reason: str) -> None:
+    """A handover that has ended before its metadata were loaded leaves its target as it was."""
+    plan = Plan.of(settings, run.spec)
+    keep_if_loaded(settings, run, plan)
+    roll_back_target(settings, run, plan)
+    if plan.dispatch:
+        give_back(settings, run, DISPATCH, plan.source, plan.dispatch)
+    if run.recall(LOADED, False):
+        run.report(f"{plan.target} keeps its new content, because its metadata are loaded", "WARN")

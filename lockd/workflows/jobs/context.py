@@ -1,0 +1,241 @@
+"""One job in the hands of one worker: what its steps are given (steps.Run)."""
+
+import json
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any
+
+from lockd.workflows.jobs.claims import Cancelled, Claim, Said, Taken
+from lockd.workflows.jobs.database import DatabaseDown
+from lockd.workflows.jobs.locks import Circle, Hand, Lost
+from lockd.workflows.jobs.retry import delay
+from lockd.workflows.jobs.values import Job, Level, State
+from lockd.workflows.passwords import hidden
+from lockd.workflows.steps import Failed, Stopped
+from lockd_client.errors import LockdError
+
+MESSAGE_MAX = 4000  # characters
+DATABASE_REST_MAX_S = 10.0  # between two tries to write
+SLOT_POLL_S = 0.2  # how often a job that is due for another attempt asks for a free slot
+CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
+STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
+
+
+class Halt(Enum):
+    """Why a worker may not go on. The value is what Stopped says."""
+
+    STOPS = "this worker stops"
+    DELETED = "the job was cancelled or deleted"
+    LOST = "the job is another worker's, or a lock was lost"
+
+
+class Phase(Enum):
+    """The phase of a job's cycle of attempts. Only ACTIVE jobs count towards the `at_once` limit."""
+
+    ACTIVE = auto()
+    BACKING_OFF = auto()
+    DUE = auto()  # the delay is over, and the job waits for a free slot
+
+
+def storable(message: str) -> str:
+    """Returns a message without passwords, of limited length, and with only characters that every database stores."""
+    text = str(hidden(message)).encode(errors="backslashreplace").decode().replace("\0", "\\x00")
+    return text if len(text) <= MESSAGE_MAX else f"{text[: MESSAGE_MAX - 2]} …"
+
+
+class JobRun:
+    """See steps.Run. halt(), show_waits() and is_waiting are for other threads, all else for the one that runs it."""
+
+    def __init__(
+        self, job: Job, claim: Claim, hand: Hand, tell: Callable[[Job, Said], Said], resume: Callable[["JobRun"], bool]
+    ) -> None:
+        """`tell` logs a report and returns it with its deliveries. `resume` makes the run ACTIVE if a slot is free."""
+        self._resume = resume
+        self.phase = Phase.ACTIVE
+        self._job, self._claim, self._hand, self._tell = job, claim, hand, tell
+        self._memory = dict(job.memory)
+        self._halts: set[Halt] = set()
+        self._ignores: set[Halt] = set()
+        self._halted = threading.Condition()
+        self._wants: dict[str, bool] = {}  # the locks that it waits for
+        self._owners: tuple[str, ...] = ()  # whom it waits for, as the job says
+        self._showing = threading.Lock()  # while it waits, another thread may write to the job
+        self._started = time.monotonic()
+        self.moved = time.monotonic()
+        """When a step got on last: limits of outages count from there."""
+
+    # ---- for steps
+
+    @property
+    def job_id(self) -> str:
+        return self._job.id
+
+    @property
+    def spec(self) -> Mapping[str, Any]:
+        return self._job.spec
+
+    def recall(self, key: str, default: Any = None) -> Any:
+        return self._memory.get(key, default)
+
+    def remember(self, **values: Any) -> None:
+        memory = self._memory | json.loads(json.dumps(values, allow_nan=False))
+        if memory != self._memory:
+            self.write({"memory": memory})
+            self._memory = memory
+            self.moved = time.monotonic()
+
+    def report(self, message: str, level: str = "INFO") -> None:
+        self.write({}, [self.said(message, Level(level))])
+
+    def status(self, message: str) -> None:
+        self.write({"message": hidden(message)[:MESSAGE_MAX]})
+
+    def progress(self, complete: int, total: int) -> None:
+        self.write({"progress_complete": complete, "progress_total": total})
+
+    def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None:
+        names = dict.fromkeys(shared, True) | dict.fromkeys(exclusive, False)
+        self.check()
+        try:
+            wanted = self._hand.keep(names)
+            if not wanted:
+                return
+            if not self._hand.take(wanted, blocking=False):
+                self._wait_for(wanted)
+        except Lost as error:
+            self.check()
+            raise Stopped(str(error)) from error
+        except Circle as error:
+            raise Failed(f"its locks would wait for each other for ever: {error}") from error
+        self.check()
+
+    def unlock(self, *names: str) -> None:
+        try:
+            self._hand.free(names)
+        except Lost as error:
+            raise Stopped(str(error)) from error
+
+    def check(self) -> None:
+        with self._halted:
+            halts = self._halts - self._ignores
+        if halts:
+            raise Stopped("; ".join(halt.value for halt in halts))
+        try:
+            self._hand.check()
+        except Lost as error:
+            raise Stopped(str(error)) from error
+
+    def pause(self, seconds: float) -> None:
+        self.wait(seconds)
+        self.moved = time.monotonic()
+        if self.recall(CRASHES) and self.moved - self._started >= STABLE_S:
+            self.remember(**{CRASHES: None})
+
+    # ---- for who runs it
+
+    def wait(self, seconds: float) -> None:
+        """As pause(), where nothing got on. Raises Stopped."""
+        with self._halted:
+            self._halted.wait_for(lambda: self._halts - self._ignores, seconds)
+        self.check()
+
+    def back_off(self, seconds: float) -> None:
+        """Gives the job's slot to another job for this long, then waits for a free slot. Raises Stopped."""
+        self.phase = Phase.BACKING_OFF
+        try:
+            self.wait(seconds)
+            self.phase = Phase.DUE
+            while not self._resume(self):
+                self.wait(SLOT_POLL_S)
+        finally:
+            self.phase = Phase.ACTIVE
+
+    def write(self, values: Mapping[str, Any], said: Sequence[Said] = ()) -> bool:
+        """Changes the job, and answers whether it was deleted meanwhile, once that does not matter any more (undoes).
+        Waits for as long as its database does not answer. Raises Stopped.
+        """
+        self.check()
+        tries = 0
+        while True:
+            try:
+                return self._claim.write(values, said, also_cancelled=Halt.DELETED in self._ignores)
+            except DatabaseDown:
+                tries += 1
+                self.wait(min(delay(tries), DATABASE_REST_MAX_S))
+            except Cancelled:
+                self.halt(Halt.DELETED)
+                self.check()
+            except Taken as error:
+                self.halt(Halt.LOST)
+                raise Stopped(Halt.LOST.value) from error
+
+    def said(self, message: str, level: Level) -> Said:
+        """A report, without passwords."""
+        return self._tell(self._job, Said(level, storable(message)))
+
+    def undoes(self) -> None:
+        """Starts the rollback, during which a cancellation or deletion no longer stops the run."""
+        self._ignores.add(Halt.DELETED)
+
+    @property
+    def was_cancelled(self) -> bool:
+        """True if the job was cancelled or deleted, and nothing else keeps this worker from rolling it back."""
+        return self._halts == {Halt.DELETED}
+
+    def free_all(self) -> None:
+        """The locks of its steps. Raises Stopped."""
+        with suppress(LockdError):  # its client goes on trying
+            self.unlock(*self._hand.held_by_steps)
+
+    # ---- for other threads
+
+    @property
+    def is_waiting(self) -> bool:
+        """True while the job needs no slot: it waits for locks, or for its next attempt."""
+        return bool(self._wants) or self.phase is Phase.BACKING_OFF
+
+    def halt(self, why: Halt) -> None:
+        """The job's thread stops at its next check()."""
+        with self._halted:
+            self._halts.add(why)
+            self._halted.notify_all()
+
+    def interrupt(self) -> None:
+        """Ends a wait for locks, after halt(). All that is held is freed."""
+        with self._halted:
+            is_in_vain = bool(self._wants) and bool(self._halts - self._ignores)
+        if is_in_vain:
+            self._hand.close()
+
+    def show_waits(self) -> None:
+        """Has the job say whom it waits for now. Raises DatabaseDown, and lockd_client's errors."""
+        with self._showing:
+            if not self._wants:
+                return
+            owners = self._hand.in_the_way(self._wants)
+            if owners and owners != self._owners:
+                with suppress(Taken, Cancelled):  # the worker's look at its jobs finds out
+                    self._claim.write({"waits_for": list(owners)}, [self._waits(self._wants, owners)])
+                self._owners = owners
+
+    def _wait_for(self, wanted: dict[str, bool]) -> None:
+        """Raises Lost, Circle, Stopped."""
+        self._owners = self._hand.in_the_way(wanted)
+        waits = {"state": State.WAITING, "waits_for": list(self._owners)}
+        self.write(waits, [self._waits(wanted, self._owners)])
+        with self._halted:
+            self._wants = wanted
+        try:
+            self.check()
+            self._hand.take(wanted, blocking=True)
+        finally:
+            with self._showing, self._halted:
+                self._wants = {}
+        self.write({"state": State.RUNNING, "waits_for": []})
+
+    def _waits(self, wanted: dict[str, bool], owners: Sequence[str]) -> Said:
+        held = f", held by {', '.join(owners)}" if owners else ""
+        return self.said(f"waits for {', '.join(sorted(wanted))}{held}", Level.INFO)

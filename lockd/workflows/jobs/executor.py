@@ -1,0 +1,139 @@
+"""The course of a job: its steps in their order, trouble that is waited out, and what is undone after a failure."""
+
+import time
+from collections.abc import Callable
+
+import structlog
+
+from lockd.workflows.jobs.claims import Said
+from lockd.workflows.jobs.context import JobRun, storable
+from lockd.workflows.jobs.crashes import check_crashes
+from lockd.workflows.jobs.retry import delay, is_permanent, may_pass, place, told
+from lockd.workflows.jobs.rows import CANCEL_REQUESTED
+from lockd.workflows.jobs.store import milliseconds
+from lockd.workflows.jobs.values import Job, Level, State
+from lockd.workflows.steps import Failed, Run, Stopped, Workflow
+
+log = structlog.get_logger("lockd.workflows")
+
+
+def finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outage_max: float) -> bool:
+    """Runs the remaining steps of a job, or rolls it back. Returns True if it was deleted and its row can be removed.
+
+    `failure` is the stored reason why the job cannot succeed, if any. Transient errors are retried for `outage_max`
+    seconds. A job that cannot be read or recorded is marked FAILED, so that no worker picks it up again.
+
+    Raises Stopped.
+    """
+    if job.damage:
+        return _set_aside(run, job, job.damage)
+    try:
+        return _finish(run, job, failure, workflow, outage_max)
+    except Stopped:
+        raise
+    except Exception as error:  # noqa: BLE001 - not from a step, but from recording its outcome
+        return _set_aside(run, job, f"its progress could not be recorded: {place(error)}")
+
+
+def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outage_max: float) -> bool:
+    if failure is None and job.state is not State.CANCELLED:
+        try:
+            failure = _attempt(run, job, workflow, outage_max)
+        except Stopped:
+            if not run.was_cancelled:
+                raise
+            failure = CANCEL_REQUESTED
+        if failure is None:
+            return False
+    else:
+        run.undoes()
+        try:
+            check_crashes(run, job, is_rollback=True)
+        except Failed as error:
+            return _set_aside(run, job, f"{failure or CANCEL_REQUESTED}. Then {error}", "its rollback is incomplete")
+    run.undoes()
+    failure = failure or CANCEL_REQUESTED
+    left = _undo(run, workflow, failure, outage_max)
+    run.free_all()
+    kind = workflow.kind.capitalize()
+    if failure == CANCEL_REQUESTED:
+        state, said = State.CANCELLED, run.said(f"{kind} cancelled.{left}", Level.ERROR if left else Level.WARN)
+    else:
+        state, said = State.FAILED, run.said(f"{kind} failed: {failure}{left}", Level.ERROR)
+    return run.write({"state": state, "waits_for": [], "ended_ms": milliseconds()}, [said])
+
+
+def _attempt(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> str | None:
+    """Runs the steps. Returns None if the job succeeded, or else the reason, which it has stored. Raises Stopped."""
+    try:
+        check_crashes(run, job, is_rollback=False)
+        _do_steps(run, job, workflow, outage_max)
+    except Failed as error:
+        failure = storable(str(error)) or "no reason was given"
+        run.write({"failure": failure, "state": State.RUNNING, "waits_for": []})
+        return failure
+    return None
+
+
+def _set_aside(run: JobRun, job: Job, reason: str, rollback: str = "nothing was rolled back") -> bool:
+    """Marks a job FAILED without calling its workflow or building deliveries, since both need a readable job."""
+    message = f"{job.kind.capitalize()} failed: {reason}. It was set aside, and {rollback}"
+    log.error(message, kind=job.kind, job=job.id)
+    run.undoes()
+    run.free_all()
+    values = {"state": State.FAILED, "failure": reason, "waits_for": [], "ended_ms": milliseconds()}
+    return run.write(values, [Said(Level.ERROR, message)])
+
+
+def _do_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> None:
+    """Raises Failed, Stopped."""
+    done = list(job.done)
+    for step in workflow.steps:
+        if step.name not in done:
+            run.write({"step": step.name, "state": State.RUNNING, "waits_for": []})
+            _insist(run, step.name, step.act, outage_max)
+            done = [*done, step.name]
+            run.write({"done": done})
+    run.free_all()
+    run.write({"state": State.SUCCEEDED, "waits_for": [], "ended_ms": milliseconds()})
+
+
+def _undo(run: JobRun, workflow: Workflow, reason: str, outage_max: float) -> str:
+    """What people have to know besides the reason. Raises Stopped."""
+    undo = workflow.failed
+    if undo is None:
+        return ""
+    try:
+        _insist(run, "undo", lambda run: undo(run, reason), outage_max)
+    except Failed as error:
+        return f" Besides, what it had begun could not be undone: {error}"
+    return ""
+
+
+def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: float) -> None:
+    """Until it is done. Raises Failed, Stopped."""
+    tries, since, last = 0, 0.0, ""
+    while True:
+        try:
+            act(run)
+            return
+        except (Failed, Stopped):
+            raise
+        except Exception as error:  # each ends the job with a reason, or is waited out
+            run.check()  # an error that comes from a lost lock, or from the stop, is none of the step
+            if is_permanent(error):
+                raise Failed(told(error)) from error
+            if not may_pass(error):
+                log.error("a step has a fault", step=name, job=run.job_id, error=place(error))
+                raise Failed(f"lockd has a fault in the step {name}: {place(error)}") from error
+            now, reason = time.monotonic(), told(error)
+        if not tries or run.moved > since:
+            tries, since = 0, now
+        if now - since >= outage_max:
+            raise Failed(f"{reason} (tried for {now - since:.0f} s)")
+        tries += 1
+        said = [run.said(f"{name} is tried again: {reason}", Level.WARN)] if reason != last else []
+        last = reason
+        run.write({"state": State.RETRYING, "waits_for": []}, said)
+        run.back_off(min(delay(tries), max(0.0, since + outage_max - now)))
+        run.write({"state": State.RUNNING})
