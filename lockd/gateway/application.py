@@ -2,11 +2,13 @@
 
 from collections.abc import Iterable
 
-from lockd.gateway import console, description, lockd_v1, monitoring, older
+from lockd.gateway import compat, console, monitoring
+from lockd.gateway.app_factory import calls, site
+from lockd.gateway.browser_guard import Guard
 from lockd.gateway.calls import Edge
-from lockd.gateway.guard import Guard
+from lockd.gateway.openapi import lockd_v1
+from lockd.gateway.openapi import routes as description
 from lockd.gateway.routes import ROUTES
-from lockd.gateway.site import calls, site
 
 
 def application(edge: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> Guard:
@@ -14,7 +16,7 @@ def application(edge: Edge, hosts: Iterable[str], origins: Iterable[str], *, ask
     routes = [
         *calls(ROUTES, edge),
         *console.routes(console.LOCKD),
-        *older.routes(edge),
+        *compat.routes(edge),
         *description.routes(lockd_v1.API),
         *monitoring.routes(edge),
     ]

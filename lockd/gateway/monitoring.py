@@ -9,8 +9,8 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope, Send
 
 from lockd.access.caller import Caller
+from lockd.gateway.browser_guard import PROBES
 from lockd.gateway.calls import Edge
-from lockd.gateway.guard import PROBES
 from lockd.metrics.health import Checks, all_hold
 
 Text = Callable[[str, str], tuple[bytes, str]]

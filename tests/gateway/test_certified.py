@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from lockd.gateway.door import Certificates
+from lockd.gateway.listener import Certificates
 from lockd.gateway.web_server import Listener
 from lockd.pki.files import read
 from tests.certificates import Authority

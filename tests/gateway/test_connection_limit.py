@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from lockd.gateway import web_server
-from lockd.gateway.door import Certificates
+from lockd.gateway.listener import Certificates
 from lockd.gateway.web_server import Listener
 from lockd.pki.files import read
 from tests.certificates import Authority

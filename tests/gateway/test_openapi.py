@@ -7,9 +7,9 @@ from typing import Any
 
 from starlette.routing import Route
 
-from lockd.gateway import older
-from lockd.gateway.lockd_v1 import API
-from lockd.gateway.openapi import document
+from lockd.gateway import compat
+from lockd.gateway.openapi.document import document
+from lockd.gateway.openapi.lockd_v1 import API
 from lockd.gateway.routes import ROUTES
 from tests.gateway.web import serving
 
@@ -20,7 +20,7 @@ UNNAMED = {"HEAD", "LOCK", "UNLOCK"}
 def test_every_path_is_described_with_its_methods() -> None:
     paths = document(API)["paths"]
     described = {(path, verb.upper()) for path, verbs in paths.items() for verb in verbs}
-    routes = [route for route in older.routes(None) if isinstance(route, Route)]  # type: ignore[arg-type]
+    routes = [route for route in compat.routes(None) if isinstance(route, Route)]  # type: ignore[arg-type]
     there = {
         (re.sub(r":\w+}", "}", route.path), verb) for route in routes for verb in (route.methods or set()) - UNNAMED
     }

@@ -24,7 +24,7 @@ PAGES: Mapping[str, FileDescriptor] = {
     "event-api.md": event_pb2.DESCRIPTOR,
 }
 MARK = "<!-- What follows is written by `python -m tests.server.reference`. -->\n"
-COMMENTS: Mapping[str, str] = json.loads((ROOT / "lockd" / "gateway" / "comments.json").read_text())
+COMMENTS: Mapping[str, str] = json.loads((ROOT / "lockd" / "gateway" / "openapi" / "comments.json").read_text())
 
 KINDS = {
     value: name.removeprefix("TYPE_").lower() for name, value in vars(FieldDescriptor).items() if name[:5] == "TYPE_"

@@ -13,10 +13,10 @@ from starlette.types import Receive, Scope, Send
 from lockd.access.caller import Caller
 from lockd.gateway import messages, requests
 from lockd.gateway.calls import Edge
-from lockd.gateway.describing import OLDER, Part, answer, errors, older_operation, parameter, schema
-from lockd.gateway.older import root
-from lockd.gateway.older.form import Asked, Form, invalid
-from lockd.gateway.openapi import Api, Older
+from lockd.gateway.compat import root
+from lockd.gateway.compat.base import Asked, Form, invalid
+from lockd.gateway.openapi.document import Api, Older
+from lockd.gateway.openapi.schemas import OLDER, Part, answer, errors, older_operation, parameter, schema
 from lockd.gateway.routes import Route as Offered
 from lockd.workflows.passwords import hidden
 from lockd.workflows.serving.event_messages import from_struct

@@ -20,10 +20,10 @@ from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
 from lockd.gateway import messages, requests
 from lockd.gateway.calls import Edge
-from lockd.gateway.describing import OLDER, Part, answer, errors, older_operation, parameter, schema
-from lockd.gateway.older import root
-from lockd.gateway.older.form import Asked, Form, checked, invalid
-from lockd.gateway.openapi import Api, Older
+from lockd.gateway.compat import root
+from lockd.gateway.compat.base import Asked, Form, checked, invalid
+from lockd.gateway.openapi.document import Api, Older
+from lockd.gateway.openapi.schemas import OLDER, Part, answer, errors, older_operation, parameter, schema
 from lockd.gateway.routes import Route as Offered
 from lockd.workflows.jobs.store import RETRY_REQUESTED
 from lockd.workflows.passwords import hidden

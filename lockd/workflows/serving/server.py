@@ -15,11 +15,12 @@ from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.config.values import address
 from lockd.descriptors import connection_limits
-from lockd.gateway import console, description, monitoring
+from lockd.gateway import console, monitoring
+from lockd.gateway.app_factory import calls, site
 from lockd.gateway.calls import Edge as HttpEdge
-from lockd.gateway.door import Door
-from lockd.gateway.openapi import Api
-from lockd.gateway.site import calls, site
+from lockd.gateway.listener import Door
+from lockd.gateway.openapi import routes as description
+from lockd.gateway.openapi.document import Api
 from lockd.pki.files import Watched
 from lockd.server.callers import Callers as GrpcCallers
 from lockd.server.guests import Standing

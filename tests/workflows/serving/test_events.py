@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.gateway.openapi import document
+from lockd.gateway.openapi.document import document
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import State
 from lockd.workflows.serving import offers

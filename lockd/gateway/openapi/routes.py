@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from lockd.gateway.openapi import Api, document
+from lockd.gateway.openapi.document import Api, document
 
 POLICY = "; ".join(
     (

@@ -8,7 +8,7 @@ from starlette.routing import BaseRoute, Route
 
 from lockd.gateway import console
 from lockd.gateway.calls import Edge
-from lockd.gateway.older import ensembl, go, terraform
+from lockd.gateway.compat import ensembl, go, terraform
 
 
 def routes(edge: Edge) -> list[BaseRoute]:

@@ -12,7 +12,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from lockd.gateway.calls import Edge
-from lockd.gateway.older.form import Asked, Form, invalid
+from lockd.gateway.compat.base import Asked, Form, invalid
 from lockd.gateway.requests import REST
 from lockd_client.proto.lockapi_pb2 import LockName
 from lockd_client.proto.lockd_pb2 import UnlockResponse

@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor, FileDescriptor, MethodDescriptor
 
 from lockd import __version__
-from lockd.gateway.describing import (
+from lockd.gateway.openapi.schemas import (
     ALWAYS,
     Part,
     answer,

@@ -1,6 +1,6 @@
 """The older forms in the API's description (OpenAPI)."""
 
-from lockd.gateway.describing import OLDER, Part, answer, content, errors, older_operation, parameter, schema
+from lockd.gateway.openapi.schemas import OLDER, Part, answer, content, errors, older_operation, parameter, schema
 
 GO, ENSEMBL, TERRAFORM = "The Go lockd", "Ensembl's resource locks", "Terraform and OpenTofu"
 

@@ -15,7 +15,7 @@ from starlette.types import Receive, Scope, Send
 
 from lockd.access.authentication import HEADER
 from lockd.gateway.calls import Edge
-from lockd.gateway.older.form import Asked, Form, checked, invalid
+from lockd.gateway.compat.base import Asked, Form, checked, invalid
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
 from lockd_client.proto import lockd_pb2 as pb

@@ -1,7 +1,7 @@
 """What HTTP says of lockd.v1."""
 
-from lockd.gateway.older import described
-from lockd.gateway.openapi import Api, Older
+from lockd.gateway.compat import openapi
+from lockd.gateway.openapi.document import Api, Older
 from lockd.gateway.routes import ROUTES
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -19,7 +19,7 @@ API = Api(
     introduction=_INTRODUCTION,
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
-    older=Older(tags=described.TAGS, paths=described.paths(), schemas=described.SCHEMAS),
+    older=Older(tags=openapi.TAGS, paths=openapi.paths(), schemas=openapi.SCHEMAS),
     also={
         "Lock": (409, 410),
         "Unlock": (409,),

@@ -12,7 +12,7 @@ from starlette.routing import BaseRoute, Route
 
 from lockd.access.refusal import Reason, Refused
 from lockd.gateway.calls import Edge
-from lockd.gateway.older.form import Asked, Form, checked
+from lockd.gateway.compat.base import Asked, Form, checked
 from lockd.gateway.problems import Problem
 from lockd_client import calls, resources
 from lockd_client.errors import InvalidArgument

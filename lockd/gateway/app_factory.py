@@ -9,12 +9,12 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Match, Route
 
 from lockd.gateway import problems
+from lockd.gateway.browser_guard import Guard
 from lockd.gateway.calls import Call, Edge
-from lockd.gateway.guard import Guard
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
 from lockd.gateway.routes import Route as Offered
-from lockd.gateway.watching import Watch
+from lockd.gateway.sse import Watch
 
 
 def site(

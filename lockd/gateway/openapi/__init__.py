@@ -1,0 +1,1 @@
+"""Builds and serves the OpenAPI description of the HTTP API."""
