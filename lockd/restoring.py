@@ -7,8 +7,8 @@ import tempfile
 from pathlib import Path
 
 from lockd.persistence.memory import MemoryStore
-from lockd.persistence.opening import open_store
-from lockd.persistence.shelf import sync_directory
+from lockd.persistence.open_store import open_store
+from lockd.persistence.snapshot_files import sync_directory
 from lockd.raft.backup import Backup
 from lockd.raft.restored import founding_records
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from lockd.pki.making import Pair, make_ca, make_client, make_node
+from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 
 
 def write(folder: Path, name: str, pair: Pair) -> tuple[Path, Path]:

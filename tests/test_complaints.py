@@ -3,7 +3,7 @@
 import structlog
 from structlog.testing import capture_logs
 
-from lockd.complaints import Complaints
+from lockd.rate_limited_log import Complaints
 
 
 def test_each_is_said_once_in_a_while_whatever_its_detail():

@@ -5,7 +5,7 @@ import resource
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.descriptors import RESERVE, connection_limits
+from lockd.fd_limit import RESERVE, connection_limits
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ from structlog.testing import capture_logs
 
 from lockd.config import Auth, Config, DeclaredToken, Flags, load
 from lockd.config.values import Tls
+from lockd.daemon.reload import Renewal, needs_restart
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
-from lockd.renewal import Renewal, needs_restart
 from tests.certificates import Authority
 
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from lockd.config import Flags, load
-from lockd.daemon import Node
+from lockd.daemon.node import Node
 from lockd.persistence.memory import MemoryShelf, MemoryStore
 from lockd.server.listener import KEEPALIVE
 from tests.eventually import async_eventually

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.supervision import Supervisor
+from lockd.daemon.systemd import Supervisor
 from tests.integration.cluster import free_port
 
 WITHIN_S = 60.0

@@ -8,11 +8,11 @@ import structlog
 
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
-from lockd.complaints import Complaints
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.tables import GONE
 from lockd.raft.errors import RaftError
+from lockd.rate_limited_log import Complaints
 
 log = structlog.get_logger("lockd.audit")
 

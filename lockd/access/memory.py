@@ -8,9 +8,9 @@ from time import monotonic
 import structlog
 
 from lockd.access.refusal import Reason, Refused
-from lockd.complaints import Complaints
 from lockd.machine import commands as c
 from lockd.machine.state import State
+from lockd.rate_limited_log import Complaints
 
 log = structlog.get_logger("lockd")
 

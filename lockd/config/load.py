@@ -6,8 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from lockd.config.cluster_file import DEFAULT_PORT, PORT_MAX, ClusterFile, is_ip, parse, read_cluster, split_address
+from lockd.config.host_memory import memory_bytes
 from lockd.config.hosts import HostLookups
-from lockd.config.memory import memory_bytes
 from lockd.config.secret import checked_secret, read_secret, users_secret
 from lockd.config.security import read_tokens
 from lockd.config.validate import exposed, is_loopback, validate

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from google.protobuf.descriptor import ServiceDescriptor
 
 from lockd.access.refusal import Reason, Refused
-from lockd.metrics.distribution import Distribution
+from lockd.metrics.histogram import Distribution
 from lockd.metrics.spans import Spans
 from lockd_client.proto import lockd_pb2 as pb
 

@@ -6,8 +6,8 @@ Every node counts what happens in the whole cluster. A node that was away and go
 from collections.abc import Sequence
 
 from lockd.machine.outcomes import GRANTED, Event, What
-from lockd.metrics.distribution import Distribution
-from lockd.metrics.names import Templates
+from lockd.metrics.histogram import Distribution
+from lockd.metrics.labels import Templates
 
 SECONDS = (0.001, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0, 36_000.0)
 

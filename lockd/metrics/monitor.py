@@ -4,7 +4,7 @@ from prometheus_client import GCCollector, ProcessCollector
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import CollectorRegistry
 
-from lockd.metrics.families import Families, Sources
+from lockd.metrics.prometheus import Families, Sources
 
 
 class Monitor:

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Iterable
 from statistics import median
 
-from lockd.metrics.distribution import Distribution
+from lockd.metrics.histogram import Distribution
 from lockd.raft.journal import LOG
 from lockd.raft.news import Write
 

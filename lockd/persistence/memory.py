@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 
 from lockd.persistence.errors import StoreClosed
-from lockd.persistence.shelf import append_checked, name_checked, no_such_file
+from lockd.persistence.snapshot_files import append_checked, name_checked, no_such_file
 from lockd.persistence.store import FIRST_KEY, Store, View, bad_key, checked_prefix
 
 

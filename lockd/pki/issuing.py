@@ -7,7 +7,7 @@ from pathlib import Path
 
 from cryptography import x509
 
-from lockd.pki.making import CannotIssue, Pair, make_ca, make_client, make_node
+from lockd.pki.x509 import CannotIssue, Pair, make_ca, make_client, make_node
 from lockd.private_files import NewFile, replace, write_new
 from lockd_client import saved
 

@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from lockd.testing.hand import Hand
-from lockd.testing.views import Doing, Reaches, doings, next_due, unblock, waits_in_queue
+from lockd.testing.client_state import Doing, Reaches, doings, next_due, unblock, waits_in_queue
+from lockd.testing.manual_clock import Hand
 from lockd_client import aio_transport, now, transport
 from lockd_client.aio_transport import AioTransport
 from lockd_client.engine import Engine

@@ -15,9 +15,9 @@ import structlog
 
 from lockd import logs
 from lockd.testing.clients import Clients, running_loop
-from lockd.testing.hand import Hand
+from lockd.testing.manual_clock import Hand
 from lockd.testing.node import NodeThread, Rest
-from lockd.testing.ways import Way
+from lockd.testing.proxy import Way
 from lockd_client import AsyncLockdClient, LockdClient, clock, now
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.errors import NotOwned

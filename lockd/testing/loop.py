@@ -9,7 +9,7 @@ from typing import TypeVarTuple, Unpack
 
 from lockd.raft.calls import Calls
 from lockd.raft.withdrawals import Withdrawals
-from lockd.testing.hand import Hand
+from lockd.testing.manual_clock import Hand
 
 _Args = TypeVarTuple("_Args")
 

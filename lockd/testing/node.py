@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
-from lockd.daemon import Node
+from lockd.daemon.node import Node
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.testing.hand import Hand
 from lockd.testing.loop import HandLoop
-from lockd.testing.ways import HOST, Way
+from lockd.testing.manual_clock import Hand
+from lockd.testing.proxy import HOST, Way
 
 T = TypeVar("T")
 

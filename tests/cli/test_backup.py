@@ -8,7 +8,7 @@ import pytest
 
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 from lockd.raft.backup import read
 from tests.cli.command import ROOT, Process, run
 from tests.client.fake_node import FakeNode

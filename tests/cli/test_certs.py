@@ -23,7 +23,7 @@ from lockd.config.validate import ID_MAX
 from lockd.pki.checks import subject_names
 from lockd.pki.files import read
 from lockd.pki.issuing import Place, make_authority
-from lockd.pki.making import CannotIssue
+from lockd.pki.x509 import CannotIssue
 from tests.cli.command import ROOT
 from tests.pki import forge
 

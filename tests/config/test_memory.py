@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.config.memory import memory_bytes
+from lockd.config.host_memory import memory_bytes
 
 MACHINE = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 MIB = 1024 * 1024

@@ -23,8 +23,8 @@ from lockd.machine.outcomes import Granted
 from lockd.persistence.errors import StoreError, StoreInUse
 from lockd.persistence.leveldb import MARK_NAME as MARK
 from lockd.persistence.leveldb import LevelStore, plyvel
-from lockd.persistence.opening import open_store
-from lockd.persistence.shelf import DirectoryShelf
+from lockd.persistence.open_store import open_store
+from lockd.persistence.snapshot_files import DirectoryShelf
 from lockd.raft.errors import Fatal
 from lockd.raft.replica import Replica, Settings
 from lockd_client.proto import lockd_pb2 as pb

@@ -10,7 +10,7 @@ import httpx
 from prometheus_client.parser import text_string_to_metric_families
 
 from lockd.config import Auth, Compaction, Config, Limits, NodeAddress, Timing
-from lockd.daemon import Node
+from lockd.daemon.node import Node
 from lockd.persistence.memory import MemoryShelf, MemoryStore
 from tests.eventually import async_eventually
 from tests.server.node import WITHIN_S

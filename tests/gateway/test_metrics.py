@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from lockd.daemon import Node
+from lockd.daemon.node import Node
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.monitored import metrics, until, whole

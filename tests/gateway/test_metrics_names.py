@@ -6,7 +6,7 @@ import hashlib
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from lockd.metrics.names import CHARACTERS_MAX, OTHER, Templates, head, template
+from lockd.metrics.labels import CHARACTERS_MAX, OTHER, Templates, head, template
 from tests.gateway.monitored import metrics, until, whole
 
 ADMIN, CI = "a" * 40, "b" * 40

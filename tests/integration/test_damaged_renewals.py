@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.pki.making import Pair, make_ca, make_node
+from lockd.pki.x509 import Pair, make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.integration.cluster import running

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.pki.making import make_client, make_node
+from lockd.pki.x509 import make_client, make_node
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.frames import HEADER_BYTES, framed
 from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Dialling

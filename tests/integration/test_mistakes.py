@@ -10,7 +10,7 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine.tables import Change, Entry
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 from lockd.raft import codec
 from tests.eventually import eventually
 from tests.integration.checks import held_through

@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from lockd.pki.making import make_ca, make_node
+from lockd.pki.x509 import make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, Unauthenticated
 from tests.certificates import Authority

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.persistence import leveldb, opening
+from lockd.persistence import leveldb, open_store
 from lockd.persistence.leveldb import plyvel
 from lockd_client import LockdClient, LockdError
 from tests.integration.cluster import Cluster, free_port, running
@@ -80,17 +80,17 @@ def identity(cluster: Cluster, value: bytes | None = None) -> bytes:
 
 
 def test_a_directory_of_a_newer_format(stopped):
-    newer = opening._FORMAT_FIELD.pack(opening.FORMAT + 1) + b"whatever it has there"
+    newer = open_store._FORMAT_FIELD.pack(open_store.FORMAT + 1) + b"whatever it has there"
     before = identity(stopped, newer)
     refused = stopped.run_to_its_end(1)
     assert refused.returncode == IO
-    assert f"in format {opening.FORMAT + 1}; this lockd reads formats up to {opening.FORMAT}" in message(refused)
+    assert f"in format {open_store.FORMAT + 1}; this lockd reads formats up to {open_store.FORMAT}" in message(refused)
     assert identity(stopped, before) == newer, "it was not touched"
     check_that_it_starts_with_everything(stopped)
 
 
 def test_a_directory_of_another_node(stopped):
-    another = opening._IDENTITY_FIELDS.pack(opening.FORMAT, 7)
+    another = open_store._IDENTITY_FIELDS.pack(open_store.FORMAT, 7)
     before = identity(stopped, leveldb._sealed(leveldb.IDENTITY, another))
     refused = stopped.run_to_its_end(1)
     assert refused.returncode == IO

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from lockd.persistence.errors import StoreClosed
 from lockd.persistence.leveldb import LARGE
 from lockd.persistence.memory import MemoryStore
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 from lockd.persistence.store import Store
 from lockd.raft import ports
 

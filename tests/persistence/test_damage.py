@@ -16,11 +16,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lockd.persistence import leveldb, opening
+from lockd.persistence import leveldb
+from lockd.persistence import open_store as opening
 from lockd.persistence.errors import StoreCorrupt
 from lockd.persistence.leveldb import MARK_NAME as MARK
 from lockd.persistence.leveldb import LevelStore, plyvel
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 
 BATCHES = 200
 BLOCK_SIZE = 32 * 1024
@@ -385,7 +386,7 @@ def test_the_numbers_are_kept_for_longer_than_the_logs_can_be(tmp_path: Path):
 WRITING_UNTIL_KILLED = """
 import asyncio, os, sys
 from pathlib import Path
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 
 async def write(store):
     for number in range(int(sys.argv[2]), 1_000_000):

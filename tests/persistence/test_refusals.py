@@ -12,7 +12,7 @@ import pytest
 from lockd.persistence import leveldb
 from lockd.persistence.errors import StoreCorrupt, StoreFailed, StoreForeign, StoreInUse, StoreTooNew
 from lockd.persistence.leveldb import Mark, plyvel
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 
 
 def make(path: Path, node_id: int = 1) -> None:
@@ -46,7 +46,7 @@ def test_a_directory_has_one_store_at_a_time(tmp_path: Path):
 def test_a_directory_is_not_shared_between_processes(tmp_path: Path):
     store = open_store(tmp_path, node_id=1)
     program = (
-        "import sys; from pathlib import Path; from lockd.persistence.opening import open_store\n"
+        "import sys; from pathlib import Path; from lockd.persistence.open_store import open_store\n"
         "open_store(Path(sys.argv[1]), node_id=1)"
     )
     other = subprocess.run([sys.executable, "-c", program, str(tmp_path)], capture_output=True, text=True, check=False)
@@ -111,7 +111,7 @@ import asyncio, resource, sys
 from pathlib import Path
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 
 async def fill(store):
     for number in range(1000):

@@ -9,7 +9,7 @@ import pytest
 
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.memory import MemoryShelf
-from lockd.persistence.shelf import DirectoryShelf
+from lockd.persistence.snapshot_files import DirectoryShelf
 from lockd.raft.ports import Shelf
 
 

@@ -18,7 +18,7 @@ from cryptography.utils import CryptographyDeprecationWarning
 
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material, Watched, read
-from lockd.pki.making import make_ca, make_node
+from lockd.pki.x509 import make_ca, make_node
 from lockd.raft.transport.tls import contexts
 from tests.certificates import Authority
 from tests.pki import forge

@@ -6,7 +6,7 @@ import pytest
 
 from lockd.pki.files import read
 from lockd.pki.issuing import Place, issue_node, make_authority
-from lockd.pki.making import CannotIssue
+from lockd.pki.x509 import CannotIssue
 
 
 def test_an_authority_as_windows_saves_it(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.persistence.opening import open_store
+from lockd.persistence.open_store import open_store
 from lockd.raft import codec
 from tests.promises.released import RELEASES, releases
 

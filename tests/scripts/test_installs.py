@@ -17,7 +17,9 @@ OTHERS = sysconfig.get_path("purelib")
 BUNDLED, APART = "lockd/_bundled/lockd_client", "lockd_client"
 PIP = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet"]
 CLIENT_ALONE = "import lockd_client"
-THROUGH_LOCKD = "import lockd.daemon, lockd.cli, lockd_client; assert lockd.LockdClient is lockd_client.LockdClient"
+THROUGH_LOCKD = (
+    "import lockd.daemon.node, lockd.cli, lockd_client; assert lockd.LockdClient is lockd_client.LockdClient"
+)
 
 TOOZ_FINDS = "from stevedore import driver; print(driver.DriverManager('tooz.backends', 'lockd').driver.__name__)"
 

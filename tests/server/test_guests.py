@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from lockd.access.refusal import Reason, Refused
-from lockd.pki.making import Pair, make_ca, make_client, make_node
-from lockd.renewal import judged
+from lockd.daemon.reload import judged
+from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 from lockd.server.guests import Guests, Standing
 from lockd.server.sockets import Peer, connected, peer_of
 from lockd.server.tls import ServerTls

@@ -80,7 +80,7 @@ def init_command(folder: Path | None, cluster: Path | None) -> None:
     wrong: list[str] = []
     with _failures():
         if cluster is not None:
-            from lockd.config.missing import ClusterCertificates
+            from lockd.config.generate import ClusterCertificates
 
             of_cluster = ClusterCertificates(cluster)
             _say(of_cluster.make_missing())
@@ -116,7 +116,7 @@ def node_command(
       lockd certs node --cluster cluster.yml --id 2 --renew
       lockd certs node --ca pki --id 4 --host db4 --host 10.0.0.4
     """
-    from lockd.config.missing import ClusterCertificates
+    from lockd.config.generate import ClusterCertificates
     from lockd.config.validate import check_host
     from lockd.pki.issuing import Place, issue_node
 
@@ -166,7 +166,7 @@ def client_command(name: str, cluster: Path | None, ca: Path | None, out: Path |
 
 
 def _authority(cluster: Path | None, ca: Path | None) -> "Place":
-    from lockd.config.missing import ClusterCertificates
+    from lockd.config.generate import ClusterCertificates
     from lockd.pki.issuing import Place
 
     if (cluster is None) == (ca is None):
@@ -185,7 +185,7 @@ def _say(written: "Iterable[Written]") -> None:
 @contextmanager
 def _failures() -> Iterator[None]:
     from lockd.config import ConfigError
-    from lockd.pki.making import CannotIssue
+    from lockd.pki.x509 import CannotIssue
 
     try:
         yield

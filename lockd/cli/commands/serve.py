@@ -94,7 +94,7 @@ def serve_command(
         structlog.get_logger("lockd").warning(warning)
     # gRPC's C core has a line for each odd header that a stranger sends, and reads this when it is loaded.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    from lockd.daemon import serve
+    from lockd.daemon.node import serve
 
     sys.exit(serve(config, lambda: load_again(flags, config)))
 
@@ -103,9 +103,9 @@ def _load_when_names_resolve(flags: "Flags") -> "Config":
     """Load the configuration, waiting for DNS if necessary: a host may boot before its name server does."""
     import structlog
 
-    from lockd.complaints import Complaints
     from lockd.config.hosts import UnresolvedHost
     from lockd.config.load import load_to_serve
+    from lockd.rate_limited_log import Complaints
 
     complaints = Complaints(structlog.get_logger("lockd"))
     deadline = time.monotonic() + DNS_WAIT_S

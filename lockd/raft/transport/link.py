@@ -4,7 +4,6 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, Mapping
 
-from lockd.complaints import Complaints
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
 from lockd.raft.transport.accepting import Door
@@ -13,6 +12,7 @@ from lockd.raft.transport.fetching import Fetch
 from lockd.raft.transport.frames import Outlets
 from lockd.raft.transport.node import Address, Limits, Node, describe, log
 from lockd.raft.transport.tls import Security
+from lockd.rate_limited_log import Complaints
 
 
 class TcpLink:

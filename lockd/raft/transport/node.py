@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 import structlog
 
-from lockd.complaints import Complaints
 from lockd.raft.ports import LinkEvents
 from lockd.raft.transport.resolver import Resolver
 from lockd.raft.transport.tls import Security
+from lockd.rate_limited_log import Complaints
 
 log = structlog.get_logger("lockd.raft.transport.node")
 

@@ -16,8 +16,8 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from lockd import __version__
 from lockd.access.caller import Caller
 from lockd.metrics.calls import Calls
-from lockd.metrics.families import counter, histogram
 from lockd.metrics.health import Checks
+from lockd.metrics.prometheus import counter, histogram
 from lockd.workflows.jobs import DatabaseDown, Jobs, State
 from lockd.workflows.serving.callers import Callers
 

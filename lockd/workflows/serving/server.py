@@ -14,7 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.config.values import address
-from lockd.descriptors import connection_limits
+from lockd.fd_limit import connection_limits
 from lockd.gateway import console, monitoring
 from lockd.gateway.app_factory import calls, site
 from lockd.gateway.calls import Edge as HttpEdge

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import update
 
-from lockd.pki.making import make_ca, make_node
+from lockd.pki.x509 import make_ca, make_node
 from lockd.workflows.jobs import Database, Jobs, Level, Submission, tables
 from lockd.workflows.jobs.claims import Claim, Said
 from lockd.workflows.reports import Reports, mail

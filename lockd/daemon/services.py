@@ -16,17 +16,17 @@ from lockd.access.authority import Authority
 from lockd.access.feed import Feed
 from lockd.access.freshness import Freshness
 from lockd.config import Config, NodeAddress, address
-from lockd.descriptors import connection_limits
+from lockd.fd_limit import connection_limits
 from lockd.gateway.application import application
 from lockd.gateway.calls import Edge as HttpEdge
 from lockd.machine.outcomes import Event
 from lockd.metrics import spans
 from lockd.metrics.calls import Calls
 from lockd.metrics.disk import Disk
-from lockd.metrics.families import Sources
 from lockd.metrics.health import Health as Checkup
 from lockd.metrics.locks import Locks
 from lockd.metrics.monitor import Monitor
+from lockd.metrics.prometheus import Sources
 from lockd.metrics.writes import Writes
 from lockd.raft.news import Write
 from lockd.raft.replica import Replica

@@ -19,10 +19,10 @@ from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics.calls import Calls
 from lockd.metrics.disk import Disk
-from lockd.metrics.distribution import Distribution
 from lockd.metrics.health import Health, all_hold
+from lockd.metrics.histogram import Distribution
+from lockd.metrics.labels import head
 from lockd.metrics.locks import Locks
-from lockd.metrics.names import head
 from lockd.metrics.writes import Writes
 from lockd.raft.problems import Kind
 from lockd.raft.replica import Replica

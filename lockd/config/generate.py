@@ -14,7 +14,7 @@ from lockd.config.security import read_tokens
 from lockd.config.validate import HOST, is_loopback
 from lockd.config.values import ConfigError, Flags, NodeAddress
 from lockd.pki.issuing import Place, Written, issue_node, left_alone, make_authority
-from lockd.pki.making import NODE_DAYS
+from lockd.pki.x509 import NODE_DAYS
 from lockd.private_files import NewFile, write_new
 
 TOKEN_PREFIX = "lockd_"  # noqa: S105  # it marks a secret as one of ours, for people and for scanners

@@ -22,7 +22,7 @@ from lockd.persistence.leveldb import (
     translated,
     unsealed,
 )
-from lockd.persistence.shelf import sync_directory
+from lockd.persistence.snapshot_files import sync_directory
 from lockd.persistence.store import RESERVED
 
 FORMAT = 2

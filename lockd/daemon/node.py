@@ -20,14 +20,16 @@ import structlog
 from lockd.access.authority import Authority
 from lockd.clock import Clock, SystemClock
 from lockd.config import Auth, Config, ConfigError, NodeAddress, address
-from lockd.edges import Edges
+from lockd.daemon.reload import Renewal, judged
+from lockd.daemon.services import Edges
+from lockd.daemon.systemd import Supervisor
 from lockd.gateway.listener import Door
 from lockd.metrics.leaderless import Leaderless
 from lockd.persistence.errors import StoreCorrupt, StoreError
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.persistence.opening import open_store, set_aside
-from lockd.persistence.shelf import DirectoryShelf
+from lockd.persistence.open_store import open_store, set_aside
+from lockd.persistence.snapshot_files import DirectoryShelf
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
 from lockd.pki.names import names_node
@@ -37,10 +39,8 @@ from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
 from lockd.raft.transport import TcpLink
 from lockd.raft.transport.tls import Security, contexts
-from lockd.renewal import Renewal, judged
 from lockd.server.listener import CONNECTIONS, ServerOptions
 from lockd.server.tls import ServerTls
-from lockd.supervision import Supervisor
 
 log = structlog.get_logger("lockd")
 
