@@ -13,7 +13,7 @@ import structlog
 from lockd.config import Auth, Config, ConfigError, reread_tokens
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material, Watched, read, standing
-from lockd.server.guests import Standing
+from lockd.server.client_certs import Standing
 
 log = structlog.get_logger("lockd")
 

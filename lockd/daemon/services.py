@@ -30,23 +30,23 @@ from lockd.metrics.prometheus import Sources
 from lockd.metrics.writes import Writes
 from lockd.raft.news import Write
 from lockd.raft.replica import Replica
-from lockd.server.backups import Backups
 from lockd.server.callers import Callers
-from lockd.server.cluster import ClusterService
-from lockd.server.compat import Locking
-from lockd.server.guests import Guests
-from lockd.server.history import Histories
-from lockd.server.leading import Leading
+from lockd.server.client_certs import Guests
+from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.listener import ServerOptions, server
-from lockd.server.members import MemberService
-from lockd.server.methods import ACCESS_METHODS, REGISTRY_METHODS
-from lockd.server.overview import Overview
-from lockd.server.quotas import QuotaService
 from lockd.server.rpc import Edge, generic_handler
-from lockd.server.service import Service
-from lockd.server.standard import HEALTH, REFLECTION, Health, Reflection
-from lockd.server.stream import Pace, Streams
-from lockd.server.watch import Watches
+from lockd.server.services.backup import Backups
+from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
+from lockd.server.services.history import Histories
+from lockd.server.services.lockapi import Locking
+from lockd.server.services.locks import Service
+from lockd.server.services.members import MemberService
+from lockd.server.services.overview import Overview
+from lockd.server.services.quotas import QuotaService
+from lockd.server.services.status import ClusterService
+from lockd.server.services.stream import Pace, Streams
+from lockd.server.services.transfer import Leading
+from lockd.server.services.watch import Watches
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 
 _LOCKD = lockd_pb2.DESCRIPTOR.services_by_name

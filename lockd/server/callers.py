@@ -7,7 +7,7 @@ import grpc
 from lockd.access.authentication import HEADER, Certificate, KnowsCallers
 from lockd.access.authority import Identity
 from lockd.access.caller import Caller
-from lockd.server.guests import Guests
+from lockd.server.client_certs import Guests
 
 Context = grpc.aio.ServicerContext[Any, Any]
 

@@ -17,8 +17,8 @@ from lockd.access.audit import Refusals
 from lockd.access.refusal import FULL, Reason, Refused
 from lockd.metrics.calls import Calls, label
 from lockd.server.callers import Callers, Context
-from lockd.server.status import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
-from lockd.server.translate import decoded
+from lockd.server.services.translate import decoded
+from lockd.server.status_codes import CLUSTER_HEADER, CODES, LEADER_TRAILER, REASON_TRAILER, number
 
 log = structlog.get_logger("lockd.server.rpc")
 

@@ -2,7 +2,7 @@
 
 import grpc
 
-from lockd.server.guests import Guests, Judge
+from lockd.server.client_certs import Guests, Judge
 
 
 class ServerTls:

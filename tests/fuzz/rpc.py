@@ -22,7 +22,7 @@ from grpc_reflection.v1alpha import reflection_pb2
 from hypothesis import strategies as st
 
 from lockd.access.refusal import Reason
-from lockd.server.status import CODES
+from lockd.server.status_codes import CODES
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.fuzz import frames
 from tests.fuzz.driving import drive, weighted

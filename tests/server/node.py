@@ -21,20 +21,20 @@ from lockd.machine.constants import VERSION
 from lockd.persistence.memory import MemoryShelf, MemoryStore
 from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
-from lockd.server.backups import Backups
 from lockd.server.callers import Callers
-from lockd.server.cluster import ClusterService
-from lockd.server.compat import Locking
-from lockd.server.history import Histories
-from lockd.server.leading import Leading
-from lockd.server.members import MemberService
-from lockd.server.methods import ACCESS_METHODS, REGISTRY_METHODS
-from lockd.server.overview import Overview
-from lockd.server.quotas import QuotaService
 from lockd.server.rpc import Edge, generic_handler
-from lockd.server.service import Service
-from lockd.server.stream import Streams
-from lockd.server.watch import Watches
+from lockd.server.services.backup import Backups
+from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
+from lockd.server.services.history import Histories
+from lockd.server.services.lockapi import Locking
+from lockd.server.services.locks import Service
+from lockd.server.services.members import MemberService
+from lockd.server.services.overview import Overview
+from lockd.server.services.quotas import QuotaService
+from lockd.server.services.status import ClusterService
+from lockd.server.services.stream import Streams
+from lockd.server.services.transfer import Leading
+from lockd.server.services.watch import Watches
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import async_eventually

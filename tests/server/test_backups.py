@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from lockd.config import Auth, DeclaredToken
 from lockd.raft.backup import Backup, BadBackup, read
-from lockd.server.backups import BACKUPS_MAX
+from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import async_eventually
 from tests.server.node import WITHIN_S, Node, Refusal, running

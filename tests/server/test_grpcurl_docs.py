@@ -14,8 +14,8 @@ from grpc_health.v1 import health_pb2
 from lockd.access.rules import RULES
 from lockd.config import Limits
 from lockd.machine.commands import Call
-from lockd.server.methods import ACCESS_METHODS, METHODS, REGISTRY_METHODS
-from lockd.server.translate import Asker
+from lockd.server.services.dispatch import ACCESS_METHODS, METHODS, REGISTRY_METHODS
+from lockd.server.services.translate import Asker
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 

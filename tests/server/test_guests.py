@@ -12,7 +12,7 @@ import pytest
 from lockd.access.refusal import Reason, Refused
 from lockd.daemon.reload import judged
 from lockd.pki.x509 import Pair, make_ca, make_client, make_node
-from lockd.server.guests import Guests, Standing
+from lockd.server.client_certs import Guests, Standing
 from lockd.server.sockets import Peer, connected, peer_of
 from lockd.server.tls import ServerTls
 from tests.eventually import async_eventually
@@ -73,7 +73,7 @@ async def serving(ca: bytes) -> AsyncIterator[Server]:
 
 
 def test_those_of_an_authority_that_was_taken_out_end_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd.server.guests.GRACE_S", 0.3)
+    monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.3)
 
     async def scenario() -> None:
         async with (
@@ -100,7 +100,7 @@ def test_those_of_an_authority_that_was_taken_out_end_after_a_while(monkeypatch:
 
 
 def test_a_renewal_of_the_nodes_certificate_alone_ends_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd.server.guests.GRACE_S", 0.0)
+    monkeypatch.setattr("lockd.server.client_certs.GRACE_S", 0.0)
 
     async def scenario() -> None:
         async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
@@ -159,7 +159,7 @@ def test_how_grpc_writes_the_other_end(text: str, peer: Peer | None) -> None:
 
 
 def test_those_that_have_gone_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd.server.guests.CONNECTIONS_MAX", 4)
+    monkeypatch.setattr("lockd.server.client_certs.CONNECTIONS_MAX", 4)
     guests = Guests(judged, OLD.cert)
     certificate = make_client(OLD, "ann").cert
     for port in range(1, 6):

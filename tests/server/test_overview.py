@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from lockd.server import overview
+from lockd.server.services import overview
 from tests.gateway.web import serving
 from tests.server.node import Node, Refusal, running
 

@@ -10,13 +10,13 @@ import pytest
 from lockd.config import Auth, DeclaredToken
 from lockd.machine import outcomes as o
 from lockd.machine.commands import Kind, Role
-from lockd.server import pages, tokens_and_registry, translate
+from lockd.server.services import paging, tokens, translate
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.node import Node, running
 from tests.server.test_access import CI, ask, bearer, hashed
 
 LARGE = {"note": "ü" * 30_000}
-BYTES_MAX = 2 * pages.BYTES_MAX + 100_000
+BYTES_MAX = 2 * paging.BYTES_MAX + 100_000
 """Holds, waits, and an entry that went over."""
 
 
@@ -92,10 +92,10 @@ def test_tokens_and_entries_of_the_registry_come_in_more_pages():
     prefixes = tuple(f"{number:0512}" for number in range(64))
     same: Any = {"name": "ci", "role": Role.LOCK, "prefixes": prefixes, "created_ms": 0, "created_by": "ops"}
     shown = tuple(o.CredentialShown(id=id, **same) for id in range(1, 101))
-    answer = tokens_and_registry.list_tokens_response(o.Credentials(shown, next=100), 1)
+    answer = tokens.list_tokens_response(o.Credentials(shown, next=100), 1)
     assert (answer["next"], len(answer["tokens"])) == (31, 31)
     entries = tuple((id, "é" * 256) for id in range(1, 10_001))
-    answer = tokens_and_registry.list_registered_response(o.Registered(Kind.CLIENT, entries), 1)
+    answer = tokens.list_registered_response(o.Registered(Kind.CLIENT, entries), 1)
     assert pb.ListRegisteredResponse(**answer).ByteSize() < BYTES_MAX
     assert answer["next"] == answer["entries"][-1]["id"] == len(answer["entries"]) < 10_000
 

@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from lockd.raft.replica import Replica
-from lockd.server import watch as module
+from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
 from tests.server.node import Node, Refusal, Talk, running

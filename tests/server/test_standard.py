@@ -12,8 +12,8 @@ from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.refusal import Reason, Refused
 from lockd.server.callers import Callers
+from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.rpc import Edge, generic_handler
-from lockd.server.standard import HEALTH, REFLECTION, Health, Reflection
 from tests.eventually import async_eventually
 
 SERVICES = ("lockd.v1.LockService",)

@@ -15,8 +15,8 @@ from lockd.access.authority import Authority
 from lockd.access.caller import Caller
 from lockd.config import Limits
 from lockd.machine.state import State
-from lockd.server import stream as module
-from lockd.server.methods import BY_FIELD
+from lockd.server.services import stream as module
+from lockd.server.services.dispatch import BY_FIELD
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import async_eventually
 from tests.server.node import WITHIN_S, Node, Refusal, Talk, running

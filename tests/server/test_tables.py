@@ -9,9 +9,9 @@ from lockd.access.admission import NO_ANSWERS
 from lockd.access.refusal import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.server import translate
-from lockd.server.methods import ACCESS_METHODS, BY_FIELD, METHODS, REGISTRY_METHODS, Method
-from lockd.server.status import CODES
+from lockd.server.services import translate
+from lockd.server.services.dispatch import ACCESS_METHODS, BY_FIELD, METHODS, REGISTRY_METHODS, Method
+from lockd.server.status_codes import CODES
 from lockd_client.proto import lockd_pb2 as pb
 
 SERVICE = pb.DESCRIPTOR.services_by_name["LockService"]
@@ -97,9 +97,9 @@ ANSWERS = (
 )
 NEVER_TO_CALLERS = (o.Passed, o.Refusal)
 OF_MEMBERS = (o.MemberChanged,)
-"""server/members.py has the one call that is answered so."""
+"""server/services/members.py has the one call that is answered so."""
 OF_QUOTAS = (o.QuotaSet, o.Quotas)
-"""And server/quotas.py those."""
+"""And server/services/quotas.py those."""
 
 
 def test_every_outcome_is_an_answer_or_an_error():

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from lockd.access.allowance import STARTS_A_TURN
-from lockd.server import watch as module
+from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import async_eventually
 from tests.server.node import WITHIN_S, Node, Refusal, Talk, running

@@ -23,10 +23,10 @@ from lockd.gateway.openapi import routes as description
 from lockd.gateway.openapi.document import Api
 from lockd.pki.files import Watched
 from lockd.server.callers import Callers as GrpcCallers
-from lockd.server.guests import Standing
+from lockd.server.client_certs import Standing
+from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.listener import server
 from lockd.server.rpc import Edge, generic_handler
-from lockd.server.standard import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.tls import ServerTls
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import Condition

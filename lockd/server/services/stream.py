@@ -21,12 +21,12 @@ from lockd.access.shares import Places, check_limit
 from lockd.machine.outcomes import Queued
 from lockd.metrics.calls import LEFT, OK, Answered, Calls
 from lockd.raft.calls import weight
-from lockd.server import service, translate
-from lockd.server.cluster import ClusterService
-from lockd.server.methods import BY_FIELD, METHODS, NAMES, Method
 from lockd.server.rpc import Receive, Send
-from lockd.server.status import CODES, number
-from lockd.server.translate import Asker, Fields
+from lockd.server.services import locks, translate
+from lockd.server.services.dispatch import BY_FIELD, METHODS, NAMES, Method
+from lockd.server.services.status import ClusterService
+from lockd.server.services.translate import Asker, Fields
+from lockd.server.status_codes import CODES, number
 from lockd_client.proto import lockd_pb2 as pb
 
 log = structlog.get_logger("lockd.server.stream")
@@ -268,7 +268,7 @@ class _Stream:
         message = getattr(operation, method.field)
         if method.may_be_stale and translate.is_stale(message):
             command = method.command(message, admission.replica.calls.new_call(), asker)
-            self._put_at_once(id, method.field, service.stale(admission, method, command, self.caller))
+            self._put_at_once(id, method.field, locks.stale(admission, method, command, self.caller))
             if method is LIST:
                 self._shared.turns.use_up()  # it may have looked at thousands of names
             return True

@@ -18,7 +18,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import NOTHING, made
 from lockd.machine.soundness import SEQUENCE_MAX
-from lockd.server import pages
+from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
 
 LIST_PAGE = 100
@@ -240,7 +240,11 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
         case o.TimedOut(conflict):
             return {"outcome": pb.TIMED_OUT, "clock_ms": clock_ms, **_conflict(conflict)}
         case o.Deadlock(cycle):
-            return {"outcome": pb.DEADLOCK, "cycle": [_link(link) for link in pages.cycle(cycle)], "clock_ms": clock_ms}
+            return {
+                "outcome": pb.DEADLOCK,
+                "cycle": [_link(link) for link in paging.cycle(cycle)],
+                "clock_ms": clock_ms,
+            }
         case o.UpgradeRefused(token):
             return {"outcome": pb.UPGRADE_REFUSED, "token": token, "clock_ms": clock_ms}
         case o.Lost(token):
@@ -327,7 +331,7 @@ def get_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def list_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.Page)
-    page = pages.page(outcome)
+    page = paging.page(outcome)
     return {
         "holders": [_holder(holder) for holder in page.holders],
         "waiters": [_waiter(waiter) for waiter in page.waiters],
@@ -346,12 +350,12 @@ def check_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def holders(found: Iterable[o.Holder]) -> list[Fields]:
     """Of one lock."""
-    return [_holder(holder) for holder in pages.of_one_lock(found)]
+    return [_holder(holder) for holder in paging.of_one_lock(found)]
 
 
 def waiters(found: Iterable[o.Waiting]) -> list[Fields]:
     """Of one lock."""
-    return [_waiter(waiter) for waiter in pages.of_one_lock(found)]
+    return [_waiter(waiter) for waiter in paging.of_one_lock(found)]
 
 
 def _holder(holder: o.Holder) -> Fields:

@@ -11,9 +11,9 @@ from lockd.machine import outcomes as o
 from lockd.machine.tables import GONE, LEARNS
 from lockd.machine.versions import is_in_force
 from lockd.raft.members import Members
-from lockd.server.methods import Method
-from lockd.server.service import answer
-from lockd.server.translate import Asker, Fields
+from lockd.server.services.dispatch import Method
+from lockd.server.services.locks import answer
+from lockd.server.services.translate import Asker, Fields
 from lockd_client.proto import lockd_pb2 as pb
 
 TOO_OLD = "not every member runs a lockd that knows this: upgrade all of them first"

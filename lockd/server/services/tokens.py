@@ -3,8 +3,8 @@
 from lockd.access.refusal import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.server import pages
-from lockd.server.translate import LIST_PAGE, Asker, Fields, request
+from lockd.server.services import paging
+from lockd.server.services.translate import LIST_PAGE, Asker, Fields, request
 from lockd_client.proto import lockd_pb2 as pb
 
 _ROLES = {pb.READ: c.Role.READ, pb.LOCK: c.Role.LOCK, pb.ADMIN: c.Role.ADMIN}
@@ -81,7 +81,7 @@ def create_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def list_tokens_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.Credentials)
-    page = pages.credentials(outcome)
+    page = paging.credentials(outcome)
     tokens = [
         {
             "token_id": each.id,
@@ -114,6 +114,6 @@ def unregister_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 def list_registered_response(outcome: o.Outcome, clock_ms: int) -> Fields:
     assert isinstance(outcome, o.Registered)
-    page = pages.registered(outcome)
+    page = paging.registered(outcome)
     entries = [{"id": id, "name": name} for id, name in page.entries]
     return {"entries": entries, "next": page.next, "clock_ms": clock_ms}

@@ -13,8 +13,8 @@ from lockd.metrics.disk import Disk, Room
 from lockd.metrics.writes import Writes
 from lockd.raft.identity import format_id
 from lockd.raft.replica import Replica
-from lockd.server.members import listed
-from lockd.server.quotas import nearly_used
+from lockd.server.services.members import listed
+from lockd.server.services.quotas import nearly_used
 from lockd_client.proto import lockd_pb2 as pb
 
 

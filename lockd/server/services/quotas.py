@@ -13,9 +13,9 @@ from lockd.access.rules import rule_of
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.versions import QUOTAS, is_in_force
-from lockd.server.methods import Method
-from lockd.server.service import answer
-from lockd.server.translate import Asker, Fields, QuotaChange, request
+from lockd.server.services.dispatch import Method
+from lockd.server.services.locks import answer
+from lockd.server.services.translate import Asker, Fields, QuotaChange, request
 from lockd_client.proto import lockd_pb2 as pb
 
 IN_FORCE_S, LOOK_EVERY_S = 3.0, 0.02

@@ -17,7 +17,7 @@ from lockd.access.refusal import Reason, Refused
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
 from lockd.machine.turn import holders
-from lockd.server import translate
+from lockd.server.services import translate
 from lockd_client.proto import lockd_pb2 as pb
 
 LIMIT, LIMIT_MAX = 100, 1000

@@ -15,9 +15,9 @@ from lockd.access.feed import Feed, Watcher
 from lockd.access.refusal import Reason, Refused
 from lockd.access.shares import Places
 from lockd.machine.outcomes import Event
-from lockd.server import translate
 from lockd.server.rpc import Send
-from lockd.server.stream import Pace
+from lockd.server.services import translate
+from lockd.server.services.stream import Pace
 from lockd_client.proto import lockd_pb2 as pb
 
 MESSAGE_BYTES_MAX = 1024 * 1024

@@ -9,7 +9,7 @@ from lockd.access.refusal import Reason, Refused
 from lockd.access.shares import Places
 from lockd.raft.history.reading import Ask, Past, read
 from lockd.raft.history.records import Place
-from lockd.server import translate
+from lockd.server.services import translate
 from lockd_client.proto import lockd_pb2 as pb
 
 LIMIT, LIMIT_MAX = 100, 1000

@@ -13,7 +13,7 @@ from lockd.access.caller import Caller
 from lockd.access.own_ids import own_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.server import translate
+from lockd.server.services import translate
 from lockd_client.proto import lockapi_pb2 as pb
 from lockd_client.proto.lockd_pb2 import LockResponse, UnlockResponse
 

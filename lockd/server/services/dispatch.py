@@ -10,8 +10,8 @@ from google.protobuf.message import Message
 from lockd.access.rules import RULES, Rule
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Outcome
-from lockd.server import tokens_and_registry, translate
-from lockd.server.translate import Asker, Fields
+from lockd.server.services import tokens, translate
+from lockd.server.services.translate import Asker, Fields
 from lockd_client.proto import lockd_pb2 as pb
 
 
@@ -127,22 +127,22 @@ ACCESS_METHODS = {
         field="",
         response=pb.CreateTokenResponse,
         asks=c.CreateCredential,
-        command=tokens_and_registry.create_token,
-        encode=tokens_and_registry.create_token_response,
+        command=tokens.create_token,
+        encode=tokens.create_token_response,
     ),
     "ListTokens": Method(
         field="",
         response=pb.ListTokensResponse,
         asks=c.ListCredentials,
-        command=tokens_and_registry.list_tokens,
-        encode=tokens_and_registry.list_tokens_response,
+        command=tokens.list_tokens,
+        encode=tokens.list_tokens_response,
     ),
     "RevokeToken": Method(
         field="",
         response=pb.RevokeTokenResponse,
         asks=c.RevokeCredential,
-        command=tokens_and_registry.revoke_token,
-        encode=tokens_and_registry.revoke_token_response,
+        command=tokens.revoke_token,
+        encode=tokens.revoke_token_response,
     ),
 }
 """Of AccessService. No stream carries them."""
@@ -152,22 +152,22 @@ REGISTRY_METHODS = {
         field="",
         response=pb.RegisterResponse,
         asks=c.Register,
-        command=tokens_and_registry.register,
-        encode=tokens_and_registry.register_response,
+        command=tokens.register,
+        encode=tokens.register_response,
     ),
     "Unregister": Method(
         field="",
         response=pb.UnregisterResponse,
         asks=c.Unregister,
-        command=tokens_and_registry.unregister,
-        encode=tokens_and_registry.unregister_response,
+        command=tokens.unregister,
+        encode=tokens.unregister_response,
     ),
     "ListRegistered": Method(
         field="",
         response=pb.ListRegisteredResponse,
         asks=c.ListRegistered,
-        command=tokens_and_registry.list_registered,
-        encode=tokens_and_registry.list_registered_response,
+        command=tokens.list_registered,
+        encode=tokens.list_registered_response,
     ),
 }
 """Of RegistryService. No stream carries them."""

@@ -9,9 +9,9 @@ from google.protobuf.message import Message
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.machine.commands import Command
-from lockd.server import translate
-from lockd.server.methods import METHODS, Method
-from lockd.server.translate import Asker, Fields
+from lockd.server.services import translate
+from lockd.server.services.dispatch import METHODS, Method
+from lockd.server.services.translate import Asker, Fields
 
 
 class Service:
