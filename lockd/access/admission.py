@@ -15,15 +15,15 @@ from typing import TypeVar
 from msgspec import Struct
 
 from lockd.access import audit
-from lockd.access.allowance import COMMON, Allowance
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
+from lockd.access.errors import Reason, Refused
+from lockd.access.idless_calls import Unrepeatable
+from lockd.access.limits.per_caller import COMMON, Allowance
 from lockd.access.own_ids import has_own_id, with_new_id
 from lockd.access.quotas import over_quota
-from lockd.access.refusal import Reason, Refused
+from lockd.access.revoked_waiters import Strays
 from lockd.access.rules import rule_of
-from lockd.access.strays import Strays
-from lockd.access.unrepeatable import Unrepeatable
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o

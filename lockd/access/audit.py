@@ -7,7 +7,7 @@ from collections import Counter
 import structlog
 
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.tables import GONE

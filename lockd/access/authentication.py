@@ -3,8 +3,8 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, Protocol
 
-from lockd.access.authority import Authority, Identity
-from lockd.access.refusal import Reason, Refused
+from lockd.access.authorization import Authority, Identity
+from lockd.access.errors import Reason, Refused
 from lockd.pki.names import CLIENT
 
 HEADER = "authorization"

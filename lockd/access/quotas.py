@@ -2,7 +2,7 @@
 
 import shlex
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Counted
 from lockd.machine.outcomes import Used
 

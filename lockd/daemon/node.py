@@ -17,7 +17,7 @@ from pathlib import Path
 
 import structlog
 
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.clock import Clock, SystemClock
 from lockd.config import Auth, Config, ConfigError, NodeAddress, address
 from lockd.daemon.reload import Renewal, judged

@@ -14,11 +14,11 @@ from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from lockd.access.allowance import Room
 from lockd.access.audit import Refusals
 from lockd.access.authentication import HEADER, Certificate, KnowsCallers
 from lockd.access.caller import Caller
-from lockd.access.refusal import FULL, Reason, Refused
+from lockd.access.errors import FULL, Reason, Refused
+from lockd.access.limits.per_caller import Room
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import CallerGone

@@ -7,7 +7,7 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 
 _BOOLS = {"true": True, "1": True, "false": False, "0": False}
 

@@ -4,7 +4,7 @@ import json
 
 from starlette.responses import Response
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 
 STATUS = {
     Reason.INVALID_ARGUMENT: 400,

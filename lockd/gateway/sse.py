@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from starlette.datastructures import Headers
 from starlette.types import Receive, Scope, Send
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.calls import Edge, fields_of_path, query
 from lockd.gateway.problems import Problem

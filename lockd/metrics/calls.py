@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.descriptor import ServiceDescriptor
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.metrics.histogram import Distribution
 from lockd.metrics.spans import Spans
 from lockd_client.proto import lockd_pb2 as pb

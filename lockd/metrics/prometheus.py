@@ -13,8 +13,8 @@ from prometheus_client.registry import Collector
 
 from lockd import __version__
 from lockd.access.audit import Refusals
-from lockd.access.authority import Authority
-from lockd.access.refusal import Reason
+from lockd.access.authorization import Authority
+from lockd.access.errors import Reason
 from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics.calls import Calls

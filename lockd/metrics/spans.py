@@ -9,7 +9,7 @@ from time import time_ns
 from typing import Any
 
 from lockd import __version__
-from lockd.access.refusal import Reason
+from lockd.access.errors import Reason
 
 FAULTS = frozenset(
     reason.name for reason in (Reason.INTERNAL, Reason.NO_LEADER, Reason.NO_ANSWER, Reason.OUTCOME_UNKNOWN)

@@ -5,7 +5,7 @@ from typing import Any
 import grpc
 
 from lockd.access.authentication import HEADER, Certificate, KnowsCallers
-from lockd.access.authority import Identity
+from lockd.access.authorization import Identity
 from lockd.access.caller import Caller
 from lockd.server.client_certs import Guests
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import structlog
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.server.sockets import Peer, connected, cut, peer_of
 
 log = structlog.get_logger("lockd")

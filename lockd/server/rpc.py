@@ -12,9 +12,9 @@ from google.protobuf import message_factory
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.rpc import error_details_pb2, status_pb2
 
-from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
-from lockd.access.refusal import FULL, Reason, Refused
+from lockd.access.errors import FULL, Reason, Refused
+from lockd.access.limits.per_caller import Room, Unsent
 from lockd.metrics.calls import Calls, label
 from lockd.server.callers import Callers, Context
 from lockd.server.services.translate import decoded

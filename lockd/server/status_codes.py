@@ -2,7 +2,7 @@
 
 import grpc
 
-from lockd.access.refusal import Reason
+from lockd.access.errors import Reason
 
 CODES = {
     Reason.INVALID_ARGUMENT: grpc.StatusCode.INVALID_ARGUMENT,

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from lockd.access.admission import NO_ANSWERS, REFUSALS, Admission, Answer, Pending
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
+from lockd.access.errors import Reason, Refused
 from lockd.access.own_ids import own_request
-from lockd.access.refusal import Reason, Refused
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o

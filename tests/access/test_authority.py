@@ -5,8 +5,8 @@ from typing import get_args
 
 import pytest
 
-from lockd.access.authority import Authority, Identity
-from lockd.access.refusal import Reason, Refused
+from lockd.access.authorization import Authority, Identity
+from lockd.access.errors import Reason, Refused
 from lockd.config import Auth, CertificateGrant, DeclaredToken
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Refusal, Registered, Released
@@ -306,7 +306,7 @@ def test_of_a_list_of_resources_those_within_the_prefixes_are_shown_and_of_clien
 
 def test_where_a_page_of_resources_ends_tells_nothing_of_those_of_others(monkeypatch):
     """It is the same whichever ids others have."""
-    monkeypatch.setattr("lockd.access.authority.IDS_PER_PAGE", 4)
+    monkeypatch.setattr("lockd.access.authorization.IDS_PER_PAGE", 4)
     machine = Machine()
     registered(machine, "ci/a", "db/a", "db/b", "ci/b", "db/c", "db/d", "db/e", "db/f", "ci/c")
     authority = authority_of(declared(prefixes=("ci/",)), machine=machine)

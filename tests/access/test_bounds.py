@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from lockd.access import rules
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
 from lockd.config import Limits
 from lockd.machine import commands as c

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from lockd.access.feed import Feed, Watcher
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
+from lockd.access.watch_hub import Feed, Watcher
 from lockd.machine.commands import Mode, Want
 from lockd.machine.outcomes import Event, What
 

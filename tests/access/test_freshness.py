@@ -2,7 +2,7 @@
 
 import asyncio
 
-from lockd.access.freshness import Freshness
+from lockd.access.read_barrier import Freshness
 from lockd.raft.errors import NoLeader
 
 

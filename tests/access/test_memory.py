@@ -3,8 +3,8 @@
 import pytest
 from structlog.testing import capture_logs
 
-from lockd.access.memory import Memory
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.memory import Memory
 from lockd.machine import commands as c
 from tests.machine.driver import Machine, break_lock, call, cancel, free_key, lock, open_session, unlock, unlock_by_name
 

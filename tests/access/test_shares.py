@@ -4,10 +4,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from lockd.access import allowance
-from lockd.access.allowance import KEPT_SPANS, SPAN_S, Unnamed
-from lockd.access.refusal import Reason, Refused
-from lockd.access.shares import Places
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits import per_caller
+from lockd.access.limits.per_caller import KEPT_SPANS, SPAN_S, Unnamed
+from lockd.access.limits.slots import Places
 
 
 def fill(stack: ExitStack, places: Places, key: str) -> int:
@@ -41,21 +41,21 @@ def test_a_single_place_is_had_by_whoever_comes_first():
 
 
 def test_sessions_of_connections_are_counted_while_they_live_and_forgotten_after():
-    counts, alive = Unnamed(), set(range(3 * allowance.CONNECTIONS_MIN))
+    counts, alive = Unnamed(), set(range(3 * per_caller.CONNECTIONS_MIN))
     for session in range(3):
         counts.opened("a", session, alive)
     alive.remove(1)
     assert (counts.sessions("a", alive), counts.sessions("b", alive)) == (2, 0)
     alive -= {0, 2}
-    for session in range(3, 2 * allowance.CONNECTIONS_MIN):
+    for session in range(3, 2 * per_caller.CONNECTIONS_MIN):
         counts.opened(f"connection {session}", session, alive)
         alive.discard(session)
-    assert len(counts._sessions) <= allowance.CONNECTIONS_MIN + 1
+    assert len(counts._sessions) <= per_caller.CONNECTIONS_MIN + 1
 
 
 def test_requests_of_connections_are_counted_as_long_as_their_records_are_kept(monkeypatch: pytest.MonkeyPatch):
     now = 1000.0
-    monkeypatch.setattr(allowance, "monotonic", lambda: now)
+    monkeypatch.setattr(per_caller, "monotonic", lambda: now)
     counts = Unnamed()
     for _ in range(KEPT_SPANS):
         counts.asked("a")
@@ -64,6 +64,6 @@ def test_requests_of_connections_are_counted_as_long_as_their_records_are_kept(m
     assert 2 * KEPT_SPANS - 2 <= counts.requests("a") <= 2 * KEPT_SPANS
     now += KEPT_SPANS * SPAN_S
     assert counts.requests("a") == 0
-    for number in range(allowance.CONNECTIONS_MIN + 1):
+    for number in range(per_caller.CONNECTIONS_MIN + 1):
         counts.asked(f"connection {number}")
     assert "a" not in counts._requests

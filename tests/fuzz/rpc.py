@@ -21,7 +21,7 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 from hypothesis import strategies as st
 
-from lockd.access.refusal import Reason
+from lockd.access.errors import Reason
 from lockd.server.status_codes import CODES
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.fuzz import frames

@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from lockd.access.refusal import Reason
+from lockd.access.errors import Reason
 from lockd.gateway.problems import STATUS
 from lockd.gateway.routes import ROUTES
 from lockd_client.proto import lockd_pb2 as pb

@@ -9,12 +9,12 @@ from typing import Any
 import grpc
 
 from lockd.access.admission import Admission
-from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.access.authentication import Authentication
-from lockd.access.authority import Authority
-from lockd.access.feed import Feed
-from lockd.access.freshness import Freshness
+from lockd.access.authorization import Authority
+from lockd.access.limits.per_caller import Room, Unsent
+from lockd.access.read_barrier import Freshness
+from lockd.access.watch_hub import Feed
 from lockd.clock import SystemClock
 from lockd.config import Auth, Limits
 from lockd.machine.constants import VERSION

@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.daemon.reload import judged
 from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 from lockd.server.client_certs import Guests, Standing

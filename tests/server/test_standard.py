@@ -7,10 +7,10 @@ import grpc
 import pytest
 from grpc_health.v1 import health_pb2 as health
 
-from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.per_caller import Room, Unsent
 from lockd.server.callers import Callers
 from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.rpc import Edge, generic_handler

@@ -9,10 +9,10 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.allowance import STARTS_A_TURN, Room, Unsent
 from lockd.access.audit import Refusals
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
+from lockd.access.limits.per_caller import STARTS_A_TURN, Room, Unsent
 from lockd.config import Limits
 from lockd.machine.state import State
 from lockd.server.services import stream as module

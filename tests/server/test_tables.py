@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from lockd.access.admission import NO_ANSWERS
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import translate

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.gateway.calls import Edge
 from lockd.gateway.compat.base import Asked, Form, checked
 from lockd.gateway.problems import Problem

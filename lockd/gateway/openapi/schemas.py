@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Any
 
-from lockd.access.refusal import Reason
+from lockd.access.errors import Reason
 from lockd.gateway import problems
 
 Part = dict[str, Any]

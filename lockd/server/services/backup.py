@@ -7,10 +7,10 @@ from time import time
 from typing import TypeVar, cast
 
 from lockd.access import audit
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
-from lockd.access.shares import Places
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.slots import Places
 from lockd.raft.backup import Head, measured, written
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica

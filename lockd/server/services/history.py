@@ -5,8 +5,8 @@ from collections.abc import Callable
 from lockd.access import rules
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
-from lockd.access.shares import Places
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.slots import Places
 from lockd.raft.history.reading import Ask, Past, read
 from lockd.raft.history.records import Place
 from lockd.server.services import translate

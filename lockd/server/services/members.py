@@ -5,7 +5,7 @@ from typing import Any
 
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.tables import GONE, LEARNS

@@ -13,7 +13,7 @@ from typing import TypeVar
 from lockd.access import rules
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
 from lockd.machine.turn import holders

@@ -6,9 +6,9 @@ from itertools import groupby
 from typing import Any, Literal
 
 from lockd.access.admission import Admission
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o

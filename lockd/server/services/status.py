@@ -6,7 +6,7 @@ from time import time
 from typing import Any
 
 from lockd.access.audit import Refusals
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
 from lockd.machine.apply import VERSION
 from lockd.metrics.disk import Disk, Room

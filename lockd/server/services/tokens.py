@@ -1,6 +1,6 @@
 """The messages of AccessService and RegistryService <-> machine values. Pure."""
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 
 from lockd.access import audit
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.raft.replica import Replica
 from lockd_client.proto import lockd_pb2 as pb
 

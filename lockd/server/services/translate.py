@@ -12,8 +12,8 @@ from google.protobuf.message import DecodeError, Message
 from msgspec import Struct
 
 from lockd.access import rules
+from lockd.access.errors import Reason, Refused
 from lockd.access.own_ids import own_request
-from lockd.access.refusal import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import NOTHING, made

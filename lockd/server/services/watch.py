@@ -9,11 +9,11 @@ from contextlib import suppress
 
 from lockd.access import rules
 from lockd.access.admission import Admission
-from lockd.access.allowance import BYTES_A_START, Turns
 from lockd.access.caller import Caller
-from lockd.access.feed import Feed, Watcher
-from lockd.access.refusal import Reason, Refused
-from lockd.access.shares import Places
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.per_caller import BYTES_A_START, Turns
+from lockd.access.limits.slots import Places
+from lockd.access.watch_hub import Feed, Watcher
 from lockd.machine.outcomes import Event
 from lockd.server.rpc import Send
 from lockd.server.services import translate

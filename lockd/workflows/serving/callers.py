@@ -12,9 +12,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from lockd.access.authentication import Certificate, secret_of
-from lockd.access.authority import Grant, Identity
+from lockd.access.authorization import Grant, Identity
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Role
 from lockd.workflows.settings import Lockd
 from lockd_client.channels import grpc, make

@@ -12,7 +12,7 @@ import structlog
 
 from lockd import __version__
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import event

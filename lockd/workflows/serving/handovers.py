@@ -10,8 +10,8 @@ import structlog
 
 from lockd import __version__
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
-from lockd.access.shares import Places
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.slots import Places
 from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover

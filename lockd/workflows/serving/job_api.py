@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
-from lockd.access.shares import Places
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.slots import Places
 from lockd.workflows.jobs import DatabaseDown, Job, Jobs, OtherJob, Report, Seen, State, UnknownJob, WrongState
 from lockd.workflows.steps import Failed, TryAgain
 

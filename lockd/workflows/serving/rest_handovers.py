@@ -17,7 +17,7 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import Receive, Scope, Send
 
 from lockd.access.caller import Caller
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.gateway import messages, requests
 from lockd.gateway.calls import Edge
 from lockd.gateway.compat import root

@@ -11,8 +11,8 @@ from google.protobuf.descriptor import ServiceDescriptor
 from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from lockd.access.allowance import Room, Unsent
 from lockd.access.audit import Refusals
+from lockd.access.limits.per_caller import Room, Unsent
 from lockd.config.values import address
 from lockd.fd_limit import connection_limits
 from lockd.gateway import console, monitoring

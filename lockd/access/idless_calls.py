@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 
 QUIET_S = 0.5
 """Without such a call for so long, their callers count as gone."""

@@ -9,8 +9,8 @@ from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from lockd.access.refusal import Reason, Refused
-from lockd.access.shares import check_limit
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.slots import check_limit
 from lockd.machine.outcomes import Event
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from lockd.access.authority import Authority
+from lockd.access.authorization import Authority
 from lockd.machine.commands import Cancel, Key
 from lockd.machine.outcomes import Outcome
 from lockd.raft.calls import NODES

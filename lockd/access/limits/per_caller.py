@@ -13,10 +13,10 @@ from time import monotonic
 from typing import Any, Protocol
 
 from lockd.access.caller import Caller
-from lockd.access.memory import Memory
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
+from lockd.access.limits.memory import Memory
+from lockd.access.limits.slots import check_limit, check_share, limit_met
 from lockd.access.rules import RULES, Rule
-from lockd.access.shares import check_limit, check_share, limit_met
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import MARK_RANGES_MAX, RECORD_KEEP_MS

@@ -7,7 +7,7 @@ from time import monotonic
 
 import structlog
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine.state import State
 from lockd.rate_limited_log import Complaints

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 from lockd.access.rules import RULES, rule_of
 from lockd.config import NAME, NAME_IS, Auth, DeclaredToken, RoleName
 from lockd.machine import commands as c

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from lockd.access.refusal import Reason, Refused
+from lockd.access.errors import Reason, Refused
 
 SHARE = 8
 """A caller may have so many times what is still free. One alone gets eight ninths, and others always find a place."""
