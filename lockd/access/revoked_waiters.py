@@ -5,8 +5,8 @@ import asyncio
 from lockd.access.authorization import Authority
 from lockd.machine.commands import Cancel, Key
 from lockd.machine.outcomes import Outcome
-from lockd.raft.calls import NODES
 from lockd.raft.errors import RaftError
+from lockd.raft.pending_calls import NODES
 from lockd.raft.replica import Replica
 
 LOOKS, EVERY_S = 20, 0.5

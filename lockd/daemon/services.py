@@ -28,7 +28,7 @@ from lockd.metrics.locks import Locks
 from lockd.metrics.monitor import Monitor
 from lockd.metrics.prometheus import Sources
 from lockd.metrics.writes import Writes
-from lockd.raft.news import Write
+from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
 from lockd.server.callers import Callers
 from lockd.server.client_certs import Guests

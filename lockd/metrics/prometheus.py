@@ -24,8 +24,8 @@ from lockd.metrics.histogram import Distribution
 from lockd.metrics.labels import head
 from lockd.metrics.locks import Locks
 from lockd.metrics.writes import Writes
-from lockd.raft.problems import Kind
 from lockd.raft.replica import Replica
+from lockd.raft.safeguards.problems import Kind
 
 ROLES = ("follower", "candidate", "leader", "joining")
 

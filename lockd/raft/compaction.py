@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 
-from lockd.raft.envelopes import Manifest
 from lockd.raft.journal import Journal
+from lockd.raft.peer_messages import Manifest
 from lockd.raft.ports import Store, View
 from lockd.raft.snapshot import Snapshots
 

@@ -14,8 +14,8 @@ import structlog
 
 from lockd.machine.state import State
 from lockd.raft.codec import STATE, decode_records
-from lockd.raft.envelopes import Manifest
 from lockd.raft.errors import CodecError, JournalCorrupt, LinkError
+from lockd.raft.peer_messages import Manifest
 from lockd.raft.ports import Link, Offload, Shelf, Store, View
 
 log = structlog.get_logger("lockd.raft.snapshot")

@@ -7,7 +7,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import TypeVarTuple, Unpack
 
-from lockd.raft.calls import Calls
+from lockd.raft.pending_calls import Calls
 from lockd.raft.withdrawals import Withdrawals
 from lockd.testing.manual_clock import Hand
 

@@ -17,7 +17,7 @@ from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.state import State
-from lockd.raft.calls import Patience
+from lockd.raft.pending_calls import Patience
 from tests.engine.cluster import Cluster
 
 CALLER = Caller("peer", 1.0)

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from lockd.backup.format import read
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.open_store import open_store
-from lockd.raft.backup import read
 from tests.cli.command import ROOT, Process, run
 from tests.client.fake_node import FakeNode
 

@@ -17,8 +17,8 @@ import grpc
 import pytest
 from click.testing import CliRunner, Result
 
+from lockd.backup.format import BadBackup, read, read_file
 from lockd.cli import main
-from lockd.raft.backup import BadBackup, read, read_file
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.command import NOWHERE, ROOT, WITHIN_S, Process, run
 from tests.client.fake_node import Fail, FakeNode

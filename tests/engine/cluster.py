@@ -12,11 +12,11 @@ from lockd.machine import commands as c
 from lockd.machine.constants import VERSION
 from lockd.machine.outcomes import Applied, Outcome
 from lockd.persistence.memory import MemoryShelf, MemoryView
-from lockd.raft import envelopes
-from lockd.raft.envelopes import Content, Envelope
+from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError, RaftError
 from lockd.raft.journal import Journal, OpenBatch
-from lockd.raft.leading import Judge, allow
+from lockd.raft.leader import Judge, allow
+from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.ports import LinkEvents
 from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
@@ -259,7 +259,7 @@ class Cluster:
         return (source, target) in self.cut or any(file and not {source, target} <= file for file in files)
 
     def carry(self, source: int, target: int, data: bytes) -> None:
-        envelope = envelopes.decode(data)
+        envelope = peer_messages.decode(data)
         for tap in self.taps:
             content = tap(source, target, envelope)
             if content is None:
@@ -270,7 +270,7 @@ class Cluster:
         if self.is_cut(source, target) or not process.alive:
             return
         deliver = member.replica.frame
-        changed = envelopes.encode(envelope)
+        changed = peer_messages.encode(envelope)
         self.world.later(HOP_S, lambda: process.call(deliver, source, connection, changed))
 
     def joined(self, member: Member) -> None:

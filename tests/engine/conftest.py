@@ -2,7 +2,7 @@
 
 import pytest
 
-from lockd.raft import engine
+from lockd.raft.engine import adapter
 from tests.engine.cluster import worlds
 from tests.engine.rig import HandClock, running
 
@@ -10,7 +10,7 @@ from tests.engine.rig import HandClock, running
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> HandClock:
     hand = HandClock()
-    monkeypatch.setitem(engine._plain, "monotonicTime", hand.monotonic)
+    monkeypatch.setitem(adapter._plain, "monotonicTime", hand.monotonic)
     return hand
 
 

@@ -15,8 +15,8 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.engine import Engine
-from lockd.raft.guard import Message
+from lockd.raft.engine.adapter import Engine
+from lockd.raft.engine.filters import Message
 from lockd.raft.journal import Journal, LogEntry, OpenBatch
 from lockd.raft.settings import Timing
 

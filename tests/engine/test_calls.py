@@ -8,8 +8,8 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Answer, Granted, Queued
-from lockd.raft.calls import Calls, Patience, Told
 from lockd.raft.errors import NoLeader, OutcomeUnknown
+from lockd.raft.pending_calls import Calls, Patience, Told
 from lockd.raft.withdrawals import COME_BACK_S
 from tests.engine.cluster import Cluster, Member, acquire
 

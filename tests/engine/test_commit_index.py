@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from lockd.raft.envelopes import Content, Envelope
+from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.replica import TICK_S
 from tests.engine.cluster import HOP_S, WRITE_S, Cluster
 

@@ -2,9 +2,10 @@
 
 from msgspec.structs import replace
 
-from lockd.raft import codec, digests
+from lockd.raft import codec
 from lockd.raft.errors import NoLeader
-from lockd.raft.problems import Kind
+from lockd.raft.safeguards import digests
+from lockd.raft.safeguards.problems import Kind
 from tests.engine.cluster import Cluster, Member
 from tests.engine.test_identity import attach, problems, started
 

@@ -16,10 +16,10 @@ from lockd.machine.outcomes import Granted
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec, journal
-from lockd.raft.engine import REGULAR
-from lockd.raft.envelopes import Content, Envelope, Manifest
+from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import JournalCorrupt
 from lockd.raft.journal import Journal, OpenBatch
+from lockd.raft.peer_messages import Content, Envelope, Manifest
 from lockd.raft.snapshot import _records
 from tests.engine.cluster import Cluster, Member, land
 from tests.engine.rig import (

@@ -15,7 +15,8 @@ from pysyncobj.tcp_connection import TcpConnection
 from pysyncobj.transport import TCPTransport
 
 from lockd.proto import peers_pb2 as pb
-from lockd.raft import engine, envelopes
+from lockd.raft import peer_messages
+from lockd.raft.engine import adapter
 from lockd.raft.errors import CodecError, Fatal
 from tests.engine.cluster import Cluster
 from tests.engine.rig import (
@@ -142,7 +143,7 @@ def test_01_other_kinds_of_entries_do_not_reach_ours(clock: HandClock, forged: b
     frame.append_entries.CopyFrom(pb.AppendEntries(prev_index=1, commit_index=2))
     frame.append_entries.entries.add(index=2, term=1, data=forged)
     with pytest.raises(CodecError, match="entry 2 is of a kind that lockd never writes"):
-        envelopes.decode(frame.SerializeToString())
+        peer_messages.decode(frame.SerializeToString())
 
 
 def test_01_other_kinds_of_entries_in_the_log_stop_ours(clock: HandClock):
@@ -310,7 +311,7 @@ def test_14_an_entry_of_about_128_kib_raises_on_the_plain_receiver(clock: HandCl
     assert chunks_that_raise(clock, 131_072) != []
 
 
-@pytest.mark.parametrize("size", [65_535, 65_536, 131_072, engine.ENTRY_BYTES_MAX - 1])
+@pytest.mark.parametrize("size", [65_535, 65_536, 131_072, adapter.ENTRY_BYTES_MAX - 1])
 def test_14_an_entry_goes_in_one_message(clock: HandClock, size: int):
     leader, follower = Ours(clock, 1, (2,)), Ours(clock, 2, (1,))
     leader.wins(2)
@@ -327,7 +328,7 @@ def test_14_a_larger_entry_is_refused_before_it_is_in_the_log(clock: HandClock):
     leader = Ours(clock)
     leader.wins(2)
     with pytest.raises(Fatal, match="the bound is"):
-        leader.engine.append(b"z" * engine.ENTRY_BYTES_MAX)
+        leader.engine.append(b"z" * adapter.ENTRY_BYTES_MAX)
     assert leader.end == 2
 
 
@@ -390,13 +391,13 @@ def exchange(leader: Plain | Ours, follower: Plain | Ours, clock: HandClock) -> 
 
 def test_14_a_backlog_is_applied_in_parts(clock: HandClock):
     plain, ours = Plain(), Ours(clock)
-    backlog = 1 + 3 * engine.APPLY_PER_TICK
+    backlog = 1 + 3 * adapter.APPLY_PER_TICK
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, backlog, 1), commit=backlog))
     plain.ticks(clock)
     ours.ticks()
     assert len(plain.applied) == backlog - 1
-    assert len(ours.applied) == engine.APPLY_PER_TICK
+    assert len(ours.applied) == adapter.APPLY_PER_TICK
     assert ours.engine.has_backlog
     ours.ticks(2)
     assert len(ours.applied) == backlog - 1
@@ -404,7 +405,7 @@ def test_14_a_backlog_is_applied_in_parts(clock: HandClock):
 
 def test_14_small_entries_that_take_long_are_applied_in_parts_too(clock: HandClock, monkeypatch: pytest.MonkeyPatch):
     ours = Ours(clock)
-    monkeypatch.setattr(ours.engine, "_apply", lambda *_: clock.go(0.6 * engine.APPLY_S_PER_TICK))
+    monkeypatch.setattr(ours.engine, "_apply", lambda *_: clock.go(0.6 * adapter.APPLY_S_PER_TICK))
     ours.receives(2, append(1, 1, 0, entries(2, 20, 1), commit=20))
     for applied in (3, 5, 7):
         ours.engine.apply()

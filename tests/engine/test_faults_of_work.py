@@ -14,9 +14,9 @@ from lockd.machine import commands as c
 from lockd.machine.apply import apply as plain_apply
 from lockd.machine.outcomes import Granted
 from lockd.raft import codec, replica
-from lockd.raft.engine import REGULAR
-from lockd.raft.envelopes import Content, Envelope, Propose
+from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import NoLeader, OutcomeUnknown
+from lockd.raft.peer_messages import Content, Envelope, Propose
 from lockd.raft.settings import Timing
 from tests.engine.cluster import Cluster, Member, Proposal
 from tests.engine.rig import HandClock, Ours, Plain, acknowledgement, append, entries, entry, vote

@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
+from lockd.backup.format import Head, measured, read, written
+from lockd.backup.rebase import AHEAD_PER_S, GENERATION, founding_records, go_ahead
 from lockd.machine import commands as c
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.backup import Head, measured, read, written
 from lockd.raft.errors import Fatal
-from lockd.raft.restored import AHEAD_PER_S, GENERATION, founding_records, go_ahead
 from tests.engine.cluster import Cluster, Member
 
 HEAD = Head(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)

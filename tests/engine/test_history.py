@@ -13,11 +13,11 @@ from lockd.machine.outcomes import Granted, Opened, What
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import journal
-from lockd.raft.history import pruning, reading
-from lockd.raft.history.inheriting import handed_on, inherit
-from lockd.raft.history.keeping import History
+from lockd.raft.history import pruning, query
+from lockd.raft.history.backfill import handed_on, inherit
 from lockd.raft.history.pruning import Bounds
-from lockd.raft.history.reading import Ask, Page, Past, read
+from lockd.raft.history.query import Ask, Page, Past, read
+from lockd.raft.history.recorder import History
 from lockd.raft.history.records import HEAD, Head, decode_time
 from lockd.raft.ports import Link
 from tests.engine.cluster import Cluster, Member
@@ -183,7 +183,7 @@ def test_pages_together_have_every_row_once(locks, monkeypatch):
     assert [row.token for row in whole if row.end is None] == [held[1], held[0], held[2], held[3]]
 
     for limit, looked_at in ((1, 5000), (2, 5000), (5, 5000), (100, 1), (100, 3)):
-        monkeypatch.setattr(reading, "LOOKED_AT_MAX", looked_at)
+        monkeypatch.setattr(query, "LOOKED_AT_MAX", looked_at)
         rows, after = [], None
         while True:
             found = page(leader, limit=limit, after=after)
@@ -366,7 +366,7 @@ def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
 
 def test_what_is_old_goes(locks, monkeypatch):
     monkeypatch.setattr(pruning, "KEPT_MS", 60_000)
-    monkeypatch.setattr(reading, "KEPT_MS", 60_000)
+    monkeypatch.setattr(query, "KEPT_MS", 60_000)
     monkeypatch.setattr(pruning, "DAY_MS", 10_000)
     locks.churn("a", 2)
     locks.cluster.run(100.0)

@@ -5,9 +5,9 @@ from structlog.testing import capture_logs
 
 from lockd.machine.outcomes import Granted
 from lockd.machine.versions import IDENTITY
-from lockd.raft.envelopes import Content, Envelope, PeerStatus
 from lockd.raft.errors import NoLeader
-from lockd.raft.problems import Kind
+from lockd.raft.peer_messages import Content, Envelope, PeerStatus
+from lockd.raft.safeguards.problems import Kind
 from tests.engine.cluster import Cluster, Member
 
 BEFORE = IDENTITY - 1

@@ -2,9 +2,9 @@
 
 import pytest
 
-from lockd.raft.envelopes import Content, Envelope, Report
 from lockd.raft.errors import Fatal
-from lockd.raft.joining import Joining
+from lockd.raft.membership.peer_reports import Joining
+from lockd.raft.peer_messages import Content, Envelope, Report
 from tests.engine.cluster import Cluster, Member
 from tests.engine.rig import HandClock, Ours, append, entries
 

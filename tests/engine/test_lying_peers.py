@@ -3,10 +3,10 @@
 import pytest
 
 from lockd.proto import peers_pb2 as pb
-from lockd.raft import envelopes
+from lockd.raft import peer_messages
 from lockd.raft.errors import CodecError
 
-TOO_LARGE = envelopes.NUMBER_MAX + 1
+TOO_LARGE = peer_messages.NUMBER_MAX + 1
 SHA256 = bytes(32)
 
 
@@ -32,7 +32,7 @@ def envelope(term: int = 5, sequence: int = 1, **content: object) -> bytes:
 def test_a_number_that_could_not_be_counted_on_from_is_refused(data: bytes):
     """A term of 2^64 - 1 would end every node that stands after it, again after each restart."""
     with pytest.raises(CodecError, match=r"the number \d+; the bound is 4611686018427387904"):
-        envelopes.decode(data)
+        peer_messages.decode(data)
 
 
 @pytest.mark.parametrize(
@@ -48,8 +48,8 @@ def test_a_number_that_could_not_be_counted_on_from_is_refused(data: bytes):
 def test_an_offer_that_cannot_be_a_snapshot_is_refused(manifest: pb.Manifest):
     """An empty one, or one with a checksum too long for a file's name, failed at the shelf and ended the node."""
     with pytest.raises(CodecError, match="a snapshot of .* is offered in term 5"):
-        envelopes.decode(envelope(manifest=manifest))
+        peer_messages.decode(envelope(manifest=manifest))
 
 
 def test_an_offer_of_none_is_a_heartbeat():
-    assert envelopes.decode(envelope(manifest=pb.Manifest())).content == envelopes.Manifest()
+    assert peer_messages.decode(envelope(manifest=pb.Manifest())).content == peer_messages.Manifest()

@@ -8,10 +8,10 @@ import pytest
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Granted, MemberChanged
 from lockd.machine.tables import GONE, LEARNS
-from lockd.raft.envelopes import Content, Envelope
 from lockd.raft.errors import Fatal, Removed
 from lockd.raft.journal import _JOINED, _MEMBERS
-from lockd.raft.members import REPLACED_AFTER_S
+from lockd.raft.membership.members import REPLACED_AFTER_S
+from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.settings import Timing
 from tests.engine.cluster import Cluster, Member
 from tests.engine.rig import HandClock, Ours, vote

@@ -1,4 +1,4 @@
-"""What lockd/raft/engine.py takes for granted about the installed PySyncObj. An upgrade is read against this."""
+"""What lockd/raft/engine/adapter.py takes for granted about the installed PySyncObj. An upgrade is read against this."""
 
 import importlib.metadata
 import inspect
@@ -19,11 +19,11 @@ import pytest
 from pysyncobj import SyncObj
 from pysyncobj.transport import Transport
 
-from lockd.raft import engine
+from lockd.raft.engine import adapter
 from lockd.raft.settings import Timing
 from tests.engine.rig import HandClock, Ours, Plain, append, entries
 
-SOURCE = inspect.getsource(engine)
+SOURCE = inspect.getsource(adapter)
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -47,7 +47,7 @@ def test_the_library_has_the_private_name(name: str, clock: HandClock):
 
 @pytest.mark.parametrize("name", names(r"_raft\.([a-zA-Z]\w*|_[a-z]\w*)"))
 def test_the_library_or_our_subclass_has_the_name(name: str, clock: HandClock):
-    assert hasattr(Plain(), name) or name in vars(engine._Raft)
+    assert hasattr(Plain(), name) or name in vars(adapter._Raft)
 
 
 @pytest.mark.parametrize("name", names(r"mailbox\.(_on\w+)"))
@@ -55,7 +55,7 @@ def test_the_transport_has_the_name(name: str):
     assert callable(getattr(Transport, name))
 
 
-REPLACED = sorted(name for name in vars(engine._Raft) if name.startswith("_SyncObj__"))
+REPLACED = sorted(name for name in vars(adapter._Raft) if name.startswith("_SyncObj__"))
 
 
 def test_four_methods_are_replaced():
@@ -69,11 +69,11 @@ def test_four_methods_are_replaced():
 
 @pytest.mark.parametrize("name", REPLACED)
 def test_a_replaced_method_takes_what_the_librarys_takes(name: str):
-    ours, theirs = getattr(engine._Raft, name), getattr(SyncObj, name)
+    ours, theirs = getattr(adapter._Raft, name), getattr(SyncObj, name)
     assert list(inspect.signature(ours).parameters) == list(inspect.signature(theirs).parameters)
 
 
-@pytest.mark.parametrize("name", engine._PATCHED)
+@pytest.mark.parametrize("name", adapter._PATCHED)
 def test_the_library_reads_the_module_global(name: str):
     source = inspect.getsource(library)
     assert re.search(rf"^(import|from) .*\b{name}$|^    from .* import {name}$", source, re.MULTILINE)
@@ -81,7 +81,7 @@ def test_the_library_reads_the_module_global(name: str):
 
 
 def test_with_no_engine_seated_the_library_is_as_it_was(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setitem(engine._plain, "monotonicTime", lambda: 7.0)
+    monkeypatch.setitem(adapter._plain, "monotonicTime", lambda: 7.0)
     assert library.monotonicTime() == 7.0
     random.seed(5)
     expected = random.random()
@@ -91,9 +91,9 @@ def test_with_no_engine_seated_the_library_is_as_it_was(monkeypatch: pytest.Monk
     poller = library.createPoller("auto")
     assert isinstance(poller, pysyncobj.poller.Poller)
     notifier = library.PipeNotifier(poller)
-    assert isinstance(notifier, engine._plain["PipeNotifier"])
+    assert isinstance(notifier, adapter._plain["PipeNotifier"])
     assert library.pickle.loads(library.pickle.dumps((0, b"x"))) == (0, b"x")
-    assert engine._plain["pickle"] is pysyncobj.pickle
+    assert adapter._plain["pickle"] is pysyncobj.pickle
 
 
 def test_engines_and_plain_nodes_do_not_mix(clock: HandClock):
@@ -107,7 +107,7 @@ def test_engines_and_plain_nodes_do_not_mix(clock: HandClock):
     assert plain.private("raftState") == 1  # its clock alone was moved
     assert (ours.engine.role, other.engine.role) == ("follower", "follower")
     assert (ours.end, other.end) == (4, 1)
-    assert engine._seated == []
+    assert adapter._seated == []
 
 
 def test_nobody_is_seated_after_a_failure(clock: HandClock):
@@ -115,7 +115,7 @@ def test_nobody_is_seated_after_a_failure(clock: HandClock):
     ours.receives(2, append(1, 1, 0, entries(2, 2, 1), commit=2))
     with pytest.raises(ZeroDivisionError):
         ours.ticks()
-    assert engine._seated == []
+    assert adapter._seated == []
 
 
 TRACE = """

@@ -3,10 +3,10 @@
 import pytest
 
 from lockd.machine.versions import IDENTITY
-from lockd.raft.envelopes import Envelope, Origin, PeerStatus, encode
 from lockd.raft.errors import RolledBack
-from lockd.raft.problems import Kind
-from lockd.raft.rollback import RollbackDetector
+from lockd.raft.peer_messages import Envelope, Origin, PeerStatus, encode
+from lockd.raft.safeguards.problems import Kind
+from lockd.raft.safeguards.rollback import RollbackDetector
 from tests.engine.cluster import Cluster, Member
 from tests.engine.test_identity import BEFORE, attach, problems, started, upgrade
 from tests.engine.test_members import grown

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
+from lockd.raft.engine.filters import Message
 from lockd.raft.errors import Diverged
-from lockd.raft.guard import Message
 from lockd.raft.journal import LogEntry
 from tests.engine.rig import HandClock, Ours, append
 

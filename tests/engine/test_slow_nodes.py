@@ -6,7 +6,7 @@ import pytest
 
 from lockd.machine.outcomes import Granted
 from lockd.persistence.memory import MemoryStore
-from lockd.raft.guard import Message
+from lockd.raft.engine.filters import Message
 from lockd.raft.replica import TICK_S
 from lockd.raft.snapshot import stored_state
 from tests.engine.cluster import Cluster, Member

@@ -9,11 +9,11 @@ import pytest
 
 from lockd.machine.state import State
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.raft import codec, envelopes, journal
+from lockd.raft import codec, journal, peer_messages
 from lockd.raft import snapshot as snapshot_module
-from lockd.raft.envelopes import Envelope, Manifest
 from lockd.raft.errors import LinkError
-from lockd.raft.history.inheriting import ASKED_FOR
+from lockd.raft.history.backfill import ASKED_FOR
+from lockd.raft.peer_messages import Envelope, Manifest
 from lockd.raft.ports import LinkEvents
 from lockd.raft.snapshot import Body, Snapshots
 from tests.engine.cluster import Cluster
@@ -217,7 +217,7 @@ def test_a_snapshot_that_is_not_ahead_is_not_even_fetched():
     leader, follower = cluster.leader, cluster.followers[0]
     term, commit = leader.replica.engine.term, follower.replica.journal.getRaftCommitIndex()
     offer = Envelope(term, 1_000_000, Manifest(commit, term, 10, bytes(32)))
-    follower.process.call(follower.replica.frame, leader.id, 0, envelopes.encode(offer))
+    follower.process.call(follower.replica.frame, leader.id, 0, peer_messages.encode(offer))
     cluster.run(0.01)
     assert not follower.replica.snapshots.is_fetching
     assert follower.replica.journal.applied >= commit

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from lockd.raft.backup import read
+from lockd.backup.format import read
 from lockd_client import AsyncLockdClient, ClientClosed, Event, EventKind, QuotaBound
 from tests.cli.command import run
 from tests.eventually import eventually

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from lockd.machine import commands as c
 from lockd.machine.versions import PACKED
 from lockd.raft import codec
-from lockd.raft.calls import Proposal
 from lockd.raft.errors import CodecError
-from lockd.raft.leading import entry_of
+from lockd.raft.leader import entry_of
+from lockd.raft.pending_calls import Proposal
 from tests.machine.test_codec import COMMANDS, commands, damaged, filled, read
 
 SAVED = Path(__file__).with_name("packed.txt")

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 
 from lockd.raft.transport import Limits
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.secured import Secured
+from lockd.raft.transport.tls_stream import Secured
 from tests.certificates import Authority
 from tests.eventually import async_eventually
 from tests.raft.loops import on_each_loop, run_on

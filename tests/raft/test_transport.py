@@ -17,9 +17,9 @@ from structlog.testing import capture_logs
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import Link
 from lockd.raft.transport import Limits, TcpLink
-from lockd.raft.transport.dialling import Dialled, Pause
 from lockd.raft.transport.frames import Splitter, framed
 from lockd.raft.transport.handshake import Accepting
+from lockd.raft.transport.outbound import Dialled, Pause
 from tests.eventually import async_eventually
 from tests.raft.loops import on_each_loop, run_on
 from tests.raft.wire import (

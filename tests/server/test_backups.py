@@ -8,8 +8,8 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
+from lockd.backup.format import Backup, BadBackup, read
 from lockd.config import Auth, DeclaredToken
-from lockd.raft.backup import Backup, BadBackup, read
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import async_eventually

@@ -14,7 +14,7 @@ from lockd.machine.tables import Entry
 from lockd.machine.versions import IDENTITY
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
-from lockd.raft.engine import REGULAR
+from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import RolledBack, VotersDropped
 from lockd.raft.journal import NO_OP, Journal, OpenBatch
 from tests.simulation.node import SimNode

@@ -16,13 +16,13 @@ from lockd.machine import apply as machine
 from lockd.machine.commands import Batch, Entry
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
-from lockd.raft.catching_up import CatchingUp
-from lockd.raft.engine import _SENT, REGULAR, Engine
-from lockd.raft.entering import Entering
-from lockd.raft.envelopes import Content, Manifest, Propose
-from lockd.raft.guard import Ballot, Inbox, Message, Shaped
+from lockd.raft.engine.adapter import _SENT, REGULAR, Engine
+from lockd.raft.engine.filters import Ballot, Inbox, Message, Shaped
 from lockd.raft.journal import LOG, Journal
-from lockd.raft.leading import Leading, Reign
+from lockd.raft.leader import Leading, Reign
+from lockd.raft.membership.catch_up import CatchingUp
+from lockd.raft.membership.join import Entering
+from lockd.raft.peer_messages import Content, Manifest, Propose
 from lockd.raft.replica import Replica
 from lockd.raft.snapshot import Body
 from tests.simulation.disk import CarelessDisk
@@ -62,7 +62,7 @@ def an_append_cuts() -> Off:
     def as_it_comes(message: Message, _journal: Journal) -> Shaped:
         return Shaped(message, None)
 
-    with _in_any_order(), patch("lockd.raft.guard.shape_append", as_it_comes):
+    with _in_any_order(), patch("lockd.raft.engine.filters.shape_append", as_it_comes):
         yield
 
 
@@ -73,7 +73,7 @@ def acknowledgements_of_any_term() -> Off:
     def as_it_comes(message: Message, **_: Any) -> Message:
         return message
 
-    with _in_any_order(), patch("lockd.raft.guard.admits_acknowledgement", as_it_comes):
+    with _in_any_order(), patch("lockd.raft.engine.filters.admits_acknowledgement", as_it_comes):
         yield
 
 
@@ -102,7 +102,7 @@ def a_message_without_position_commits() -> Off:
     def to_the_end(message: Message, journal: Journal) -> Message:
         return {**message, "commit_index": journal.last}
 
-    with patch("lockd.raft.guard.without_position", to_the_end):
+    with patch("lockd.raft.engine.filters.without_position", to_the_end):
         yield
 
 
@@ -186,12 +186,12 @@ def _queue_let_loose() -> Off:
         return SyncObjConf(**{**conf, "commandsWaitLeader": True})
 
     with (
-        patch("lockd.raft.engine.SyncObjConf", waiting),
+        patch("lockd.raft.engine.adapter.SyncObjConf", waiting),
         patch.object(Engine, "append", queued),
         patch.object(Engine, "_send", forwarding),
         patch.object(Replica, "_on_the_wire", wrapped),
         patch.object(Leading, "take", taking),
-        patch("lockd.raft.engine._SENT", _SENT | {"apply_command"}),
+        patch("lockd.raft.engine.adapter._SENT", _SENT | {"apply_command"}),
     ):
         yield
 

@@ -4,13 +4,13 @@ import contextlib
 from collections.abc import Iterator
 from unittest.mock import patch
 
-from lockd.raft.digests import Digests
-from lockd.raft.engine import Engine
-from lockd.raft.envelopes import Origin
-from lockd.raft.identity import Claim, Identity
+from lockd.raft.engine.adapter import Engine
 from lockd.raft.journal import Journal
-from lockd.raft.peer_monitor import PeerMonitor
-from lockd.raft.rollback import RollbackDetector
+from lockd.raft.peer_messages import Origin
+from lockd.raft.safeguards.digests import Digests
+from lockd.raft.safeguards.identity import Claim, Identity
+from lockd.raft.safeguards.peer_monitor import PeerMonitor
+from lockd.raft.safeguards.rollback import RollbackDetector
 
 Off = Iterator[None]
 
@@ -31,7 +31,7 @@ def a_node_without_an_id_is_trusted() -> Off:
 
     with (
         patch.object(Identity, "_is_foreign", if_both_have_one),
-        patch("lockd.raft.identity._as_follower", lambda envelope: envelope),
+        patch("lockd.raft.safeguards.identity._as_follower", lambda envelope: envelope),
     ):
         yield
 
@@ -76,7 +76,10 @@ def _voters_by_file(*, only_a_minority: bool) -> Off:
         is_refused = only_a_minority and 2 * len(file) <= len(journal.founders)
         return journal.founders if is_refused else file
 
-    with patch("lockd.raft.members.voters_at_first", by_file), patch("lockd.raft.replica.voters_at_first", by_file):
+    with (
+        patch("lockd.raft.membership.members.voters_at_first", by_file),
+        patch("lockd.raft.replica.voters_at_first", by_file),
+    ):
         yield
 
 

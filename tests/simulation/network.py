@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from lockd.persistence.errors import StoreFailed
-from lockd.raft import envelopes
+from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
 from tests.simulation.world import World
@@ -110,7 +110,7 @@ class Network:
 
 
 def kind_of(data: bytes) -> str:
-    content = envelopes.decode(data).content
+    content = peer_messages.decode(data).content
     return str(content["type"]) if isinstance(content, dict) else ""
 
 

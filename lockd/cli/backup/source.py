@@ -9,11 +9,11 @@ from concurrent.futures import ThreadPoolExecutor, as_completed, wait
 from itertools import chain
 from typing import NamedTuple
 
+from lockd.backup.format import Head, read_head
 from lockd.cli.diagnosis.cluster_ids import clusters_of, several_clusters
 from lockd.cli.diagnosis.health import Asked
 from lockd.cli.output.stderr import say
 from lockd.escape import escaped
-from lockd.raft.backup import Head, read_head
 from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
 from lockd_client.operating import Part, backup
 

@@ -21,7 +21,7 @@ from lockd.cli.output.text import duration
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.raft.backup import Backup, Head
+    from lockd.backup.format import Backup, Head
 
 GRACE_S_MAX = 7 * 86400
 TIMEOUT_S = 60.0
@@ -79,8 +79,8 @@ def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> 
 def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, int]":
     """Copy a backup from the cluster into the file and verify its checksum. Return its header and its size."""
     with connected(cluster, timeout) as client, Progress() as progress:
+        from lockd.backup.format import BadBackup, Verifier
         from lockd.cli.backup.source import open_backup
-        from lockd.raft.backup import BadBackup, Verifier
 
         verifier = Verifier()
         try:
@@ -97,7 +97,7 @@ def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, in
 
 def _read(file: str, shown: str) -> "Backup":
     """Read and verify the backup that `restore` was given, or end the command with the reason."""
-    from lockd.raft.backup import BadBackup, read_file
+    from lockd.backup.format import BadBackup, read_file
 
     if file == STDIN and (sys.stdin is None or terminal.is_terminal(sys.stdin)):
         exits.fail("- stands for standard input: redirect it from a backup, or pipe one in", exits.USAGE)
@@ -161,10 +161,10 @@ def restore_command(
         said = {"file": str(Path(file)), **asdict(found.head)}
         click.echo(as_json(said) if output == "json" else f"{shown} is whole: {_about(found)}")
         return
+    from lockd.backup.rebase import ClockBehind, go_ahead
+    from lockd.backup.restore import NotEmpty, make_directory, refuse_if_used
     from lockd.config import ConfigError, Flags, load
     from lockd.persistence.errors import StoreError
-    from lockd.raft.restored import ClockBehind, go_ahead
-    from lockd.restoring import NotEmpty, make_directory, refuse_if_used
 
     try:
         config = load(Flags(cluster=cluster, id=id, data_dir=data_dir, insecure=True))

@@ -14,8 +14,7 @@ from functools import partial
 from itertools import groupby, takewhile
 from typing import TypeVar, cast
 
-from lockd.raft.history.keeping import History
-from lockd.raft.history.picture import Picture
+from lockd.raft.history.recorder import History
 from lockd.raft.history.records import (
     SIZES,
     TIMES,
@@ -28,6 +27,7 @@ from lockd.raft.history.records import (
     number_key,
     number_of,
 )
+from lockd.raft.history.view import Picture
 
 KEPT_MS = 30 * 24 * 3_600_000
 DAY_MS = 24 * 3_600_000

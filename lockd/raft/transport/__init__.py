@@ -25,8 +25,8 @@ that takes over (`RAFT_NEXT`) is not read before the previous one has ended: its
 closed it. An empty frame from the node that was dialled asks the dialler to make such a one.
 """
 
+from lockd.raft.transport.context import Address, Limits
 from lockd.raft.transport.link import TcpLink
-from lockd.raft.transport.node import Address, Limits
 from lockd.raft.transport.tls import Security, contexts
 
 __all__ = ["Address", "Limits", "Security", "TcpLink", "contexts"]

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.node import Limits
+from lockd.raft.transport.context import Limits
 from lockd.raft.transport.tls import ONLY_TLS
 
 HEADER_BYTES: Final = 4

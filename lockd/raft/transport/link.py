@@ -6,11 +6,11 @@ from collections.abc import AsyncGenerator, Mapping
 
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
-from lockd.raft.transport.accepting import Door
-from lockd.raft.transport.dialling import Dialled, Dialler
-from lockd.raft.transport.fetching import Fetch
+from lockd.raft.transport.context import Address, Limits, Node, describe, log
 from lockd.raft.transport.frames import Outlets
-from lockd.raft.transport.node import Address, Limits, Node, describe, log
+from lockd.raft.transport.inbound import Door
+from lockd.raft.transport.outbound import Dialled, Dialler
+from lockd.raft.transport.snapshot_fetch import Fetch
 from lockd.raft.transport.tls import Security
 from lockd.rate_limited_log import Complaints
 

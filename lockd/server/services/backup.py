@@ -11,7 +11,7 @@ from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import Places
-from lockd.raft.backup import Head, measured, written
+from lockd.backup.format import Head, measured, written
 from lockd.raft.errors import RaftError
 from lockd.raft.replica import Replica
 from lockd.server.rpc import Send

@@ -7,7 +7,7 @@ from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import Places
-from lockd.raft.history.reading import Ask, Past, read
+from lockd.raft.history.query import Ask, Past, read
 from lockd.raft.history.records import Place
 from lockd.server.services import translate
 from lockd_client.proto import lockd_pb2 as pb

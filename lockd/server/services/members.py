@@ -10,7 +10,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.tables import GONE, LEARNS
 from lockd.machine.versions import is_in_force
-from lockd.raft.members import Members
+from lockd.raft.membership.members import Members
 from lockd.server.services.dispatch import Method
 from lockd.server.services.locks import answer
 from lockd.server.services.translate import Asker, Fields

@@ -11,8 +11,8 @@ from lockd.access.caller import Caller
 from lockd.machine.apply import VERSION
 from lockd.metrics.disk import Disk, Room
 from lockd.metrics.writes import Writes
-from lockd.raft.identity import format_id
 from lockd.raft.replica import Replica
+from lockd.raft.safeguards.identity import format_id
 from lockd.server.services.members import listed
 from lockd.server.services.quotas import nearly_used
 from lockd_client.proto import lockd_pb2 as pb

@@ -2,15 +2,15 @@
 
 from collections.abc import Coroutine
 
-from lockd.raft.background import Tasks
 from lockd.raft.compaction import Compaction
-from lockd.raft.entering import Entering
-from lockd.raft.envelopes import Ask, Content, Manifest, Report
-from lockd.raft.founding import Founding, Say
-from lockd.raft.members import Members
-from lockd.raft.peer_monitor import PeerMonitor
+from lockd.raft.membership.join import Entering
+from lockd.raft.membership.members import Members
+from lockd.raft.membership.restore_bootstrap import Founding, Say
+from lockd.raft.peer_messages import Ask, Content, Manifest, Report
 from lockd.raft.ports import Link
+from lockd.raft.safeguards.peer_monitor import PeerMonitor
 from lockd.raft.snapshot import Body
+from lockd.raft.tasks import Tasks
 
 
 class CatchingUp:

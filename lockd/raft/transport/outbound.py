@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any, cast
 
 from lockd.raft.errors import LinkError
+from lockd.raft.transport.context import Address, Limits, Node, describe, report_failure, tune
 from lockd.raft.transport.frames import Framed, Outlets, framed
 from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, Dialling, DuplicateError
-from lockd.raft.transport.node import Address, Limits, Node, describe, report_failure, tune
-from lockd.raft.transport.secured import Secured, demand_certified, trust
 from lockd.raft.transport.tls import DistrustError, Security
+from lockd.raft.transport.tls_stream import Secured, demand_certified, trust
 
 
 async def locate(node: Node, peer: int) -> list[Address]:

@@ -27,8 +27,8 @@ from lockd.machine.versions import IDENTITY, QUOTAS
 from lockd.proto import log_pb2
 from lockd.raft.codec import QUOTAS_KNOWN, STATE, decode_records, encode_change
 from lockd.raft.errors import CodecError
-from lockd.raft.identity import format_id
 from lockd.raft.ports import View
+from lockd.raft.safeguards.identity import format_id
 from lockd.raft.snapshot import chunks, unframed
 
 FORMAT = 1

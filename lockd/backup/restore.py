@@ -6,11 +6,11 @@ import shutil
 import tempfile
 from pathlib import Path
 
+from lockd.backup.format import Backup
+from lockd.backup.rebase import founding_records
 from lockd.persistence.memory import MemoryStore
 from lockd.persistence.open_store import open_store
 from lockd.persistence.snapshot_files import sync_directory
-from lockd.raft.backup import Backup
-from lockd.raft.restored import founding_records
 
 STORE = "store"
 _ASIDE = ".restoring-"

@@ -7,15 +7,15 @@ digests.py (diverged state). This module sends the status messages that they nee
 import structlog
 
 from lockd.machine.versions import IDENTITY
-from lockd.raft.digests import Digest, Digests
-from lockd.raft.envelopes import Envelope, Origin, PeerStatus
 from lockd.raft.errors import RolledBack
-from lockd.raft.gate import Gate
-from lockd.raft.identity import Identity
-from lockd.raft.members import Members
-from lockd.raft.problems import Kind, Problem
-from lockd.raft.rollback import RollbackDetector
+from lockd.raft.membership.members import Members
+from lockd.raft.peer_messages import Envelope, Origin, PeerStatus
+from lockd.raft.safeguards.digests import Digest, Digests
+from lockd.raft.safeguards.identity import Identity
+from lockd.raft.safeguards.problems import Kind, Problem
+from lockd.raft.safeguards.rollback import RollbackDetector
 from lockd.raft.settings import Timing
+from lockd.raft.version_gate import Gate
 
 log = structlog.get_logger("lockd.raft.peer_monitor")
 

@@ -33,12 +33,12 @@ from lockd.machine import commands as c
 from lockd.machine.members import DRAWN, Roster
 from lockd.machine.state import State
 from lockd.machine.tables import GONE, LEARNS, VOTES, Scalars
-from lockd.raft.engine import Engine
-from lockd.raft.envelopes import Ask, Content, Envelope, Gone, Report
+from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import Removed, VotersDropped
-from lockd.raft.joining import ASK_EVERY_S
 from lockd.raft.journal import Journal
-from lockd.raft.problems import name_nodes
+from lockd.raft.membership.peer_reports import ASK_EVERY_S
+from lockd.raft.peer_messages import Ask, Content, Envelope, Gone, Report
+from lockd.raft.safeguards.problems import name_nodes
 from lockd.raft.settings import Timing
 
 log = structlog.get_logger("lockd.raft.members")

@@ -5,12 +5,12 @@ from typing import Any
 
 import structlog
 
-from lockd.raft.calls import Calls
-from lockd.raft.engine import Engine
-from lockd.raft.envelopes import Ask, Content, Report
+from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import NoLeader, OutcomeUnknown
-from lockd.raft.joining import ASK_EVERY_S, Joining
-from lockd.raft.members import Members
+from lockd.raft.membership.members import Members
+from lockd.raft.membership.peer_reports import ASK_EVERY_S, Joining
+from lockd.raft.peer_messages import Ask, Content, Report
+from lockd.raft.pending_calls import Calls
 
 log = structlog.get_logger("lockd.raft.entering")
 

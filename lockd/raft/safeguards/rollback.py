@@ -10,7 +10,7 @@ The counts of peers are kept in memory only, so a node notices a rollback if it 
 from dataclasses import dataclass, field
 
 from lockd.machine.members import DRAWN
-from lockd.raft.envelopes import Origin
+from lockd.raft.peer_messages import Origin
 
 
 @dataclass(slots=True)

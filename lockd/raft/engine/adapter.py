@@ -20,11 +20,11 @@ from pysyncobj.transport import Transport
 from structlog import get_logger
 
 from lockd.clock import Clock
-from lockd.raft import guard
+from lockd.raft.engine import filters
+from lockd.raft.engine.filters import Ballot, Message
+from lockd.raft.engine.prevote import PreVote
 from lockd.raft.errors import Fatal
-from lockd.raft.guard import Ballot, Message
 from lockd.raft.journal import NO_OP, Journal
-from lockd.raft.prevote import PreVote
 from lockd.raft.settings import Timing
 from lockd.rate_limited_log import Complaints
 
@@ -278,14 +278,14 @@ class Engine:
                 return None
             case "append_entries" if "prevLogIdx" not in message:
                 self._pre_vote.note_leader(self._clock.monotonic())
-                return guard.without_position(message, self.journal)
+                return filters.without_position(message, self.journal)
             case "append_entries":
                 self._pre_vote.note_leader(self._clock.monotonic())
-                shaped = guard.shape_append(message, self.journal)
+                shaped = filters.shape_append(message, self.journal)
                 self._vouched = shaped.vouched
                 return shaped.message
             case "next_node_idx":
-                return guard.admits_acknowledgement(message, term=term, journal=self.journal)
+                return filters.admits_acknowledgement(message, term=term, journal=self.journal)
             case "request_vote":
                 return message if self.journal.joined and not self.abstains else None
             case "pre_vote":

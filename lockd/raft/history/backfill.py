@@ -13,9 +13,9 @@ from itertools import islice
 import structlog
 
 from lockd.raft.errors import CodecError
-from lockd.raft.history.keeping import History
-from lockd.raft.history.picture import Picture
+from lockd.raft.history.recorder import History
 from lockd.raft.history.records import HEAD, ROWS, SIZES, TIMES, WAITS, WALL, Head
+from lockd.raft.history.view import Picture
 from lockd.raft.ports import Link
 from lockd.raft.snapshot import framed, unframed
 

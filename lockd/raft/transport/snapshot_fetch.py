@@ -6,11 +6,11 @@ from typing import Final
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.dialling import connect, locate
+from lockd.raft.transport.context import Node
 from lockd.raft.transport.frames import Splitter, framed, parse
 from lockd.raft.transport.handshake import SNAPSHOT, Dialling
-from lockd.raft.transport.node import Node
-from lockd.raft.transport.secured import demand_certified, trust
+from lockd.raft.transport.outbound import connect, locate
+from lockd.raft.transport.tls_stream import demand_certified, trust
 
 READ_BYTES: Final = 256 * 1024
 

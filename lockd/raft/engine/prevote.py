@@ -9,7 +9,7 @@ A pre-vote promises nothing and is never stored. Safety rests on the real electi
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from lockd.raft.guard import Message
+from lockd.raft.engine.filters import Message
 from lockd.raft.journal import Journal
 from lockd.raft.settings import Timing
 

@@ -16,11 +16,11 @@ from typing import NamedTuple, cast
 from lockd.machine.state import State
 from lockd.machine.tables import TABLES
 from lockd.raft import codec
-from lockd.raft.background import Tasks
 from lockd.raft.journal import OpenBatch
-from lockd.raft.members import Members
+from lockd.raft.membership.members import Members
 from lockd.raft.ports import Offload, Store, View
-from lockd.raft.problems import Kind, Problem
+from lockd.raft.safeguards.problems import Kind, Problem
+from lockd.raft.tasks import Tasks
 
 SLICE_RECORDS, SLICE_PAUSE_S = 500, 0.005
 """The worker hashes this many records at a time, and then leaves the interpreter to the event loop for a while."""

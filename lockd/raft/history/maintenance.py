@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 import structlog
 
 from lockd.raft.errors import CodecError, LinkError
-from lockd.raft.history.inheriting import ASKED_FOR, handed_on, inherit
-from lockd.raft.history.keeping import History
+from lockd.raft.history.backfill import ASKED_FOR, handed_on, inherit
 from lockd.raft.history.pruning import Bounds, Pruning
+from lockd.raft.history.recorder import History
 from lockd.raft.journal import OpenBatch
 from lockd.raft.ports import Link
 

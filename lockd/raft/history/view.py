@@ -8,7 +8,7 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Self
 
-from lockd.raft.history.keeping import History
+from lockd.raft.history.recorder import History
 
 
 class Picture:

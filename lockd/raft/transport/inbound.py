@@ -10,11 +10,11 @@ from google.protobuf.message import Message
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
+from lockd.raft.transport.context import Node, describe, report_failure, tune
 from lockd.raft.transport.frames import Framed, framed, parse
 from lockd.raft.transport.handshake import RAFT_NEXT, SNAPSHOT, Accepting, Claim, RefusedError
-from lockd.raft.transport.node import Node, describe, report_failure, tune
-from lockd.raft.transport.secured import Secured, certified, trust
 from lockd.raft.transport.tls import NO_TLS
+from lockd.raft.transport.tls_stream import Secured, certified, trust
 
 
 class Accepted(Framed):

@@ -14,8 +14,8 @@ All of them are asked: the one that is missing may be the one that remembers.
 
 from dataclasses import dataclass, field
 
-from lockd.raft.envelopes import Report
 from lockd.raft.errors import Fatal
+from lockd.raft.peer_messages import Report
 
 ASK_EVERY_S = 0.2
 

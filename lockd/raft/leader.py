@@ -16,11 +16,11 @@ from lockd.machine.outcomes import Applied, Refusal
 from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
 from lockd.raft import codec
-from lockd.raft.calls import FIRST, Proposal, together
 from lockd.raft.errors import CodecError
-from lockd.raft.gate import Gate
-from lockd.raft.members import Members
+from lockd.raft.membership.members import Members
+from lockd.raft.pending_calls import FIRST, Proposal, together
 from lockd.raft.settings import Settings
+from lockd.raft.version_gate import Gate
 
 log = structlog.get_logger("lockd.raft.leading")
 

@@ -27,11 +27,11 @@ from msgspec.structs import replace
 from lockd.machine.commands import BeginEpoch
 from lockd.machine.versions import IDENTITY
 from lockd.raft import codec
-from lockd.raft.engine import REGULAR
-from lockd.raft.envelopes import Ask, Envelope, Gone, Manifest, PeerStatus
+from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import CodecError
-from lockd.raft.members import Members
-from lockd.raft.problems import Kind, Problem, name_nodes
+from lockd.raft.membership.members import Members
+from lockd.raft.peer_messages import Ask, Envelope, Gone, Manifest, PeerStatus
+from lockd.raft.safeguards.problems import Kind, Problem, name_nodes
 
 _BEGIN_BYTES_MAX = 64
 """No BeginEpoch entry is longer, so longer entries need not be decoded in the search for an ID."""

@@ -10,11 +10,11 @@ from msgspec import Struct
 
 from lockd.machine.versions import IDENTITY
 from lockd.proto import peers_pb2 as pb
+from lockd.raft.engine.filters import Message
 from lockd.raft.errors import CodecError
-from lockd.raft.gate import Gate
-from lockd.raft.guard import Message
 from lockd.raft.journal import NO_OP, Journal
 from lockd.raft.ports import Link
+from lockd.raft.version_gate import Gate
 
 NUMBER_MAX = 2**62
 """Of a term, an index or a sequence. They are counted on from, and stored in 64 bits."""

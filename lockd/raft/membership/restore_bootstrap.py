@@ -15,13 +15,13 @@ from dataclasses import replace
 import structlog
 
 from lockd.raft.compaction import Compaction
-from lockd.raft.envelopes import Ask, Content, Manifest, Report
 from lockd.raft.errors import Fatal
-from lockd.raft.joining import ASK_EVERY_S, Joining
 from lockd.raft.journal import Restored
-from lockd.raft.members import Members
-from lockd.raft.peer_monitor import PeerMonitor
-from lockd.raft.problems import name_nodes
+from lockd.raft.membership.members import Members
+from lockd.raft.membership.peer_reports import ASK_EVERY_S, Joining
+from lockd.raft.peer_messages import Ask, Content, Manifest, Report
+from lockd.raft.safeguards.peer_monitor import PeerMonitor
+from lockd.raft.safeguards.problems import name_nodes
 
 log = structlog.get_logger("lockd.raft.founding")
 

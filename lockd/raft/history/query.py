@@ -16,9 +16,8 @@ from lockd.machine.state import State
 from lockd.machine.tables import Hold
 from lockd.proto import log_pb2 as pb
 from lockd.raft.errors import CodecError
-from lockd.raft.history.keeping import History
-from lockd.raft.history.picture import Picture
 from lockd.raft.history.pruning import KEPT_MS
+from lockd.raft.history.recorder import History
 from lockd.raft.history.records import (
     ROWS,
     TIMES,
@@ -32,6 +31,7 @@ from lockd.raft.history.records import (
     place_of_end,
     place_of_hold,
 )
+from lockd.raft.history.view import Picture
 
 ROWS_A_PART = 100
 """Between two parts others have their turn in the worker thread."""

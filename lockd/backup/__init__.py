@@ -1,0 +1,1 @@
+"""The backup file format, and restoring a backup as a new cluster."""

@@ -1,0 +1,1 @@
+"""Adapts PySyncObj, which implements Raft's elections and log replication."""

@@ -1,0 +1,1 @@
+"""Cluster membership: how nodes join, catch up, become voters and leave."""
