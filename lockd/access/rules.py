@@ -14,8 +14,8 @@ from lockd.config import NAME, NAME_IS, Limits
 from lockd.machine import commands as c
 from lockd.machine.commands import NOTHING, Role
 from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX, TOKEN_MAX
-from lockd.machine.soundness import SEQUENCE_MAX
 from lockd.machine.state import State
+from lockd.machine.validation import SEQUENCE_MAX
 
 REQUEST_ID_BYTES_MAX = 64
 CLIENT_BYTES = 16

@@ -1,11 +1,11 @@
 """Bearer tokens, which the cluster knows by the hashes of their secrets. Who may do this is decided before."""
 
 from lockd.machine.commands import CreateCredential, Deny, ListCredentials, RevokeCredential
+from lockd.machine.dedup import keep, known, repeated_once
 from lockd.machine.outcomes import CredentialCreated, CredentialRevoked, Credentials, CredentialShown, Outcome, Refusal
-from lockd.machine.requests import keep, known, repeated_once
 from lockd.machine.state import State
 from lockd.machine.tables import Credential
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 
 def create(turn: Turn, ask: CreateCredential) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from lockd.machine.commands import Mode
-from lockd.machine.quotas_used import recounted
+from lockd.machine.index.quota_usage import recounted
 from lockd.machine.tables import GONE, NodeKey
 
 if TYPE_CHECKING:

@@ -4,7 +4,8 @@ from msgspec.structs import replace
 
 from lockd.machine.commands import Acquire, Agent, Cancel, Counted, Mode, Release, Renew, Withdraw
 from lockd.machine.deadlock import SearchTooLong, closing_cycle
-from lockd.machine.locks import NO_LOCK
+from lockd.machine.dedup import is_answered, keep, known, repeated, repeated_once
+from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
     RELEASED,
     Answer,
@@ -26,10 +27,9 @@ from lockd.machine.outcomes import (
     Withdrawn,
 )
 from lockd.machine.quotas import refused
-from lockd.machine.requests import is_answered, keep, known, repeated, repeated_once
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Record, Waiter
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 # -- Acquire
 

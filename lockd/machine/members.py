@@ -13,7 +13,7 @@ from lockd.machine.commands import ChangeMember
 from lockd.machine.outcomes import MemberChanged
 from lockd.machine.state import State
 from lockd.machine.tables import GONE, LEARNS, VOTES, Member
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 DRAWN = 1 << 62
 """Disks from here on count only where the table names them. Those below were in use before there was a table."""

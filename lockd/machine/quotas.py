@@ -6,12 +6,12 @@ In return holds may go beyond their bound, by the waiters that were let in befor
 
 from lockd.machine.commands import Counted, ListQuotas, Request, SetQuota, Want
 from lockd.machine.constants import QUOTAS_MAX
+from lockd.machine.dedup import keep, known, repeated_once
+from lockd.machine.index.quota_usage import all_used, without_room
 from lockd.machine.outcomes import Outcome, Quotas, QuotaSet, Refusal
-from lockd.machine.quotas_used import all_used, without_room
-from lockd.machine.requests import keep, known, repeated_once
 from lockd.machine.state import State
 from lockd.machine.tables import Quota, QuotaKey
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 
 def set_quota(turn: Turn, ask: SetQuota) -> None:

@@ -4,7 +4,7 @@ from lockd.machine.commands import Kind, ListRegistered, Register, Unregister
 from lockd.machine.outcomes import Registered, Unregistered
 from lockd.machine.state import State
 from lockd.machine.tables import Entry
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 
 def register(turn: Turn, ask: Register) -> None:

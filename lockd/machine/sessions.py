@@ -4,12 +4,12 @@ from msgspec.structs import replace
 
 from lockd.machine.commands import CloseSession, Counted, KeepAlive, OpenNode, OpenSession
 from lockd.machine.constants import WAIT_GRACE_MS
-from lockd.machine.ending import end_lease, end_node
+from lockd.machine.dedup import keep, known, repeated_once
+from lockd.machine.expiry import end_lease, end_node
 from lockd.machine.outcomes import Closed, Kept, Opened, Outcome, Passed, Refusal, SessionEnded, Superseded
 from lockd.machine.quotas import refused
-from lockd.machine.requests import keep, known, repeated_once
 from lockd.machine.tables import Lease, NodeKey, NodeLease
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 
 def open_session(turn: Turn, ask: OpenSession) -> None:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from lockd.machine import apply as machine
 from lockd.machine import commands as c
-from lockd.machine import ending, quotas, reading, requests, turn
+from lockd.machine import dedup, expiry, queries, quotas, transaction
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
 from lockd.machine.state import State
@@ -73,15 +73,15 @@ def small_bounds() -> Iterator[None]:
 
 
 PATCHED = [
-    (turn, "NAMES_PER_ENTRY", LIMITS.names),
-    (turn, "WAITERS_PER_ENTRY", LIMITS.waiters),
-    (turn, "HOLDERS_SHOWN", LIMITS.holders_shown),
-    (ending, "LEASES_PER_ENTRY", LIMITS.leases),
-    (ending, "WAITERS_PER_ENTRY", LIMITS.waiters),
-    (ending, "RECORDS_PER_ENTRY", LIMITS.records),
-    (reading, "HOLDERS_SHOWN", LIMITS.holders_shown),
-    (reading, "NAMES_PER_PAGE", LIMITS.names_per_page),
-    (requests, "MARK_RANGES_MAX", LIMITS.mark_ranges),
+    (transaction, "NAMES_PER_ENTRY", LIMITS.names),
+    (transaction, "WAITERS_PER_ENTRY", LIMITS.waiters),
+    (transaction, "HOLDERS_SHOWN", LIMITS.holders_shown),
+    (expiry, "LEASES_PER_ENTRY", LIMITS.leases),
+    (expiry, "WAITERS_PER_ENTRY", LIMITS.waiters),
+    (expiry, "RECORDS_PER_ENTRY", LIMITS.records),
+    (queries, "HOLDERS_SHOWN", LIMITS.holders_shown),
+    (queries, "NAMES_PER_PAGE", LIMITS.names_per_page),
+    (dedup, "MARK_RANGES_MAX", LIMITS.mark_ranges),
     (quotas, "QUOTAS_MAX", LIMITS.quotas),
 ]
 

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from lockd.machine import commands as c
-from lockd.machine import indices
 from lockd.machine.apply import apply
+from lockd.machine.index import lazy as indices
 from lockd.machine.state import State
 
 NAMES, SESSIONS = 40, 3

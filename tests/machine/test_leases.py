@@ -177,7 +177,7 @@ def test_one_entry_ends_a_bounded_number_of_leases_and_more_is_due(machine):
 @pytest.fixture
 def crowded(machine, monkeypatch):
     """Names 0 to 4 with deadlines in that order, two of which end in one entry."""
-    monkeypatch.setattr("lockd.machine.ending.LEASES_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.expiry.LEASES_PER_ENTRY", 2)
     machine.entry(*(lock(f"{index}", ttl_ms=1_000 + index) for index in range(5)))
     return machine
 
@@ -195,7 +195,7 @@ def test_what_the_bound_left_over_is_alive_until_its_turn(crowded):
 
 def test_names_of_sets_are_bounded_too(machine, monkeypatch):
     """A set ends whole, so one that does not fit any more waits for the next entry, and so does all that is after."""
-    monkeypatch.setattr("lockd.machine.turn.NAMES_PER_ENTRY", 4)
+    monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 4)
     tokens = [machine.hold(*names, ttl_ms=100 + at) for at, names in enumerate(("ab", "cde", "f"))]
     assert ended(machine.entry(at=1_000)) == tokens[:1]
     assert ended(machine.entry()) == tokens[1:]

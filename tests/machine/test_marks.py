@@ -93,7 +93,7 @@ def test_marks_join(machine):
 
 def test_ranges_are_bounded_and_what_is_beyond_is_said_again_later(five, monkeypatch):
     """Only the mark itself rises; those records stay."""
-    monkeypatch.setattr("lockd.machine.requests.MARK_RANGES_MAX", 1)
+    monkeypatch.setattr("lockd.machine.dedup.MARK_RANGES_MAX", 1)
     five.run(lock("jobs", req=asked(9, below=1, ranges=((2, 2), (4, 4)))))
     assert mark(five) == Answered(1)
     assert on_record(five) == [1, 2, 3, 4, 9]

@@ -5,8 +5,8 @@ from itertools import islice
 
 import pytest
 
-from lockd.machine import names, sorted_set
-from lockd.machine.names import Names
+from lockd.machine.index import names, sorted_set
+from lockd.machine.index.names import Names
 
 
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.2], ids=["as many come as go", "it grows", "it is mostly empty"])

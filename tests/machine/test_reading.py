@@ -74,7 +74,7 @@ def test_get_shows_a_bounded_number_of_each_and_counts_the_rest(machine):
 
 
 def test_answers_to_conflicts_show_a_bounded_number_of_holders(machine, monkeypatch):
-    monkeypatch.setattr("lockd.machine.turn.HOLDERS_SHOWN", 3)
+    monkeypatch.setattr("lockd.machine.transaction.HOLDERS_SHOWN", 3)
     machine.entry(*(lock("jobs", mode=SHARED) for _ in range(5)))
     machine.hold("mail")
     assert [holder.token for holder in machine.run(lock("mail", "jobs")).conflict.holders] == [6, 1, 2]
@@ -196,7 +196,7 @@ def test_a_mode_filters_too(full, listed):
 
 def test_a_page_looks_at_so_many_names_and_says_where_to_go_on(listed, monkeypatch):
     """Else a list of an owner who holds nothing would look at every name in one entry, on every node."""
-    monkeypatch.setattr("lockd.machine.reading.NAMES_PER_PAGE", 3)
+    monkeypatch.setattr("lockd.machine.queries.NAMES_PER_PAGE", 3)
     assert listed(owner="nobody") == ([], NAMES[2])
     assert listed(owner="nobody", after=NAMES[2]) == ([], NAMES[5])
 

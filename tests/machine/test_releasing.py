@@ -212,7 +212,7 @@ def test_a_session_that_is_closed_leaves_no_delay_and_one_that_expires_does(mach
 
 def test_a_session_that_began_to_expire_is_not_closed_any_more(machine, monkeypatch):
     """Closing it then changes nothing of how its holds end: whoever closes it may not know what it lost."""
-    monkeypatch.setattr("lockd.machine.turn.NAMES_PER_ENTRY", 1)
+    monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     session = machine.session(1_000)
     for name in ("a", "b", "c"):
         machine.hold(name, session=session, lock_delay_ms=500)
@@ -266,7 +266,7 @@ def test_a_delay_that_stands_is_not_shortened_by_a_later_end(machine):
 
 
 def test_one_entry_ends_a_bounded_number_of_delays(machine, monkeypatch):
-    monkeypatch.setattr("lockd.machine.ending.WAITERS_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.expiry.WAITERS_PER_ENTRY", 2)
     machine.hold(*"abc", ttl_ms=1_000, lock_delay_ms=500)
     machine.entry(at=1_001)
     machine.entry(at=1_502)

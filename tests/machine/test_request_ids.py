@@ -282,7 +282,7 @@ def test_a_retry_repeats_its_wait_and_the_bound_counts_from_the_first_attempt(ma
 
 
 def test_one_entry_drops_a_bounded_number_of_records(machine, monkeypatch):
-    monkeypatch.setattr("lockd.machine.ending.RECORDS_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.expiry.RECORDS_PER_ENTRY", 2)
     machine.entry(*(unlock(99) for _ in range(3)))
     machine.entry(at=RECORD_KEEP_MS + 1)
     assert len(machine.state.records) == 1

@@ -163,8 +163,8 @@ def test_a_session_of_another_caller_is_as_if_it_did_not_exist(machine):
 @pytest.fixture
 def small_bounds(monkeypatch):
     """Two waiters and two names end in one entry."""
-    monkeypatch.setattr("lockd.machine.turn.WAITERS_PER_ENTRY", 2)
-    monkeypatch.setattr("lockd.machine.turn.NAMES_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 2)
+    monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 2)
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
-from lockd.machine.soundness import DURATION_MAX_MS, SEQUENCE_MAX, unsound
 from lockd.machine.state import State
+from lockd.machine.validation import DURATION_MAX_MS, SEQUENCE_MAX, unsound
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
 

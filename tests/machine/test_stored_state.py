@@ -209,7 +209,7 @@ def test_what_a_node_parked_leaves_in_one_order(replica):
 
 def test_sessions_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     """The later session was the first to begin."""
-    monkeypatch.setattr("lockd.machine.turn.NAMES_PER_ENTRY", 1)
+    monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     for session, names in ((1, "ab"), (2, "cde")):
         replica.run(c.OpenSession(call=CALL, request=request(f"session {session}"), ttl_ms=60_000))
         replica.run(*[acquire(name, name, session=session) for name in names])
@@ -222,7 +222,7 @@ def test_sessions_that_are_ending_go_on_in_one_order(replica, monkeypatch):
 
 def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     """The node with the higher number was the first whose lease ended."""
-    monkeypatch.setattr("lockd.machine.turn.WAITERS_PER_ENTRY", 1)
+    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for node, at in ((3, 0), (2, 1)):
         call = c.Call(node, 7, 1)
@@ -238,7 +238,7 @@ def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
 
 def test_lives_of_a_node_that_are_ending_go_on_in_one_order(replica, monkeypatch):
     """The life with the higher number came before the other."""
-    monkeypatch.setattr("lockd.machine.turn.WAITERS_PER_ENTRY", 1)
+    monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for life in (9, 8, 10):
         call = c.Call(2, life, 1)

@@ -6,7 +6,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.machine import turn
+from lockd.machine import transaction
 from lockd_client.proto import lockd_pb2 as pb
 from tests.promises import rich, rules
 from tests.promises.data import KINDS, Kept, cluster_for, wire_to
@@ -50,7 +50,7 @@ def test_todays_machine_makes_the_same_of_a_released_log(commit: str, monkeypatc
         "cluster would disagree about who holds a lock. Keep the old rule for epochs of the old machine version, and "
         "raise VERSION in lockd/machine/constants.py for the new one."
     )
-    monkeypatch.setattr(turn, "RECORD_KEEP_MS", 299_999)
+    monkeypatch.setattr(transaction, "RECORD_KEEP_MS", 299_999)
     assert rules.first_difference(log) is not None, "a changed rule is not seen"
 
 

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from lockd.machine import apply as applying
 from lockd.machine import commands as c
-from lockd.machine import locking, requests
+from lockd.machine import dedup, locking
 from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
 from lockd.machine.state import State
 from lockd.machine.tables import Record, Waiter
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 from lockd.raft.leader import Reign
 from lockd.raft.replica import Replica
 from tests.simulation.client import SimClient
@@ -32,7 +32,7 @@ def a_repeated_grant_tells_the_whole_ttl() -> Off:
             return Lost(record.token)
         return Granted(hold.token, turn.state.leases[hold.lease].ttl_ms if hold.lease else 0, count=hold.count)
 
-    with patch.object(requests, "_granted_again", as_if_new):
+    with patch.object(dedup, "_granted_again", as_if_new):
         yield
 
 
@@ -115,7 +115,7 @@ def a_set_has_no_place() -> Off:
 @contextlib.contextmanager
 def records_of_grants_are_dropped() -> Off:
     """Records of grants are dropped, so a repeated request counts as a new one."""
-    keep = requests.keep
+    keep = dedup.keep
 
     def forgetting(turn: Turn, request: c.Request, outcome: Outcome, **fields: Any) -> Outcome:
         keep(turn, request, outcome, **fields)

@@ -1,8 +1,8 @@
 """A second and simpler count of quotas. It checks that only those go beyond one who had waited."""
 
 from lockd.machine.commands import Bound, Counted, Key, Want
+from lockd.machine.index.quota_usage import all_used
 from lockd.machine.outcomes import Applied, Granted, Queued, What
-from lockd.machine.quotas_used import all_used
 from lockd.machine.state import State
 from lockd.machine.tables import QuotaKey
 

@@ -16,7 +16,7 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
-from lockd.machine.turn import holders
+from lockd.machine.transaction import holders
 from lockd.server.services import translate
 from lockd_client.proto import lockd_pb2 as pb
 

@@ -17,7 +17,7 @@ from lockd.access.own_ids import own_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import NOTHING, made
-from lockd.machine.soundness import SEQUENCE_MAX
+from lockd.machine.validation import SEQUENCE_MAX
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
 

@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from lockd.machine import sizes
 from lockd.machine.commands import Key, Mode
-from lockd.machine.names import Names
+from lockd.machine.index.names import Names
 from lockd.machine.tables import Hold, Waiter
 
 KeyT = TypeVar("KeyT")

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
-from lockd.machine.sorted_set import SortedSet
+from lockd.machine.index.sorted_set import SortedSet
 
 UNSORTED_MAX = 1_000
 """How many changes may wait."""

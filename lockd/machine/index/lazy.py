@@ -6,8 +6,8 @@ Most rows go before anybody asks about them. So a new row is only noted here, an
 from bisect import bisect_left, insort
 from typing import Generic, TypeVar
 
-from lockd.machine.locks import NO_LOCK, Index, Lock
-from lockd.machine.sorted_set import Ordered, SortedSet
+from lockd.machine.index.locks import NO_LOCK, Index, Lock
+from lockd.machine.index.sorted_set import Ordered, SortedSet
 from lockd.machine.tables import Hold
 
 KeyT = TypeVar("KeyT", bound=Ordered)

@@ -4,6 +4,7 @@ from collections.abc import Collection
 
 from lockd.machine.commands import CLIENT, CLIENT_ID, NOTHING, SEQUENCE, Answered, Counted, Key, Request, from_bytes
 from lockd.machine.constants import MARK_RANGES_MAX
+from lockd.machine.index.quota_usage import all_used
 from lockd.machine.outcomes import (
     Cancelled,
     CredentialCreated,
@@ -26,9 +27,8 @@ from lockd.machine.outcomes import (
     Used,
     Withdrawn,
 )
-from lockd.machine.quotas_used import all_used
 from lockd.machine.tables import Client, Mark, MarkKey, QuotaKey, Record
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 
 def known(turn: Turn, request: Request) -> Refusal | Record | None:

@@ -7,7 +7,7 @@ from lockd.machine.constants import HOLDERS_SHOWN, NAMES_PER_PAGE
 from lockd.machine.outcomes import Holder, LockState, Page, TokenState, Waiting
 from lockd.machine.state import State
 from lockd.machine.tables import Waiter
-from lockd.machine.turn import holder, holders
+from lockd.machine.transaction import holder, holders
 
 
 def is_locked(state: State, ask: IsLocked) -> LockState:

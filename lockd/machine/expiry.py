@@ -14,7 +14,7 @@ from lockd.machine.constants import LEASES_PER_ENTRY, RECORDS_PER_ENTRY, WAITERS
 from lockd.machine.outcomes import Closed, SessionEnded, What, Withdrawn
 from lockd.machine.state import State
 from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
-from lockd.machine.turn import Turn
+from lockd.machine.transaction import Turn
 
 
 def end_due(turn: Turn) -> None:
