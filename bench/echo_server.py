@@ -11,7 +11,7 @@ import sys
 import grpc
 import uvloop
 
-from lockd_client import methods
+from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2
 
 CLOCK_MS = 1_000_000

@@ -32,7 +32,7 @@ import psutil  # noqa: E402  # they are found through the lines before
 from bench.figures import Series, load, machine, table  # noqa: E402
 from bench.pipeline import Pipeline  # noqa: E402
 from lockd_client import LockdClient, LockdError  # noqa: E402
-from lockd_client.operating import backup  # noqa: E402
+from lockd_client._sync.operator import backup  # noqa: E402
 from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
 from tests.eventually import eventually  # noqa: E402
 from tests.integration.cluster import Cluster, running  # noqa: E402

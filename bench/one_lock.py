@@ -30,7 +30,8 @@ import grpc  # noqa: E402  # they are found through the lines before
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402
 from lockd.persistence.leveldb import WRITE_BUFFER_BYTES, plyvel  # noqa: E402
 from lockd.persistence.open_store import open_store  # noqa: E402
-from lockd_client import LockdClient, methods  # noqa: E402
+from lockd_client import LockdClient  # noqa: E402
+from lockd_client._rpc import methods  # noqa: E402
 from lockd_client.proto import lockd_pb2  # noqa: E402
 from tests.integration.cluster import Cluster, running  # noqa: E402
 

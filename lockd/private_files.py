@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from lockd_client.saved import how_to_close, load_chain
+from lockd_client._config.files import how_to_close, load_chain
 
 __all__ = ["NewFile", "NotPrivate", "load_chain", "read_private", "replace", "write_new"]
 

@@ -84,7 +84,7 @@ class _Parser:
         try:
             value, end = json.JSONDecoder(object_pairs_hook=self._object).raw_decode(self._text, start)
         except json.JSONDecodeError as error:
-            from lockd_client.saved import json_hint
+            from lockd_client._config.files import json_hint
 
             hint = json_hint(self._text, error.pos)
             raise self._bad(f" is no JSON ({error.msg} at {error.lineno}:{error.colno}){hint}") from None

@@ -7,7 +7,7 @@ _WITH_PROCESS = re.compile(r"@.*:\d+$")
 
 def without_process() -> str:
     """user@host: for what outlives the process that did it."""
-    from lockd_client.calls import default_owner
+    from lockd_client._rpc.calls import default_owner
 
     return default_owner().rpartition(":")[0]
 

@@ -156,7 +156,7 @@ class Connection:
 
     def watch(self, call: str, message: Any, response: Any) -> Iterator[Any]:
         """Goes on from the beginning where the connection breaks: whoever reads it leaves out what it knows."""
-        from lockd_client.watching import as_lost_connection
+        from lockd_client._core.watch_cursor import as_lost_connection
 
         fails_since: float | None = None
         while True:
@@ -182,7 +182,7 @@ class Connection:
         )
 
     def _failure(self, error: Any) -> Any:
-        from lockd_client.channels import failure_of
+        from lockd_client._rpc.channels import failure_of
 
         return failure_of(self.endpoint, error, self._credentials.pem)
 
@@ -217,7 +217,7 @@ class Connection:
 
 
 def _rpc_error() -> type[Exception]:
-    from lockd_client.channels import grpc
+    from lockd_client._rpc.channels import grpc
 
     found: type[Exception] = grpc.RpcError
     return found
@@ -226,10 +226,10 @@ def _rpc_error() -> type[Exception]:
 @contextmanager
 def connected(access: Access) -> Iterator[Connection]:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's core would write to stderr beside our messages
-    from lockd_client.channels import grpc, make
-    from lockd_client.credentials import Credentials
+    from lockd_client._config.credentials import Credentials
+    from lockd_client._config.settings import Given, resolve
+    from lockd_client._rpc.channels import grpc, make
     from lockd_client.errors import InvalidArgument
-    from lockd_client.settings import Given, resolve
 
     service = access.service
     at = access.at or os.environ.get(service.variable) or service.default

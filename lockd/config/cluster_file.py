@@ -11,9 +11,9 @@ from typing import Any
 from lockd.config.fields import Reader
 from lockd.config.security import auth_section, tls_section
 from lockd.config.values import Auth, Compaction, ConfigError, Limits, NodeAddress, Timing, Tls
-from lockd_client import plain_yaml, saved
-from lockd_client.plain_yaml import Plain, native, number, refuse_repeated, whole
-from lockd_client.saved import BadFile
+from lockd_client._config import files, strict_yaml
+from lockd_client._config.files import BadFile
+from lockd_client._config.strict_yaml import Plain, native, number, refuse_repeated, whole
 
 DEFAULT_PORT = 2080
 PEER_PORT_OFFSET = 2
@@ -63,7 +63,7 @@ class ClusterFile:
 def read_cluster(path: Path) -> str:
     """Its text. Raises ConfigError."""
     try:
-        return saved.text(path.read_bytes())
+        return files.text(path.read_bytes())
     except OSError as error:
         raise ConfigError("--cluster", f"cannot be read: {error.strerror}", str(path)) from error
     except BadFile as error:
@@ -89,7 +89,7 @@ def _load(text: str, source: str) -> object:
         if text.lstrip().startswith("{"):
             with suppress(json.JSONDecodeError, RecursionError):  # YAML has braces, too
                 return json.loads(text, object_pairs_hook=_json_object, parse_int=Plain, parse_float=Plain)
-        return plain_yaml.load(text)
+        return strict_yaml.load(text)
     except BadFile as error:
         what = str(error).replace("is not YAML", "is neither YAML nor JSON", 1)
         raise ConfigError("the file", what, source) from error

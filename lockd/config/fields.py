@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterable, Mapping
 
 from lockd.config.values import ConfigError
-from lockd_client.plain_yaml import native, truth, whole
+from lockd_client._config.strict_yaml import native, truth, whole
 
 
 class Reader:

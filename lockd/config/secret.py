@@ -8,7 +8,7 @@ from pathlib import Path
 
 from lockd.config.values import ConfigError
 from lockd.private_files import NewFile, NotPrivate, read_private, write_new
-from lockd_client import saved
+from lockd_client._config import files
 
 FIELD = "peer_secret_file"
 SECRET_BYTES_MIN = 16
@@ -24,7 +24,7 @@ def new_secret() -> bytes:
 
 def checked_secret(text: bytes, field: str, source: str) -> bytes:
     """As it stands in a clean file, see saved.secret(). Raises ConfigError."""
-    secret = saved.secret(text)
+    secret = files.secret(text)
     if len(secret) < SECRET_BYTES_MIN:
         raise ConfigError(field, f"has {len(secret)} bytes; the least is {SECRET_BYTES_MIN}", source)
     return secret

@@ -19,8 +19,8 @@ from lockd.config.values import (
     RoleName,
     Tls,
 )
-from lockd_client import saved
-from lockd_client.plain_yaml import native
+from lockd_client._config import files
+from lockd_client._config.strict_yaml import native
 
 SECRET_CHARACTERS_MIN = 32
 SECRET_CHARACTERS_MAX = 512
@@ -186,7 +186,7 @@ def read_tokens(auth: Auth, source: str) -> tuple[Auth, tuple[str, ...]]:
 
 
 def _hash_of(content: bytes, path: Path, field: str, source: str) -> bytes:
-    secret = saved.secret(content)
+    secret = files.secret(content)
     if not SECRET_CHARACTERS_MIN <= len(secret) <= SECRET_CHARACTERS_MAX:
         raise ConfigError(
             field,

@@ -12,7 +12,7 @@ from starlette.types import Receive, Scope
 
 from lockd.access.errors import Reason, Refused
 from lockd.gateway.problems import Problem
-from lockd_client import saved
+from lockd_client._config import files
 
 BODY_S = 30.0
 """A body that has not arrived by then is given up."""
@@ -72,8 +72,8 @@ async def json_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
         raise Problem(415, "the body is no JSON", f"It needs the header Content-Type: application/json; {said}.")
     if found.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         try:
-            return saved.text(found).encode()
-        except saved.BadFile as error:
+            return files.text(found).encode()
+        except files.BadFile as error:
             raise Refused(Reason.INVALID_ARGUMENT, f"the body {error}") from None
     return found
 

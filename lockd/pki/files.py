@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from lockd.pki import checks
 from lockd.pki.checks import CertificateError
 from lockd.private_files import NotPrivate, load_chain, read_private
-from lockd_client import saved
+from lockd_client._config import files
 
 CA, CERT, KEY = "tls.ca", "tls.cert", "tls.key"
 
@@ -169,8 +169,8 @@ def _private_content(path: Path) -> tuple[bytes, tuple[str, ...]]:
 
 def _pem(content: bytes, kind: str, path: Path, field: str) -> bytes:
     try:
-        return saved.pem(content, kind)
-    except saved.BadFile as error:
+        return files.pem(content, kind)
+    except files.BadFile as error:
         raise CertificateError(field, f"{path} {error}") from error
 
 

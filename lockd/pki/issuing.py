@@ -9,7 +9,7 @@ from cryptography import x509
 
 from lockd.pki.x509 import CannotIssue, Pair, make_ca, make_client, make_node
 from lockd.private_files import NewFile, replace, write_new
-from lockd_client import saved
+from lockd_client._config import files as saved
 
 _CERT_MODE = 0o644
 

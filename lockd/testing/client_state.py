@@ -1,4 +1,4 @@
-"""What there is to know of a client's engine (lockd_client.engine) before time goes on: what it does that takes no
+"""What there is to know of a client's engine (lockd_client._core.engine) before time goes on: what it does that takes no
 time, and what comes next.
 
 What goes on in a client that reaches the node comes to its end in real time; one that is cut off waits for the hand.
@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from lockd_client import now
-from lockd_client.engine import Engine
-from lockd_client.links import Link
-from lockd_client.operations import Operation
+from lockd_client._core.engine import Engine
+from lockd_client._core.links import Link
+from lockd_client._core.operation import Operation
 
 Reaches = Callable[[str], bool]
 """Whether an endpoint leads to the node now."""

@@ -16,11 +16,13 @@ from typing import NamedTuple, TypeVar
 
 from lockd.testing.client_state import Doing, Reaches, doings, next_due, unblock, waits_in_queue
 from lockd.testing.manual_clock import Hand
-from lockd_client import aio_transport, now, transport
-from lockd_client.aio_transport import AioTransport
-from lockd_client.engine import Engine
-from lockd_client.methods import KEEPING
-from lockd_client.transport import Transport
+from lockd_client import now
+from lockd_client._async import transport as aio_transport
+from lockd_client._async.transport import AioTransport
+from lockd_client._core.engine import Engine
+from lockd_client._rpc.methods import KEEPING
+from lockd_client._sync import transport
+from lockd_client._sync.transport import Transport
 
 T = TypeVar("T")
 Driver = Transport | AioTransport

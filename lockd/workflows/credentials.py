@@ -12,11 +12,11 @@ import httpx
 
 from lockd.workflows.settings import BadSetting, Lockd, text
 from lockd.workflows.steps import Failed
-from lockd_client import saved
-from lockd_client.credentials import Credentials
-from lockd_client.endpoints import is_loopback
+from lockd_client._config import files as saved
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.endpoints import is_loopback
+from lockd_client._config.settings import Given, resolve
 from lockd_client.errors import InvalidArgument
-from lockd_client.settings import Given, resolve
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from lockd.workflows.passwords import encoded, has_password
-from lockd_client import LockdClient, saved
-from lockd_client.plain_yaml import load, number, truth, whole
+from lockd_client import LockdClient
+from lockd_client._config import files as saved
+from lockd_client._config.strict_yaml import load, number, truth, whole
 
 NAMES: Final[Mapping[str, str]] = {
     "jobs_uri": "database of jobs: sqlite:///PATH, or postgresql:// or mysql:// for workers on several machines",

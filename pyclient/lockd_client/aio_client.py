@@ -9,19 +9,23 @@ from pathlib import Path
 from types import TracebackType
 from typing import ParamSpec, Self, TypeVar, Unpack
 
-from lockd_client import aio_feeds, aio_locks, calls, explaining, history, methods
-from lockd_client.aio_administration import _Administration
-from lockd_client.aio_transport import AioTransport
-from lockd_client.attempts import Route
+from lockd_client import aio_locks, history
+from lockd_client._async import watch as aio_feeds
+from lockd_client._async.admin import _Administration
+from lockd_client._async.transport import AioTransport
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.endpoints import parse_endpoint
+from lockd_client._config.settings import Given, checked_timeout, resolve
+from lockd_client._core.elections import VALUE, leader_in
+from lockd_client._core.lock_state import Wants, checked_progress, taken_at_once
+from lockd_client._core.operation import cancel
+from lockd_client._core.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
+from lockd_client._core.retry import Route
+from lockd_client._core.session_state import OwnSessions
+from lockd_client._core.watch_cursor import Watching
+from lockd_client._rpc import calls, methods
+from lockd_client._rpc import explain as explaining
 from lockd_client.clock import now
-from lockd_client.credentials import Credentials
-from lockd_client.elections import VALUE, leader_in
-from lockd_client.endpoints import parse_endpoint
-from lockd_client.holding import Wants, checked_progress, taken_at_once
-from lockd_client.operations import cancel
-from lockd_client.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
-from lockd_client.sessions import OwnSessions
-from lockd_client.settings import Given, checked_timeout, resolve
 from lockd_client.values import (
     Event,
     Explanation,
@@ -37,7 +41,6 @@ from lockd_client.values import (
     UnlockAnswer,
     Waiter,
 )
-from lockd_client.watching import Watching
 
 P = ParamSpec("P")
 T = TypeVar("T")

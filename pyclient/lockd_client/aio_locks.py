@@ -10,13 +10,13 @@ from itertools import count
 from types import TracebackType
 from typing import Self
 
-from lockd_client.aio_transport import AioTransport
-from lockd_client.calls import AGENT_BYTES, Flow, seconds
+from lockd_client._async.transport import AioTransport
+from lockd_client._core.lock_base import _Lock, _Session
+from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._core.session_state import SessionHold
+from lockd_client._rpc.calls import AGENT_BYTES, Flow, seconds
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, InvalidArgument, LockdError, LockTimeout, NotOwned
-from lockd_client.held import _Lock, _Session
-from lockd_client.holding import Holding, Wants
-from lockd_client.sessions import SessionHold
 from lockd_client.values import CycleLink
 
 

@@ -11,19 +11,23 @@ from pathlib import Path
 from types import TracebackType
 from typing import ParamSpec, Self, TypeVar, Unpack
 
-from lockd_client import calls, explaining, feeds, history, locks, methods
-from lockd_client.administration import _Administration
-from lockd_client.attempts import Route
+from lockd_client import history, locks
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.endpoints import parse_endpoint
+from lockd_client._config.settings import Given, checked_timeout, resolve
+from lockd_client._core.elections import VALUE, leader_in
+from lockd_client._core.lock_state import Wants, checked_progress, taken_at_once
+from lockd_client._core.operation import cancel
+from lockd_client._core.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
+from lockd_client._core.retry import Route
+from lockd_client._core.session_state import OwnSessions
+from lockd_client._core.watch_cursor import Watching
+from lockd_client._rpc import calls, methods
+from lockd_client._rpc import explain as explaining
+from lockd_client._sync import watch as feeds
+from lockd_client._sync.admin import _Administration
+from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
-from lockd_client.credentials import Credentials
-from lockd_client.elections import VALUE, leader_in
-from lockd_client.endpoints import parse_endpoint
-from lockd_client.holding import Wants, checked_progress, taken_at_once
-from lockd_client.operations import cancel
-from lockd_client.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
-from lockd_client.sessions import OwnSessions
-from lockd_client.settings import Given, checked_timeout, resolve
-from lockd_client.transport import Transport
 from lockd_client.values import (
     Event,
     Explanation,
@@ -39,7 +43,6 @@ from lockd_client.values import (
     UnlockAnswer,
     Waiter,
 )
-from lockd_client.watching import Watching
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -4,7 +4,7 @@ import os
 import time
 from typing import Protocol
 
-from lockd_client import greens
+from lockd_client._runtime import greenlets
 
 CLOCK_RATE_BOUND = 0.01  # ρ: by how much two clocks may differ in rate
 MARGIN_S = 0.05
@@ -21,7 +21,7 @@ def _readings() -> tuple[float, ...]:
     return _gettime(_SOURCES[0]), _gettime(_SOURCES[-1])
 
 
-_LOCK = type(greens.threads().RLock())
+_LOCK = type(greenlets.threads().RLock())
 
 
 class Source(Protocol):
@@ -58,7 +58,7 @@ class _LeaseClock:
             self.value = max(self.value, value)
 
     def new_lock(self) -> None:
-        self.lock = greens.threads().RLock()  # a handler of a signal may read it inside a reading
+        self.lock = greenlets.threads().RLock()  # a handler of a signal may read it inside a reading
 
 
 _SYSTEM = _LeaseClock()

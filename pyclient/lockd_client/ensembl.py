@@ -16,16 +16,17 @@ from types import TracebackType
 from typing import Any, Self, TypeVar, overload
 from urllib.parse import parse_qsl
 
-from lockd_client import calls, resources
-from lockd_client.calls import Flow
+from lockd_client._ensembl import resources
+from lockd_client._ensembl.resources import CREATED as CREATED
+from lockd_client._ensembl.resources import Client as Client
+from lockd_client._ensembl.resources import LockException as LockException
+from lockd_client._ensembl.resources import Resource as Resource
+from lockd_client._ensembl.resources import ResourceLock as ResourceLock
+from lockd_client._rpc import calls
+from lockd_client._rpc.calls import Flow
+from lockd_client._rpc.registry import Entry, Kind
 from lockd_client.client import LockdClient
 from lockd_client.clock import now
-from lockd_client.registry import Entry, Kind
-from lockd_client.resources import CREATED as CREATED
-from lockd_client.resources import Client as Client
-from lockd_client.resources import LockException as LockException
-from lockd_client.resources import Resource as Resource
-from lockd_client.resources import ResourceLock as ResourceLock
 
 ENVIRONMENT = "LOCK_URI"
 SCHEME = "lockd"

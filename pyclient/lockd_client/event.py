@@ -16,8 +16,8 @@ import uuid
 from collections.abc import Mapping
 from typing import Any, Literal
 
+from lockd_client._ensembl.http import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
 from lockd_client.errors import InvalidArgument
-from lockd_client.services import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
 
 __all__ = ["Conflict", "EventClient", "NoAnswer", "NotFound", "NotTaken", "ServiceError"]
 

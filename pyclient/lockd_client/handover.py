@@ -21,8 +21,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
+from lockd_client._ensembl.http import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
 from lockd_client.errors import InvalidArgument
-from lockd_client.services import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
 
 __all__ = ["Conflict", "HandoverClient", "NoAnswer", "NotFound", "NotTaken", "ServiceError"]
 

@@ -5,9 +5,9 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from lockd_client import methods, translate
-from lockd_client.attempts import Repeat
-from lockd_client.calls import PAGE, Call, Flow, arguments
+from lockd_client._core.retry import Repeat
+from lockd_client._rpc import methods, translate
+from lockd_client._rpc.calls import PAGE, Call, Flow, arguments
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import EventKind, Mode

@@ -10,15 +10,15 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 
-from lockd_client import greens
-from lockd_client.calls import AGENT_BYTES, Flow, seconds
+from lockd_client._core.lock_base import _Lock, _Session
+from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._core.session_state import SessionHold
+from lockd_client._rpc.calls import AGENT_BYTES, Flow, seconds
+from lockd_client._runtime import greenlets
+from lockd_client._runtime.signals import LOOK_UP_S, put_off, refuse_inside
+from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, InvalidArgument, LockdError, LockTimeout, NotOwned
-from lockd_client.held import _Lock, _Session
-from lockd_client.holding import Holding, Wants
-from lockd_client.interrupts import LOOK_UP_S, put_off, refuse_inside
-from lockd_client.sessions import SessionHold
-from lockd_client.transport import Transport
 from lockd_client.values import CycleLink
 
 
@@ -49,7 +49,7 @@ class ThreadAgents:
 class _LostEvent(threading.Event):
     def __init__(self) -> None:
         super().__init__()
-        self._caller = greens.caller()
+        self._caller = greenlets.caller()
 
     def tell(self, in_child: bool) -> None:
         """in_child: after a fork, where a thread that is not there may have held the event's own lock."""

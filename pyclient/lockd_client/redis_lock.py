@@ -21,8 +21,12 @@ from types import SimpleNamespace, TracebackType
 from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 from urllib.parse import quote
 
-from lockd_client import AsyncLockdClient, LockdClient, calls
-from lockd_client.calls import Flow, Gone
+from lockd_client import AsyncLockdClient, LockdClient
+from lockd_client._config.extras import install
+from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._rpc import calls
+from lockd_client._rpc.calls import Flow, Gone
+from lockd_client._runtime.signals import put_off
 from lockd_client.clock import now
 from lockd_client.errors import (
     ClientClosed,
@@ -35,9 +39,6 @@ from lockd_client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from lockd_client.extras import install
-from lockd_client.holding import Holding, Wants
-from lockd_client.interrupts import put_off
 from lockd_client.values import NO_DEADLINE, Holder
 
 try:

@@ -21,7 +21,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from lockd_client import DeadlockError, Lock, LockdClient, LockdError, LockLost, NotOwned, OutcomeUnknown, Unavailable
-from lockd_client.extras import install
+from lockd_client._config.extras import install
 
 try:
     import tooz

@@ -7,8 +7,8 @@ import pytest
 
 from lockd.cli.commands.status import _row
 from lockd.cli.diagnosis.health import Asked, expiring, held_back
+from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2
-from lockd_client.translate import status_of
 
 DAY_S = 24 * 3600
 

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 import uvloop
 
-from lockd_client import AsyncLockdClient, ClientClosed, links
+from lockd_client import AsyncLockdClient, ClientClosed
+from lockd_client._core import links
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.eventually import async_eventually

@@ -3,7 +3,7 @@
 import pytest
 
 from lockd_client import CallFailed, LockdError, OutcomeUnknown, RequestTooOld, SessionLost, Unavailable
-from lockd_client.attempts import BACKOFF_MAX_S, MOVE_PAUSE_S, UNFIT_S, Doubt, Failure, Repeat, Route
+from lockd_client._core.retry import BACKOFF_MAX_S, MOVE_PAUSE_S, UNFIT_S, Doubt, Failure, Repeat, Route
 
 NODES = ("a:1", "b:1", "c:1")
 

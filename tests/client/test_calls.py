@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 import lockd_client
-from lockd_client import InvalidArgument, LockdClient, Outcome, methods, now
+from lockd_client import InvalidArgument, LockdClient, Outcome, now
+from lockd_client._rpc import methods
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.eventually import eventually
@@ -102,7 +103,7 @@ def test_the_default_owner_is_this_process(client: LockdClient) -> None:
 
 
 def test_list_reads_every_page(client: LockdClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("lockd_client.calls.PAGE", 3)
+    monkeypatch.setattr("lockd_client._rpc.calls.PAGE", 3)
     for number in range(8):
         client.try_lock(f"n/{number}", owner="even" if number % 2 == 0 else "odd", ttl=0)
     client.try_lock("other", ttl=0)
@@ -140,7 +141,7 @@ def test_a_clock_seen_long_ago_is_read_again(
 ) -> None:
     client.try_lock("a", ttl=0)
     node.clock_ms += 600_000
-    monkeypatch.setattr("lockd_client.engine.CLOCK_FRESH_S", 0.0)
+    monkeypatch.setattr("lockd_client._core.engine.CLOCK_FRESH_S", 0.0)
     client.try_lock("b", ttl=0)
     last = node.calls(lockd_pb2.LockRequest)[-1]
     assert isinstance(last, lockd_pb2.LockRequest)

@@ -2,11 +2,11 @@
 
 import pytest
 
-from lockd_client import channels
-from lockd_client.attempts import Failure
-from lockd_client.channels import LOOK_UP_S, Channels
-from lockd_client.credentials import Credentials
-from lockd_client.settings import Settings
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.settings import Settings
+from lockd_client._core.retry import Failure
+from lockd_client._rpc import channels
+from lockd_client._rpc.channels import LOOK_UP_S, Channels
 
 UNREACHABLE = {"code": "UNAVAILABLE", "sent": False}
 

@@ -7,21 +7,13 @@ from typing import Any
 
 import pytest
 
-from lockd_client import (
-    AsyncLockdClient,
-    ClusterMismatch,
-    LockdClient,
-    LockLost,
-    Outcome,
-    SessionLost,
-    Unavailable,
-    calls,
-)
-from lockd_client.attempts import Failure
-from lockd_client.clusters import LONG_WAIT_S, RECHECK_MAX_S, SHORT_WAIT_S
-from lockd_client.leases import Lease
-from lockd_client.links import Ask, Warn
-from lockd_client.operations import Answer, Operation
+from lockd_client import AsyncLockdClient, ClusterMismatch, LockdClient, LockLost, Outcome, SessionLost, Unavailable
+from lockd_client._core.clusters import LONG_WAIT_S, RECHECK_MAX_S, SHORT_WAIT_S
+from lockd_client._core.leases import Lease
+from lockd_client._core.links import Ask, Warn
+from lockd_client._core.operation import Answer, Operation
+from lockd_client._core.retry import Failure
+from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
 from tests.client.fake_node import FakeNode
 from tests.client.test_engine import GRANTED, Bench

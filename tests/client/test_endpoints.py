@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 import pytest
 
 from lockd_client import InvalidArgument, LockdClient
-from lockd_client.endpoints import choose_endpoints, parse_endpoint
+from lockd_client._config.endpoints import choose_endpoints, parse_endpoint
 
 
 @pytest.mark.parametrize(

@@ -6,17 +6,18 @@ from typing import Any
 
 import pytest
 
-from lockd_client import LockdError, OutcomeUnknown, RequestId, Unavailable, calls
-from lockd_client.attempts import ATTEMPT_S, Failure
-from lockd_client.calls import Call, Gone
-from lockd_client.credentials import Credentials
-from lockd_client.engine import Engine
-from lockd_client.holding import Wants, lock
-from lockd_client.leases import Lease
-from lockd_client.links import PING_S, Ask, Close, HangUp, Link, Open, Replace
-from lockd_client.operations import Answer, Operation
+from lockd_client import LockdError, OutcomeUnknown, RequestId, Unavailable
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.settings import Settings
+from lockd_client._core.engine import Engine
+from lockd_client._core.leases import Lease
+from lockd_client._core.links import PING_S, Ask, Close, HangUp, Link, Open, Replace
+from lockd_client._core.lock_state import Wants, lock
+from lockd_client._core.operation import Answer, Operation
+from lockd_client._core.retry import ATTEMPT_S, Failure
+from lockd_client._rpc import calls
+from lockd_client._rpc.calls import Call, Gone
 from lockd_client.proto import lockd_pb2
-from lockd_client.settings import Settings
 from lockd_client.values import State
 
 WANTS = Wants(names=(("a", False),), ttl=30)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd_client.extras import install
+from lockd_client._config.extras import install
 
 
 @pytest.mark.parametrize(

@@ -123,7 +123,7 @@ def test_the_node_that_answered_last_is_asked_first(nodes: list[FakeNode], clien
 def test_a_node_that_hangs_costs_one_attempt(
     nodes: list[FakeNode], client: LockdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lockd_client.attempts.ATTEMPT_S", 0.3)
+    monkeypatch.setattr("lockd_client._core.retry.ATTEMPT_S", 0.3)
     client.is_locked("a")  # connected, and the clock is known
     nodes[0].before.append(nodes[0].hang)
     started = time.monotonic()

@@ -6,14 +6,14 @@ from contextlib import contextmanager
 import pytest
 
 from lockd_client import SessionLost
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.settings import Settings
+from lockd_client._core.engine import Engine
+from lockd_client._core.lock_state import Grant, Holding, Wants
+from lockd_client._core.session_state import SessionHold
+from lockd_client._rpc.translate import Opened
 from lockd_client.clock import now
-from lockd_client.credentials import Credentials
-from lockd_client.engine import Engine
-from lockd_client.holding import Grant, Holding, Wants
 from lockd_client.proto import lockd_pb2
-from lockd_client.sessions import SessionHold
-from lockd_client.settings import Settings
-from lockd_client.translate import Opened
 from lockd_client.values import RenewAnswer
 
 WANTS = Wants(names=(("a", False),), ttl=0)

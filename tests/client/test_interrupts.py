@@ -12,7 +12,7 @@ import pytest
 
 import lockd_client
 from lockd_client import LockdClient, LockTimeout
-from lockd_client.interrupts import put_off
+from lockd_client._runtime.signals import put_off
 from tests.client.fake_node import FakeNode
 from tests.eventually import eventually
 from tests.interrupting import Interrupted, handling, interrupt, interrupted_at

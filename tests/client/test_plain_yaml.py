@@ -2,8 +2,8 @@
 
 import pytest
 
-from lockd_client.plain_yaml import load, native, number, truth, whole
-from lockd_client.saved import BadFile
+from lockd_client._config.files import BadFile
+from lockd_client._config.strict_yaml import load, native, number, truth, whole
 
 
 @pytest.mark.parametrize(

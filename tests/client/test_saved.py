@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd_client import plain_yaml, saved
-from lockd_client.saved import BadFile, load_chain
+from lockd_client._config import files, strict_yaml
+from lockd_client._config.files import BadFile, load_chain
 from tests.certificates import Authority
 
 CLEAN = "eins: zwölf\nzwei: 2\n"
@@ -26,7 +26,7 @@ CLEAN = "eins: zwölf\nzwei: 2\n"
     ],
 )
 def test_text_is_that_of_the_clean_file(content: bytes) -> None:
-    assert saved.text(content) == CLEAN
+    assert files.text(content) == CLEAN
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def test_text_is_that_of_the_clean_file(content: bytes) -> None:
 )
 def test_what_is_no_text_is_refused_with_the_cause(content: bytes, message: str) -> None:
     with pytest.raises(BadFile) as refused:
-        saved.text(content)
+        files.text(content)
     assert str(refused.value) == message
 
 
@@ -57,12 +57,12 @@ SECRET = b"0123456789abcdef0123456789abcdef"
     ],
 )
 def test_a_secret_is_that_of_the_clean_file(content: bytes) -> None:
-    assert saved.secret(content) == SECRET
+    assert files.secret(content) == SECRET
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe\x00\xd8" * 8, b"\x00\x80" * 16, b"it's", b'"', b"'a\x80'"])
 def test_a_secret_of_any_bytes_stays(content: bytes) -> None:
-    assert saved.secret(content) == content
+    assert files.secret(content) == content
 
 
 def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,4 +80,4 @@ def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch:
 @pytest.mark.parametrize("before", ["", "first: 1\n"])
 def test_a_no_break_space_in_yaml_is_named_however_much_later_the_parser_gives_up(before: str, between: str):
     with pytest.raises(BadFile, match="no-break space"):
-        plain_yaml.load(f"{before}data_dir:\u00a0data\n{between}last: 2\n")
+        strict_yaml.load(f"{before}data_dir:\u00a0data\n{between}last: 2\n")

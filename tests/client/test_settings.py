@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from lockd_client import InvalidArgument, LockdClient
-from lockd_client.credentials import Credentials
-from lockd_client.settings import Given, Settings, resolve
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.settings import Given, Settings, resolve
 from tests.certificates import Authority
 
 TOKEN = "lockd_" + "t" * 40

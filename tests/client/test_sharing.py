@@ -20,11 +20,11 @@ from lockd_client import (
     NotOwned,
     State,
     Unavailable,
-    transport,
 )
-from lockd_client.engine import Engine
-from lockd_client.interrupts import put_off
-from lockd_client.links import Link
+from lockd_client._core.engine import Engine
+from lockd_client._core.links import Link
+from lockd_client._runtime.signals import put_off
+from lockd_client._sync import transport
 from lockd_client.locks import Turns
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode

@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from lockd_client import AsyncLockdClient, LockdClient, LockdError, Mode, OutcomeUnknown, channels, links, operations
+from lockd_client import AsyncLockdClient, LockdClient, LockdError, Mode, OutcomeUnknown
+from lockd_client._core import links, operation
+from lockd_client._rpc import channels
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.eventually import async_eventually, eventually
@@ -17,7 +19,7 @@ WITHIN_S = 30.0
 
 @pytest.fixture(autouse=True)
 def shorter(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (links, operations):
+    for module in (links, operation):
         monkeypatch.setattr(module, "ATTEMPT_S", 0.5)
     monkeypatch.setattr(links, "CONNECT_S", 0.5)
     quick = {"grpc.keepalive_time_ms": 300, "grpc.http2.ping_timeout_ms": 500, "grpc.keepalive_timeout_ms": 500}

@@ -9,8 +9,10 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd_client import AsyncLockdClient, CallFailed, LockdClient, silence, watching
-from lockd_client.attempts import Failure, Route
+from lockd_client import AsyncLockdClient, CallFailed, LockdClient
+from lockd_client._core import watch_cursor
+from lockd_client._core.retry import Failure, Route
+from lockd_client._rpc import stream_timeout
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
@@ -29,8 +31,8 @@ class FreezingNode(FakeNode):
 
 @pytest.fixture(autouse=True)
 def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "SILENCE_S", 0.3)
-    monkeypatch.setattr(silence, "CHECK_S", 0.02)
+    monkeypatch.setattr(watch_cursor, "SILENCE_S", 0.3)
+    monkeypatch.setattr(stream_timeout, "CHECK_S", 0.02)
 
 
 def first_event_blocking(endpoints: list[str]) -> int:
@@ -83,16 +85,16 @@ def test_an_internal_error_of_the_node_is_still_raised(healthy: FakeNode) -> Non
 
 
 def test_silence_is_expected_of_a_node_that_sends_no_progress_messages() -> None:
-    watch = watching.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=10, time=0)
-    assert watch.silence_limit() == watching.SILENCE_S
+    watch = watch_cursor.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=10, time=0)
+    assert watch.silence_limit() == watch_cursor.SILENCE_S
     watch.took(lockd_pb2.WatchResponse(revision=4), "a:1")
     assert watch.silence_limit() == math.inf
     watch.took(lockd_pb2.WatchResponse(revision=4, progress=True), "a:1")
-    assert watch.silence_limit() == watching.SILENCE_S
+    assert watch.silence_limit() == watch_cursor.SILENCE_S
 
 
 def test_silence_does_not_use_up_the_timeout() -> None:
-    watch = watching.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
+    watch = watch_cursor.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
     watch.timed_out("a:1", 5)
     assert watch.route.endpoint == "b:1"
     assert watch.failed(Failure(endpoint="b:1", code="UNAVAILABLE"), 5.5) is None

@@ -16,8 +16,8 @@ from lockd_client import (
     PermissionDenied,
     RequestId,
     Role,
-    translate,
 )
+from lockd_client._rpc import translate
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 

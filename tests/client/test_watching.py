@@ -1,9 +1,9 @@
 """How long a watch goes on without a node."""
 
-from lockd_client.attempts import Failure, Route
+from lockd_client._core.retry import Failure, Route
+from lockd_client._core.watch_cursor import Watching
 from lockd_client.errors import Unavailable
 from lockd_client.proto import lockd_pb2
-from lockd_client.watching import Watching
 
 BROKE = Failure(endpoint="a:1", code="UNAVAILABLE")
 

@@ -9,7 +9,7 @@ import yaml
 from lockd.config import cluster_file, security
 from lockd.config.cluster_file import parse
 from lockd.config.validate import RANGES
-from lockd_client import settings
+from lockd_client._config import settings
 from tests.cli.command import ROOT
 from tests.config.reference import numbers
 

@@ -10,7 +10,9 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd_client import LimitReached, LockdClient, OutcomeUnknown, ensembl, registry, resources
+from lockd_client import LimitReached, LockdClient, OutcomeUnknown, ensembl
+from lockd_client._ensembl import resources
+from lockd_client._rpc import registry
 from lockd_client.ensembl import Client, LockException, Resource, ResourceLock, ResourceLocker
 from tests.client.fake_node import Fail, FakeNode
 from tests.eventually import eventually, stretched

@@ -12,7 +12,8 @@ from typing import Any, Self
 
 import grpc
 
-from lockd_client import EventKind, methods
+from lockd_client import EventKind
+from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import eventually
 from tests.integration.checks import milliseconds

@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import grpc
 
-from lockd_client import methods
+from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
 
 CALL_S = 10.0

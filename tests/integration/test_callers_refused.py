@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 import grpc
 import pytest
 
-from lockd_client import LockdClient, methods
+from lockd_client import LockdClient
+from lockd_client._rpc import methods
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 from tests.eventually import eventually

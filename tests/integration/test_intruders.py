@@ -18,7 +18,8 @@ from lockd.pki.x509 import make_client, make_node
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.frames import HEADER_BYTES, framed
 from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Dialling
-from lockd_client import LockdClient, Unauthenticated, Unavailable, methods
+from lockd_client import LockdClient, Unauthenticated, Unavailable
+from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
 from tests.certificates import Authority, write
 from tests.eventually import eventually

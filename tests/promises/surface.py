@@ -40,7 +40,7 @@ MODULES = (
 )
 """Those that the docs name."""
 
-SHARED = ("lockd_client.services",)
+SHARED = ("lockd_client._ensembl.http",)
 """Internal modules whose classes are described in every public module that exports them."""
 
 MARK = "# module "

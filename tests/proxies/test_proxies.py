@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from lockd_client import watching
-from lockd_client.attempts import Failure
+from lockd_client._core import watch_cursor
+from lockd_client._core.retry import Failure
 from tests.console.browsing import browser, looking
 from tests.eventually import eventually
 from tests.integration.cluster import free_port
@@ -64,13 +64,13 @@ def test_server_sent_events_are_not_buffered(proxy: Proxy, backend: Backend) -> 
 def test_a_watch_and_a_wait_survive_a_short_timeout(
     proxy: Proxy, backend: Backend, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    name, cuts, classify = f"{proxy.name}/quiet", list[Failure](), watching.as_lost_connection
+    name, cuts, classify = f"{proxy.name}/quiet", list[Failure](), watch_cursor.as_lost_connection
 
     def count(failure: Failure) -> Failure:
         cuts.append(failure)
         return classify(failure)
 
-    monkeypatch.setattr(watching, "as_lost_connection", count)
+    monkeypatch.setattr(watch_cursor, "as_lost_connection", count)
     with (
         ThreadPoolExecutor(2) as pool,
         proxy_for(proxy.name, tmp_path, backend, free_port(), timeout="700ms") as impatient,

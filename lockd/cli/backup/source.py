@@ -15,7 +15,7 @@ from lockd.cli.diagnosis.health import Asked
 from lockd.cli.output.stderr import say
 from lockd.escape import escaped
 from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
-from lockd_client.operating import Part, backup
+from lockd_client._sync.operator import Part, backup
 
 PROMPT_S = 2.0
 """Endpoints are tried in the given order, but one that takes longer than this to answer moves to the end."""

@@ -105,14 +105,14 @@ def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
     """others: fields for lines that do not have them. Ends the command where a line cannot be read: nothing was
     submitted then.
     """
-    from lockd_client import saved
+    from lockd_client._config import files
 
     try:
         content = sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
-        text = saved.text(content)
+        text = files.text(content)
     except OSError as error:
         exits.fail(f"{escaped(str(file))}: {error.strerror}", exits.IO)
-    except saved.BadFile as error:
+    except files.BadFile as error:
         exits.fail(f"{escaped(str(file))} {error}", exits.DATA)
     try:
         found = list(entries(text))

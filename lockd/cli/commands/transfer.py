@@ -45,7 +45,7 @@ def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: flo
 def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:
     """Who led, and who leads now. The lead may change by itself while it is asked for: so it is asked for again."""
     from lockd_client import CallFailed, Unavailable
-    from lockd_client.operating import transfer
+    from lockd_client._sync.operator import transfer
 
     before = 0
     while True:

@@ -61,7 +61,7 @@ def warn_if_cluster_changed(client: "LockdClient") -> None:
 
 def _state_file(endpoints: Sequence[str]) -> Path | None:
     """Return the file for these endpoints, or None for a single node on this machine, which is often thrown away."""
-    from lockd_client.endpoints import is_loopback
+    from lockd_client._config.endpoints import is_loopback
 
     if len(set(endpoints)) == 1 and is_loopback(endpoints[0]):
         return None

@@ -14,7 +14,7 @@ from lockd.access.errors import Reason, Refused
 from lockd.gateway import problems, requests
 from lockd.gateway.calls import Edge, query
 from lockd.gateway.problems import Problem
-from lockd_client import saved
+from lockd_client._config import files
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class Asked:
         except UnicodeDecodeError:
             raise invalid("the body is not UTF-8") from None
         except json.JSONDecodeError as error:
-            hint = saved.json_hint(error.doc, error.pos) if error.doc.strip() else "; it is empty"
+            hint = files.json_hint(error.doc, error.pos) if error.doc.strip() else "; it is empty"
             raise invalid(f"the body is no JSON: {error}{hint}") from None
         except (ValueError, RecursionError) as error:
             raise invalid(f"the body is no JSON: {error}") from None

@@ -1,4 +1,4 @@
-"""The REST of Ensembl's resource locks. What it does is what ResourceLocker does (lockd_client/resources.py)."""
+"""The REST of Ensembl's resource locks. What it does is what ResourceLocker does (lockd_client/_ensembl/resources.py)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -14,13 +14,14 @@ from lockd.access.errors import Reason, Refused
 from lockd.gateway.calls import Edge
 from lockd.gateway.compat.base import Asked, Form, checked
 from lockd.gateway.problems import Problem
-from lockd_client import calls, resources
+from lockd_client._ensembl import resources
+from lockd_client._ensembl.resources import Client, LockException, Missing, Resource, ResourceLock
+from lockd_client._rpc import calls
+from lockd_client._rpc.registry import Entry, Kind
 from lockd_client.errors import InvalidArgument
-from lockd_client.registry import Entry, Kind
-from lockd_client.resources import Client, LockException, Missing, Resource, ResourceLock
 
 if TYPE_CHECKING:
-    from lockd_client.holding import Flow
+    from lockd_client._core.lock_state import Flow
 
 TITLE = "Production resource lock REST endpoints"
 ID_DIGITS_MAX = 20

@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import Any
 
 from lockd.workflows.steps import Failed
-from lockd_client import saved
-from lockd_client.plain_yaml import load, number
+from lockd_client._config import files
+from lockd_client._config.strict_yaml import load, number
 
 SECONDS = 3600.0
 SECONDS_MAX = 7 * 86_400.0
@@ -67,10 +67,10 @@ def read(path: str | Path) -> tuple[Datacheck, ...]:
     """Raises BadDatachecks."""
     path = Path(path)
     try:
-        found = load(saved.text(path.read_bytes()))
+        found = load(files.text(path.read_bytes()))
     except OSError as error:
         raise BadDatachecks(f"datachecks cannot be read: {path}: {error.strerror}") from None
-    except saved.BadFile as error:
+    except files.BadFile as error:
         raise BadDatachecks(f"{path}: {error}") from None
     if not isinstance(found, list) or not found:
         raise BadDatachecks(f"{path} has no list of datachecks: it begins with - name: …")

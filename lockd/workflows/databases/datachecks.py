@@ -14,7 +14,7 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import connected, trouble_of
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
 from lockd.workflows.steps import TryAgain
-from lockd_client.plain_yaml import number
+from lockd_client._config.strict_yaml import number
 
 __all__ = ["BadDatachecks", "Datacheck", "problems", "read"]
 

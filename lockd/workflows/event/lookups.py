@@ -19,9 +19,9 @@ from typing import Any, Final
 
 from lockd.config.values import ConfigError
 from lockd.workflows.databases import Address, BadAddress
-from lockd_client import saved
-from lockd_client.plain_yaml import refuse_repeated
-from lockd_client.saved import BadFile
+from lockd_client._config import files
+from lockd_client._config.files import BadFile
+from lockd_client._config.strict_yaml import refuse_repeated
 
 PROCESS_MAX: Final = 63
 TYPE_MAX: Final = 200
@@ -63,14 +63,14 @@ def load(event_lookup: Path, process_lookup: Path) -> Lookups:
 
 def _read(path: Path, what: str) -> Mapping[str, Any]:
     try:
-        text = saved.text(path.read_bytes())
+        text = files.text(path.read_bytes())
         content = json.loads(text, object_pairs_hook=_object)
     except FileNotFoundError:
         raise ConfigError("the file", f"does not exist; it has {what}, see docs/events.md", str(path)) from None
     except OSError as error:
         raise ConfigError("the file", f"cannot be read: {error.strerror}", str(path)) from None
     except json.JSONDecodeError as error:
-        what = f"is not JSON: line {error.lineno}, column {error.colno}: {error.msg}{saved.json_hint(text, error.pos)}"
+        what = f"is not JSON: line {error.lineno}, column {error.colno}: {error.msg}{files.json_hint(text, error.pos)}"
         raise ConfigError("the file", what if text.strip() else "is empty", str(path)) from None
     except RecursionError:
         raise ConfigError("the file", "is nested too deeply", str(path)) from None

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from lockd.private_files import read_private
 from lockd.workflows.reports.outbox import Item, PermanentError, TemporaryError
 from lockd.workflows.settings import Smtp
-from lockd_client import saved
+from lockd_client._config import files
 
 TIMEOUT_S: Final = 30.0
 
@@ -112,7 +112,7 @@ def _open(server: str, settings: Smtp) -> smtplib.SMTP:
 
 
 def _tls_context(settings: Smtp) -> ssl.SSLContext:
-    certificates = saved.pem(Path(settings.cacert).read_bytes(), "CERTIFICATE").decode() if settings.cacert else None
+    certificates = files.pem(Path(settings.cacert).read_bytes(), "CERTIFICATE").decode() if settings.cacert else None
     if certificates == "":
         raise ssl.SSLError(f"{settings.cacert} contains no certificate")
     context = ssl.create_default_context(cadata=certificates)
@@ -124,7 +124,7 @@ def _tls_context(settings: Smtp) -> ssl.SSLContext:
 
 def _log_in(smtp: smtplib.SMTP, settings: Smtp) -> None:
     """Authenticates. The password file is read for every connection, so it can be rotated without a restart."""
-    password = saved.secret(read_private(Path(settings.password_file))[0])
+    password = files.secret(read_private(Path(settings.password_file))[0])
     if settings.user.isascii() and password.isascii():
         smtp.login(settings.user, password.decode())
         return

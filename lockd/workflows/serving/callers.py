@@ -17,12 +17,12 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Role
 from lockd.workflows.settings import Lockd
-from lockd_client.channels import grpc, make
-from lockd_client.credentials import Credentials
-from lockd_client.endpoints import is_loopback
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.endpoints import is_loopback
+from lockd_client._config.settings import Given, checked_token, resolve
+from lockd_client._rpc.channels import grpc, make
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
-from lockd_client.settings import Given, checked_token, resolve
 
 FRESH_S = 10.0
 """What lockd said of a token counts for so long. A token that was revoked is good for as long, too."""

@@ -11,7 +11,7 @@ from lockd.config.validate import is_loopback
 from lockd.config.values import ConfigError, address
 from lockd.private_files import NotPrivate, load_chain, read_private
 from lockd.workflows.settings import BadSetting, text, yes_or_no
-from lockd_client import saved
+from lockd_client._config import files
 
 NAMES: Final[Mapping[str, str]] = {
     "grpc_listen": "where to serve gRPC, HOST:PORT",
@@ -80,10 +80,10 @@ class Place:
         cert, key = self.tls
         try:
             found = Material(
-                saved.pem(cert.read_bytes(), "CERTIFICATE"), saved.pem(read_private(key)[0], "PRIVATE KEY")
+                files.pem(cert.read_bytes(), "CERTIFICATE"), files.pem(read_private(key)[0], "PRIVATE KEY")
             )
             load_chain(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), found.cert, found.key, password="")
-        except (NotPrivate, saved.BadFile) as error:
+        except (NotPrivate, files.BadFile) as error:
             raise BadSetting(f"tls_cert or tls_key: {error}") from None
         except ssl.SSLError as error:
             raise BadSetting(f"{key} is not the key of the certificate in {cert}: {error.reason or error}") from None

@@ -17,7 +17,7 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from lockd_client.extras import install
+from lockd_client._config.extras import install
 
 try:
     from lockd_client.distributed_lock.by_file import InterProcessLockNoWritePermission

@@ -21,10 +21,10 @@ from typing import Any, Self
 
 import fasteners  # type: ignore[import-untyped]  # fasteners ships no types
 
+from lockd_client._runtime.signals import put_off
 from lockd_client.distributed_lock.servers import Hold
 from lockd_client.distributed_lock.waiting import seconds_to_wait
 from lockd_client.errors import LockLost, NotOwned
-from lockd_client.interrupts import put_off
 
 FIELDS: frozenset[str] = frozenset()
 POLL_FIRST_S, POLL_LAST_S = 0.01, 0.1  # between two questions: a lock of a file tells nobody that it is free

@@ -17,7 +17,7 @@ from kazoo.exceptions import (  # type: ignore[import-untyped]  # the same
 )
 from kazoo.retry import KazooRetry  # type: ignore[import-untyped]  # the same
 
-from lockd_client.calls import default_owner
+from lockd_client._rpc.calls import default_owner
 from lockd_client.distributed_lock.servers import PROBE_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
 

@@ -7,10 +7,10 @@ import threading
 from dataclasses import dataclass
 from typing import Any
 
+from lockd_client._runtime.signals import put_off
 from lockd_client.distributed_lock.config import Entry, entries_of, read_config
 from lockd_client.distributed_lock.servers import Refused, Server, Unreachable
 from lockd_client.errors import LockdError, Unavailable
-from lockd_client.interrupts import put_off
 
 _LOG = logging.getLogger("lockd_client.distributed_lock")
 

@@ -14,12 +14,12 @@ from typing import Any
 from kazoo.client import KazooClient  # type: ignore[import-untyped]  # kazoo ships no types
 from redis import Redis
 
-from lockd_client import plain_yaml, saved
+from lockd_client._config import files, strict_yaml
+from lockd_client._config.strict_yaml import Plain, RepeatedKey, native, number, truth, whole
 from lockd_client.client import LockdClient
 from lockd_client.distributed_lock import by_file, by_lockd, by_redis, by_zookeeper
 from lockd_client.distributed_lock.servers import Opening
 from lockd_client.errors import InvalidArgument
-from lockd_client.plain_yaml import Plain, RepeatedKey, native, number, truth, whole
 
 CONFIG_VARIABLE = "ISF_DISTRIBUTED_LOCK_CONFIG"
 
@@ -95,7 +95,7 @@ def read_config() -> list[Entry]:
     if not file:
         return entries_of(DEFAULT_CONFIG, "the default configuration")
     try:
-        given = plain_yaml.load(saved.text(Path(file).read_bytes()))
+        given = strict_yaml.load(files.text(Path(file).read_bytes()))
     except FileNotFoundError:
         _LOG.warning("%s names %s, which does not exist: the default configuration is used", CONFIG_VARIABLE, file)
         return entries_of(DEFAULT_CONFIG, "the default configuration")
@@ -103,7 +103,7 @@ def read_config() -> list[Entry]:
         raise BadLockingConfig(f"{file}: {error.strerror}") from error
     except RepeatedKey as error:
         raise BadLockingConfig(f"{file}: {error}; is a dash missing before it?") from error
-    except saved.BadFile as error:
+    except files.BadFile as error:
         raise BadLockingConfig(f"{file} {error}") from error
     return entries_of(given, file)
 

@@ -8,11 +8,11 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
+from lockd_client._runtime.signals import put_off
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import Hold
 from lockd_client.distributed_lock.waiting import seconds_to_wait
 from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwned
-from lockd_client.interrupts import put_off
 from lockd_client.locks import Turns
 from lockd_client.values import CycleLink
 

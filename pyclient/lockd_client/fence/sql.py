@@ -20,8 +20,8 @@ SQLite (3.35), PostgreSQL, MySQL and MariaDB (InnoDB).
 
 from typing import Any
 
+from lockd_client._config.extras import install
 from lockd_client.errors import InvalidArgument
-from lockd_client.extras import install
 from lockd_client.fence.values import checked_name, checked_token, refuse_below
 
 try:

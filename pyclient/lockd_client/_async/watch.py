@@ -1,0 +1,78 @@
+"""watch() and observe() of the client for asyncio."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
+
+from lockd_client._async.transport import AioTransport
+from lockd_client._core.elections import concerns
+from lockd_client._core.retry import MISMATCH, Failure
+from lockd_client._core.watch_cursor import Watching
+from lockd_client._rpc import calls, channels, methods
+from lockd_client._rpc.channels import grpc
+from lockd_client._rpc.stream_timeout import aio_until_silent
+from lockd_client.clock import now
+from lockd_client.errors import Compacted
+from lockd_client.values import Event, Leader
+
+if TYPE_CHECKING:
+    from lockd_client.aio_client import AsyncLockdClient
+
+
+async def watch(transport: AioTransport, watching: Watching) -> AsyncIterator[Event]:
+    route = watching.route
+    cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1)
+    while True:
+        await asyncio.sleep(max(0.0, route.not_before - now()))  # after a failure
+        endpoint = route.endpoint
+        failure: Failure = channels.ended(endpoint)
+        with transport.way(endpoint) as (way, edition, metadata):
+            call = None
+            try:
+                call = way.channel.unary_stream(
+                    methods.WATCH.path,
+                    request_serializer=methods.WATCH.request.SerializeToString,
+                    response_deserializer=methods.WATCH.answer.FromString,
+                )(watching.request(), metadata=channels.for_cluster(metadata, cluster_id))
+                async for response in aio_until_silent(transport.responses(call), call, watching.silence_limit):
+                    way.was_heard = True
+                    for event in watching.took(response, endpoint):
+                        yield event
+            except TimeoutError:
+                watching.timed_out(endpoint, now())
+                continue
+            except grpc.RpcError as error:
+                failure = channels.failure_of(endpoint, error, way.pem)
+            except ValueError:  # what gRPC raises for a closed channel
+                failure = channels.closed(endpoint)
+            finally:
+                if call is not None:
+                    call.cancel()
+            failure = transport.judged(way, edition, failure)
+        if failure.reason == MISMATCH and await _cluster_id(transport, asks=True) != cluster_id:
+            raise Compacted(f"cluster {cluster_id} was restored or replaced", endpoints=(endpoint,))
+        raised = watching.failed(failure, now())
+        if raised is not None:
+            raise raised
+
+
+async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:
+    """Return the ID of the client's cluster. `asks` makes a call first, which makes or checks the choice."""
+    if asks:
+        await transport.ask(calls.status())
+    with transport.inside() as engine:
+        return engine.clusters.id
+
+
+async def observe(client: "AsyncLockdClient", name: str) -> AsyncIterator[Leader | None]:
+    while True:
+        status = await client.status()  # what is told after its revision, or was so before the leader is asked for
+        leader = await client.leader(name)
+        yield leader
+        try:
+            async for event in client.watch(name, status.revision + 1):
+                if concerns(event, name) and (news := await client.leader(name)) != leader:
+                    leader = news
+                    yield leader
+        except Compacted:
+            continue

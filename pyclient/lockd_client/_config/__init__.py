@@ -1,0 +1,1 @@
+"""Reads the client's settings, endpoints and credentials."""

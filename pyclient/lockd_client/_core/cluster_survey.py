@@ -1,0 +1,185 @@
+"""The part of the engine that keeps a client in one cluster. It runs surveys and does what clusters.py decides."""
+
+from abc import abstractmethod
+from typing import Any
+
+from lockd_client._core.clusters import Clusters, Decision, Fit, Report
+from lockd_client._core.links import CONNECT_S, Link, LinkState, Warn
+from lockd_client._core.operation import Answer, Operation
+from lockd_client._core.recovery import Recovery
+from lockd_client._core.retry import MISMATCH, NO_LEADER, Failure
+from lockd_client._rpc import calls, methods
+from lockd_client.errors import ClusterMismatch, LockdError, SessionLost, Unavailable
+from lockd_client.proto import lockapi_pb2, lockd_pb2
+
+_VOID_ANSWERS: dict[methods.Method[Any, Any], Any] = {
+    methods.UNLOCK: lockd_pb2.UnlockResponse(outcome=lockd_pb2.NOT_HELD),
+    methods.UNLOCK_BY_NAME: lockapi_pb2.LockResult(success=False),
+    methods.RENEW: lockd_pb2.RenewResponse(outcome=lockd_pb2.NOT_HELD),
+    methods.CHECK_TOKEN: lockd_pb2.CheckTokenResponse(is_current=False),
+    methods.CLOSE_SESSION: lockd_pb2.CloseSessionResponse(),
+    methods.CANCEL: lockd_pb2.CancelResponse(),
+}
+"""The answers to calls about something that was held in a cluster which has been replaced."""
+
+
+class Surveying(Recovery):
+    """A base class of the engine, which initializes these fields.
+
+    `_probes` are the Status calls of the running survey. `_replaced_at` is when the client last started afresh.
+    """
+
+    clusters: Clusters
+    _probes: list[Operation]
+    _replaced_at: float
+    _warned = ""
+
+    @abstractmethod
+    def disconnect(self, time: float) -> None: ...
+
+    def due(self, time: float) -> None:
+        self._conclude_if_due(time)
+        if not self.is_paused and self.links.ready is not None and self.clusters.wants_recheck(time):
+            if self.clusters.expects_id:
+                self.links.ask_status(self.links.ready, time)
+            if self.clusters.needs_survey:
+                self._survey({}, time)
+        super().due(time)
+        self._alarm = min(self._alarm, self.clusters.survey_ends())
+
+    def _admit(self, link: Link, status: lockd_pb2.StatusResponse, time: float) -> bool:
+        """Return whether the node belongs to the client's cluster. If it does not, its link is given up."""
+        report = Report.of(status)
+        is_named_leader = link is self.links.better and not self.clusters.id
+        fit = self.clusters.judge(report, time, was_ours=link.state is not LinkState.OPENING or is_named_leader)
+        if fit is Fit.OURS:
+            if self.clusters.is_provisional:
+                self._survey({link.endpoint: report}, time)
+            return True
+        if fit is Fit.FOREIGN:
+            than = "its peers" if report.is_misplaced else "this client"
+            reason, details = MISMATCH, f"the node belongs to another cluster ({report.id or 'no ID'}) than {than}"
+            if self.clusters.has_chosen:
+                self._survey({link.endpoint: report}, time)
+        else:
+            reason, details = NO_LEADER, "the node is not part of a working cluster yet"
+        self._give_up(link, Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=reason, details=details), time)
+        self._conclude_if_due(time)
+        return False
+
+    def _give_up(self, link: Link, failure: Failure, time: float) -> None:
+        if link.state is LinkState.OPENING and not failure.from_node:
+            self.clusters.note_failure(link.endpoint)
+        super()._give_up(link, failure, time)
+
+    # ---- surveys
+
+    def _survey(self, known: dict[str, Report], time: float) -> None:
+        """Start a survey unless one is running."""
+        if self.clusters.is_surveying:
+            return
+        for endpoint in self.clusters.start_survey(known, time):
+            probe = calls.status(endpoint)
+            probe.timeout = CONNECT_S
+            self._probes.append(self.submit(probe, self._probed, time))
+
+    def _probed(self, probe: Operation) -> None:
+        if self.clusters.is_surveying:
+            report = Report.of(probe.result.message) if isinstance(probe.result, Answer) else None
+            self.clusters.answered(probe.call.endpoint, report)
+            # This may be called in the middle of other work on the calls, so due() concludes the survey.
+            self._alarm = min(self._alarm, self.clusters.survey_ends())
+
+    def _end_probes(self, time: float) -> None:
+        probes, self._probes = self._probes, []
+        for probe in probes:
+            if probe.result is None:
+                self._finish(probe, Unavailable(), time)
+
+    def _conclude_if_due(self, time: float) -> None:
+        clusters = self.clusters
+        if time < (ends := clusters.survey_ends()):
+            self._alarm = min(self._alarm, ends)
+            return
+        before = clusters.id
+        decision = clusters.conclude(time, is_connected=self.links.ready is not None)
+        self._end_probes(time)
+        if decision is Decision.START_AFRESH:
+            self._warn(
+                f"the endpoints now lead to cluster {clusters.id or 'without an ID'} instead of cluster {before}: all "
+                "locks and sessions of this client are lost"
+            )
+            self._start_afresh(time)
+        elif decision is Decision.MOVE and before:
+            self._warn(f"cluster {before} was restored from a backup, and this client now uses cluster {clusters.id}")
+        if decision is Decision.UNDECIDED:
+            self._stay_out(time)
+        elif clusters.conflict:
+            self._warn(clusters.conflict)
+        if decision in (Decision.MOVE, Decision.START_AFRESH):
+            self._clock = None
+            self.links.route.rested()
+            self.disconnect(time)
+        self._pump(time)
+
+    def _stay_out(self, time: float) -> None:
+        """Leave the node that answered first, because no cluster could be chosen, and fail the calls that wait."""
+        self._clock = None
+        if self.clusters.is_split:
+            self._warn(self.clusters.conflict)
+            for operation in list(self._queue):
+                if operation.result is None and not operation.is_background:
+                    self._finish(operation, operation.doubt.exhausted(), time)
+        for link in list(self.links.all):
+            details = "it is not certain yet which cluster the node belongs to"
+            failure = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=MISMATCH, details=details)
+            self._give_up(link, failure, time)
+
+    def _warn(self, message: str) -> None:
+        if message != self._warned:
+            self._warned = message
+            self.links.actions.append(Warn(message))
+
+    # ---- what becomes of calls
+
+    def _start_afresh(self, time: float) -> None:
+        """Give up everything of the old cluster. Its tokens and session IDs may be somebody else's in the new one."""
+        self._replaced_at = time
+        for lease in self.leases.take_all():
+            lease.lose()
+        for operation in list(self._operations):
+            call = operation.call
+            if operation.result is not None or call.endpoint:
+                continue
+            session_id: int = getattr(call.message, "session_id", 0)
+            if session_id or call.method in _VOID_ANSWERS:
+                self._end_void(operation, time)
+            elif call.request is None and not operation.key:
+                operation.forget_request(self._requests)  # Its ID has a time limit by the old cluster's clock.
+
+    def _end_void(self, operation: Operation, time: float) -> None:
+        """Answer a call about a lock or session of a replaced cluster without sending it."""
+        answer = _VOID_ANSWERS.get(operation.call.method)
+        lost = SessionLost("its cluster was replaced by a new one")
+        self._finish(operation, lost if answer is None else Answer(answer, time), time)
+
+    def _refuse_outvoted(self, operation: Operation, time: float) -> bool:
+        """Refuse to take a lock, because other clients with the same endpoints take theirs in another cluster.
+
+        The mistake may have been corrected since the last survey. So the call first waits for a new one, in which case
+        this returns False.
+        """
+        if not self.clusters.conflict_since(operation.began):
+            self._survey({}, time)
+            return False
+        self._finish(operation, operation.doubt.exhausted(), time)
+        return True
+
+    def _explained(self, error: LockdError, operation: Operation) -> LockdError:
+        """Return ClusterMismatch for a call that found no node to use while another cluster answered."""
+        if type(error) is not Unavailable or operation.call.endpoint:
+            return error
+        if conflict := self.clusters.conflict_since(operation.began):
+            cause = f" ({error.last_error})" if error.reason != MISMATCH and not operation.doubt.is_untried else ""
+            return ClusterMismatch(conflict + cause, endpoints=error.endpoints)
+        return ClusterMismatch(error.last_error, endpoints=error.endpoints) if error.reason == MISMATCH else error

@@ -1,0 +1,383 @@
+"""The client without its sockets: calls go in, answers come out, and what is to be done on the network is a list of
+actions. Pure: time and chance are arguments, nothing waits and nothing is sent here. Not thread-safe.
+
+Here is the way of a call where all goes well; recovery.py has the rest, and surveying.py keeps the client in one
+cluster. What became of a call that was given up is
+asked, or undone, in the background.
+
+Who drives this does the actions in order; tells what happened (received, returned, broken); calls due() by the time
+that `alarm` says; and reads take_outbox() where a stream can be written to.
+"""
+
+import math
+import os
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
+
+from lockd_client._config.credentials import Credentials
+from lockd_client._core.cluster_survey import Surveying
+from lockd_client._core.clusters import Clusters
+from lockd_client._core.links import CONNECT_S, PING_S, Action, Ask, HangUp, Link, Links, LinkState
+from lockd_client._core.operation import CLIENT_BYTES, KEEPING_S, Answer, Operation, Requests, nobody
+from lockd_client._core.recovery import Done
+from lockd_client._core.renewals import Renewals
+from lockd_client._core.retry import ATTEMPT_S, NO_LEADER, Failure, Repeat, Route
+from lockd_client._rpc import calls, methods
+from lockd_client._rpc.calls import Call, Gone
+from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown
+from lockd_client.proto import lockd_pb2
+
+CLOCK_FRESH_S = 60.0  # a clock_ms seen longer ago is read again: not_after_ms would leave too little
+BACKGROUND_S = 300.0  # how long a call goes on for which nobody waits
+OPERATIONS_MAX = 128  # in one message to a stream
+MESSAGE_BYTES = 256 * 1024  # above which no operation is added to it
+
+_OPEN, _DRAINING = LinkState.OPEN, LinkState.DRAINING  # Python 3.11 is slow to find a member in its Enum
+_TAKING = (methods.LOCK, methods.LOCK_BY_NAME)
+_QUEUED = lockd_pb2.QUEUED
+
+
+class Engine(Surveying):
+    """endpoints: at least one. credentials: the one thing here that reads files. timeout: seconds, of a call that names
+    none. chance: 0 to 1. random_bytes: for this client's part of its request ids.
+    """
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        credentials: Credentials,
+        *,
+        timeout: float,
+        chance: Callable[[], float],
+        random_bytes: Callable[[int], bytes] = os.urandom,
+    ) -> None:
+        self.timeout = timeout
+        self.links = Links(Route(endpoints, chance), credentials)
+        self.leases = Renewals(self.submit)
+        self.clusters = Clusters(endpoints, timeout)
+        self._probes = []
+        self._replaced_at = -math.inf
+        self._alarm = math.inf
+        self.is_closed = False
+        self.is_paused = False
+        self.is_ending = False  # it is about to be closed
+        self._random_bytes = random_bytes
+        self._requests = Requests(random_bytes(CLIENT_BYTES))
+        self._clock: tuple[int, float] | None = None  # the last clock_ms, and when it was seen
+        self._operations: dict[Operation, None] = {}  # without a result, in the order of their making
+        self._queue: deque[Operation] = deque()  # until there is a link, or a clock, or their pause is over
+        self._asked: dict[int, Operation] = {}  # by key, those in flight as unary calls
+
+    @property
+    def alarm(self) -> float:
+        """When due() has to be called, if not somewhat later; infinite where something has to happen first."""
+        return self._alarm if self._alarm < self.leases.alarm else self.leases.alarm
+
+    # ---- calls
+
+    def submit(self, call: Call[Any], done: Done, time: float) -> Operation:
+        """done: called once, when operation.result is there, under whatever guards this."""
+        timeout = self.timeout if call.timeout is None else call.timeout
+        operation = Operation(call, done, time, timeout)
+        if not self._operations and self.links.current is None:
+            self.links.route.rested()
+        self._operations[operation] = None
+        if operation.deadline < self._alarm:
+            self._alarm = operation.deadline
+        if self.is_closed:
+            self._finish(operation, ClientClosed(), time)
+        elif call.issued < self._replaced_at:
+            self._end_void(operation, time)
+        elif call.endpoint:
+            self._ask(operation, None, time)
+        elif self.is_paused or self._queue or not self._send(operation, time):
+            self._queue.append(operation)
+            self._pump(time)
+        return operation
+
+    def background(self, call: Call[Any], time: float) -> Operation:
+        """A call for which nobody waits. Where it names no timeout, it is tried for BACKGROUND_S."""
+        if call.timeout is None:
+            call.timeout = BACKGROUND_S
+        operation = self.submit(call, nobody, time)
+        operation.is_background = True
+        return operation
+
+    def abandon(self, operation: Operation, time: float) -> None:
+        """The caller does not wait any more, or does not take the answer. What then happens is said by `call.gone`."""
+        gone, result = operation.call.gone, operation.result
+        if result is not None:
+            if gone is Gone.CANCEL and isinstance(result, Answer) and result.message.acquired:
+                self.background(calls.unlock(result.message.token).issued_at(result.sent), time)
+            return
+        operation.done = nobody
+        operation.is_background = True
+        if gone is Gone.FINISH:
+            operation.last = max(operation.last, time + BACKGROUND_S)
+            operation.deadline = max(operation.deadline, operation.last)
+            return
+        operation.doubt.in_doubt |= operation.key != 0 and operation.call.repeat is not Repeat.READ
+        self._finish(operation, operation.doubt.exhausted(), time)
+
+    @property
+    def unfinished(self) -> Collection[Operation]:
+        """The calls that have no result yet, in the order in which they were made."""
+        return self._operations
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no call is in flight, except those that wait for a lock in a node's queue."""
+        return all(operation.is_parked or not operation.key for operation in self._operations)
+
+    @property
+    def has_background(self) -> bool:
+        """Whether there is a call for which nobody waits."""
+        return any(operation.is_background for operation in self._operations)
+
+    # ---- what happened
+
+    def take_actions(self) -> list[Action]:
+        actions = self.links.actions
+        if actions:
+            self.links.actions = []
+        return actions
+
+    def take_outbox(self, link: Link, time: float) -> lockd_pb2.StreamRequest | None:
+        """What is to be written to a stream now: all that waits for that. None: nothing. time: not later than it
+        leaves.
+        """
+        request = lockd_pb2.StreamRequest()
+        if link.wants_ping:
+            link.wants_ping, link.ping_key = False, next(self.links.keys)
+            request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest())
+        outbox, size, operations = link.outbox, 0, request.operations
+        requests: Requests | None = self._requests
+        for _ in range(0 if self.is_paused else min(len(outbox), OPERATIONS_MAX - len(operations))):
+            operation, wire = outbox.popleft(), operations.add()
+            wire.id = key = next(self.links.keys)
+            wire.timeout_ms = operation.node_timeout_ms(time)
+            link.flying[key] = operation
+            message = getattr(wire, operation.call.method.field)
+            operation.leave(message, key, time, link.edition, requests)
+            if operation.request is not None:
+                requests = None  # once in a message is enough
+            if outbox and (size := size + message.ByteSize()) >= MESSAGE_BYTES:
+                break
+        if not operations:
+            return None
+        self._alarm = min(self._alarm, time + min(ATTEMPT_S, CONNECT_S, KEEPING_S))
+        return request
+
+    def received(self, link: Link, response: lockd_pb2.StreamResponse, time: float) -> None:
+        if link not in self.links.all:
+            return
+        link.heard = time
+        is_first = True
+        for result in response.results[:]:
+            operation, what = link.flying.get(result.id), result.WhichOneof("what")
+            if operation is None or what != operation.call.method.field:
+                self._other_result(link, result, time)
+                continue
+            message = getattr(result, what)
+            if what == "lock" and message.outcome == _QUEUED:
+                self._clock = (message.clock_ms, time)
+                operation.park()
+                self._alarm = min(self._alarm, time + PING_S)
+            elif is_first:  # the others of its message say the same of the clock and of the link
+                is_first = False
+                self._answered(operation, message, time)
+            else:
+                self._finish(operation, Answer(message, operation.sent), time)
+        leader = response.leader_address
+        if leader and leader != link.endpoint:
+            self.links.prefer(link, leader, time)
+        if link.state is _DRAINING:
+            self.links.tidy(link)
+
+    def returned(self, key: int, result: Any, time: float) -> None:
+        """How a unary call ended: with its message, or a Failure."""
+        operation = self._asked.pop(key, None)
+        if operation is None:
+            link = self.links.asked(key)
+            if link is not None:
+                self._status_came(link, result, time)
+        elif isinstance(result, Failure):
+            self._failed(operation, result, time)
+        else:
+            self._answered(operation, result, time)
+
+    def broken(self, link: Link, failure: Failure, time: float) -> None:
+        """A stream ended."""
+        if link in self.links.all:
+            self._give_up(link, failure, time)
+
+    # ---- the whole
+
+    def pause(self) -> None:
+        """Calls wait until it is resumed."""
+        self.is_paused = True
+
+    def resume(self, time: float) -> None:
+        self.is_paused = False
+        for link in self.links.all:
+            if link.outbox:
+                self.links.actions.append(link)
+        self._pump(time)
+
+    def disconnect(self, time: float) -> None:
+        """All links break; calls go out again on others."""
+        self.clusters.abandon_survey()
+        self._end_probes(time)
+        for link in list(self.links.all):
+            broke = Failure(endpoint=link.endpoint, code="CANCELLED", details="the connection was closed here")
+            self._take_back(self.links.drop(link), broke, time)
+        self._pump(time)
+
+    def close(self, time: float) -> None:
+        """All calls end with ClientClosed; no lease is looked after any more."""
+        self.is_closed = True
+        self.leases.take_all()
+        self.clusters.abandon_survey()
+        for operation in list(self._operations):
+            self._finish(operation, ClientClosed(), time)
+        self._queue.clear()
+        self.disconnect(time)
+
+    def start_over(self) -> None:
+        """In a child after a fork: the parent's leases are lost here, its calls and its links are not the child's."""
+        for lease in self.leases.take_all():
+            lease.is_foreign = True
+            lease.lose()
+        self.links = Links(Route(self.links.route.endpoints, self.links.route.chance), self.links.credentials)
+        self._requests = Requests(self._random_bytes(CLIENT_BYTES))
+        self.clusters.abandon_survey()
+        self._probes.clear()
+        self._operations.clear()
+        self._queue.clear()
+        self._asked.clear()
+        self.is_paused = False
+        self._alarm = math.inf
+
+    # ---- sending
+
+    def _pump(self, time: float) -> None:
+        """Sends what can be sent, and opens a link where one is needed."""
+        while self._queue and self._queue[0].result is not None:
+            self._queue.popleft()  # nobody needs a link for it any more
+        if self.is_paused or self.is_closed or not self._queue:
+            return
+        self.links.want(time)
+        if self.links.ready is None:
+            opens = self.links.route.not_before if self.links.current is None else time + CONNECT_S
+            self._alarm = min(self._alarm, opens)
+            return
+        for _ in range(len(self._queue)):
+            operation = self._queue.popleft()
+            if operation.result is None and not self._send(operation, time):
+                self._queue.append(operation)
+
+    def _send(self, operation: Operation, time: float) -> bool:
+        """Sends a call. False if it has to wait, since there is no link or its pause is not over."""
+        link, call = self.links.current, operation.call
+        if link is None or link.state is not _OPEN or operation.not_before > time or self.clusters.is_provisional:
+            return False
+        if self.clusters.is_outvoted and call.method in _TAKING:
+            return self._refuse_outvoted(operation, time)
+        if call.identified and operation.request is None:
+            if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
+                self.links.ask_status(link, time)  # which brings the cluster's clock
+                return False
+            operation.request, operation.identified = self._requests.new(self._clock[0]), time
+        operation.link = link
+        if not (link.is_stream and call.method.field):
+            self._ask(operation, link, time)
+            return True
+        if not link.outbox:
+            self.links.actions.append(link)
+        if call.method in methods.KEEPING:
+            link.outbox.appendleft(operation)
+        else:
+            link.outbox.append(operation)
+        return True
+
+    def _ask(self, operation: Operation, link: Link | None, time: float) -> None:
+        """Sends a call as a unary one. link: None where the call names the endpoint itself."""
+        call, credentials, key = operation.call, self.links.credentials, next(self.links.keys)
+        self._asked[key] = operation
+        message = call.method.request()
+        operation.leave(message, key, time, credentials.edition if link else credentials.look(), self._requests)
+        if call.wait:
+            operation.park()  # no word will tell that a node has queued it
+        timeout = operation.unary_timeout(time, len(self.links.route.endpoints)) if link else operation.timeout
+        endpoint, cluster_id = (link.endpoint, self.clusters.id) if link else (call.endpoint, "")
+        self.links.actions.append(Ask(key, endpoint, call.method, message, timeout, cluster_id))
+
+    # ---- answers
+
+    def _other_result(self, link: Link, result: lockd_pb2.Result, time: float) -> None:
+        """The answer to a ping, an error, or that of a call whose caller has gone."""
+        key, is_error = result.id, result.WhichOneof("what") == "error"
+        if key == link.ping_key:
+            self._status_came(link, link.failure(result.error) if is_error else result.status, time)
+        elif is_error and key in link.flying:
+            self._failed(link.flying.pop(key), link.failure(result.error), time)
+
+    def _status_came(self, link: Link, result: lockd_pb2.StatusResponse | Failure, time: float) -> None:
+        link.heard = time
+        status = None if isinstance(result, Failure) else result
+        if isinstance(result, Failure) and result.code != "UNIMPLEMENTED":
+            self._give_up(link, result, time)
+            return
+        if status is not None:
+            if not self._admit(link, status, time):
+                return
+            self._clock = (status.clock_ms, time)
+        if self.links.status_came(link, status, time):
+            self._conclude_if_due(time)
+            self._pump(time)
+        else:
+            details = "the node has been without a leader for a while"
+            no_leader = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=NO_LEADER, details=details)
+            self._give_up(link, no_leader, time)
+
+    def _answered(self, operation: Operation, message: Any, time: float) -> None:
+        link = operation.link
+        if link is not None:  # A call to a named endpoint may have been answered by another cluster.
+            if operation.call.method.field:
+                self._clock = (message.clock_ms, time)
+            link.heard = time
+            if link is self.links.current and link.endpoint != self.links.route.proven:
+                self.links.route.succeeded(link.endpoint)
+                if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
+                    self.links.ask_status(link, time)
+        self._finish(operation, Answer(message, operation.sent), time)
+
+    def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
+        """A call has ended, wherever it is."""
+        self._operations.pop(operation, None)
+        link, key, request = operation.link, operation.key, operation.request
+        if self._asked and self._asked.pop(key, None) is not None:
+            self.links.actions.append(HangUp(key))
+        elif link is not None:
+            if key:
+                link.flying.pop(key, None)
+            else:
+                link.outbox.remove(operation)
+            if link.state is _DRAINING:
+                self.links.tidy(link)
+        is_unknown = False
+        if not isinstance(result, Answer):
+            self.links.outlook.explain(result, operation.began)
+            result = self._explained(result, operation)
+            is_unknown = isinstance(result, OutcomeUnknown)
+        operation.result, operation.ended = result, time
+        if request is not None and not self.is_closed:
+            if is_unknown and operation.call.gone is Gone.CANCEL:
+                self._undo(request, time)
+            elif request.client == self._requests.client:
+                if is_unknown:
+                    self._requests.doubtful(request.sequence, time)
+                else:
+                    self._requests.answered(request.sequence)
+        operation.done(operation)

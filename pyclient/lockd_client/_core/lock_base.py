@@ -1,0 +1,116 @@
+"""What a program sees of its lock, or of its session, without asking a node: the same for threads and for asyncio."""
+
+from collections.abc import Callable
+
+from lockd_client._core.lock_state import Holding
+from lockd_client._core.session_state import SessionHold
+from lockd_client.values import State
+
+
+class _Lock:
+    _holding: Holding
+    _agent: Callable[[], str]
+
+    @property
+    def owned(self) -> bool:
+        """Whether this object holds the lock, judged by the client's own clock."""
+        return self._holding.is_owned
+
+    @property
+    def token(self) -> int:
+        """The fencing token, or 0 if the lock is not held."""
+        return self._holding.token
+
+    @property
+    def names(self) -> tuple[tuple[str, bool], ...]:
+        """The name of each lock in it, and whether that lock is shared."""
+        return self._holding.wants.names
+
+    @property
+    def agent(self) -> str:
+        """The label under which the calling thread, or the running task, waits and holds: `Waiter.agent` and
+        `Holder.agent` have it.
+        """
+        return self._agent()
+
+    def remaining(self) -> float:
+        """Return the seconds until the lock is lost unless it is renewed: infinity without a TTL, or 0 if not held."""
+        return self._holding.remaining()
+
+    @property
+    def state(self) -> State | None:
+        """The state of the hold, judged by the client's own clock, or None if nothing is held."""
+        return self._holding.state()
+
+    def check(self) -> None:
+        """Check that the lock is still held. This makes no network call, so you can call it often.
+
+        Raises:
+            LockLost: The lock has been lost.
+            NotOwned: The lock has not been acquired.
+        """
+        self._holding.check()
+
+    def progress(self) -> None:
+        """Report that the work is progressing, and then do what `check()` does.
+
+        A lock created with `progress_within` is renewed only while this is called at least that often.
+        """
+        self._holding.progress()
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        """Register a function to call whenever the lock is lost. It is called immediately if the lock is lost now.
+
+        Args:
+            callback: A function without arguments. It runs on the event loop or in the client's background thread, so
+                it must be quick. In the background thread, it must not call the client.
+        """
+        self._holding.on_lost(callback)
+
+    def on_state(self, callback: Callable[[State], object]) -> None:
+        """Register a function to call whenever the state of the hold changes.
+
+        Args:
+            callback: A function that takes the new `State`. The restrictions of `on_lost()` apply.
+        """
+        self._holding.on_state(callback)
+
+    def __repr__(self) -> str:
+        names = ", ".join(repr(name) for name, _ in self.names)
+        return f"<{type(self).__name__} {names}{' owned' if self.owned else ''}>"
+
+
+class _Session:
+    hold: SessionHold
+
+    @property
+    def id(self) -> int:
+        return self.hold.id
+
+    def remaining(self) -> float:
+        """Return the seconds until the session is lost unless it is renewed, or 0 if it is lost or closed."""
+        return self.hold.remaining()
+
+    @property
+    def state(self) -> State | None:
+        """The state of the session, judged by the client's own clock, or None if it is closed."""
+        return self.hold.state()
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        """Register a function to call when the session is lost.
+
+        Args:
+            callback: A function without arguments. The restrictions of `Lock.on_lost()` apply.
+        """
+        self.hold.on_lost(callback)
+
+    def on_state(self, callback: Callable[[State], object]) -> None:
+        """Register a function to call whenever the state of the session changes.
+
+        Args:
+            callback: A function that takes the new `State`. The restrictions of `Lock.on_lost()` apply.
+        """
+        self.hold.on_state(callback)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id}>"

@@ -1,0 +1,434 @@
+"""How locks are asked for and held, without saying how calls are made: flows, which yield calls and are sent what they
+answer. Pure but for the clock. Blocking and asyncio objects (locks.py, aio_locks.py) run the same flows.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import Any
+
+from lockd_client._core.engine import Engine
+from lockd_client._core.leases import Lease
+from lockd_client._core.retry import WITHDRAWN, Repeat
+from lockd_client._core.session_state import Driver, SessionHold, Watched, lengthened
+from lockd_client._rpc import calls, methods, translate
+from lockd_client._rpc.calls import Call, Gone, arguments, default_owner
+from lockd_client._rpc.calls import Flow as Flow
+from lockd_client.clock import deadline_of, now
+from lockd_client.errors import (
+    CallFailed,
+    DeadlockError,
+    InvalidArgument,
+    LockdError,
+    LockLost,
+    NotOwned,
+    OutcomeUnknown,
+    SessionLost,
+    UpgradeRefused,
+)
+from lockd_client.proto import lockd_pb2
+from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, State
+
+TRIES_MAX = 3  # of an acquisition whose time is over and that was lost, or withdrawn, on its way
+FOREVER_MS = -1  # of a wait
+
+_SAFE, _CANCEL = Repeat.SAFE, Gone.CANCEL  # Python 3.11 is slow to find a member in its Enum
+
+
+class Wants:
+    """What a Lock asks for. names: with `shared` each. ttl: seconds; not used where a session carries the hold."""
+
+    def __init__(
+        self,
+        *,
+        names: tuple[tuple[str, bool], ...],
+        ttl: float,
+        owner: str | None = None,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        lock_delay: float = 0.0,
+        reentrant: bool = False,
+    ) -> None:
+        """Raises InvalidArgument."""
+        self.names, self.ttl, self.reentrant = names, ttl, reentrant
+        self._owner, self._metadata = owner, metadata
+        self._same: lockd_pb2.LockRequest | None = None
+        """What all its messages have, unless that is one name."""
+        if type(ttl) is int and 0 <= ttl < 2**32 and owner is None and len(names) == 1 and not (metadata or reentrant):
+            name, shared = names[0]
+            if type(name) is str and name.isascii() and not shared and reason == "" and lock_delay == 0:
+                self._ttl_ms = 1000 * ttl
+                return  # as most are: a message can hold all of it
+        with arguments():
+            self._ttl_ms = translate.milliseconds(ttl)
+            same = self._same = lockd_pb2.LockRequest(
+                ttl_ms=self._ttl_ms,
+                owner=owner or "",
+                reason=reason,
+                reentrant=reentrant,
+                lock_delay_ms=translate.milliseconds(lock_delay, "lock_delay") if lock_delay != 0 else 0,
+            )
+            if len(names) == 1:
+                same.name, shared = names[0]
+                if shared:
+                    same.mode = lockd_pb2.SHARED
+            else:
+                for name, shared in names:
+                    same.wants.add(name=name, mode=translate.mode_message(shared))
+            same.ClearField("ttl_ms")  # it fits; a session's lock goes without it
+        if metadata:
+            self.message()  # whoever makes a lock is told at once what cannot be sent
+
+    def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
+        """Raises InvalidArgument."""
+        message = lockd_pb2.LockRequest()
+        if self._same is None:
+            message.name = self.names[0][0]
+        else:
+            message.CopyFrom(self._same)
+        if self._owner is None:
+            message.owner = default_owner()
+        if self._metadata:
+            with arguments():
+                message.metadata.update(self._metadata)
+        if session_id:
+            message.session_id = session_id
+        else:
+            message.ttl_ms = self._ttl_ms
+        message.agent = agent
+        if wait:
+            message.wait_ms = FOREVER_MS if wait == math.inf else translate.milliseconds(wait, "wait")
+        return message
+
+
+def lock(
+    wants: Wants,
+    *,
+    session_id: int = 0,
+    agent: str = "",
+    wait: float = 0.0,
+    request: RequestId | None = None,
+    timeout: float | None = None,
+    gone: Gone = Gone.DROP,
+) -> Call[LockAnswer]:
+    message = wants.message(session_id=session_id, agent=agent, wait=wait)
+    return Call(
+        method=methods.LOCK,
+        message=message,
+        decode=partial(_lock_answer, bool(message.ttl_ms)),
+        repeat=Repeat.SAFE,
+        identified=True,
+        request=request,
+        wait=wait,
+        timeout=timeout,
+        gone=gone,
+    )
+
+
+def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) -> LockAnswer:
+    """has_lease: whether the hold has one of its own."""
+    remaining, waited = message.lease_remaining_ms / 1000, message.waited_ms / 1000
+    deadline = PASSED
+    if message.acquired:
+        deadline = deadline_of(sent, remaining, waited) if has_lease else NO_DEADLINE
+    return LockAnswer(
+        acquired=message.acquired,
+        outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
+        token=message.token,
+        lease_remaining=remaining,
+        deadline=deadline,
+        holders=translate.holders_of(message.holders, message.clock_ms) if message.holders else (),
+        clock_ms=message.clock_ms,
+        waited=waited,
+        waiters=message.waiters,
+        delayed_until_ms=message.delayed_until_ms,
+        cycle=translate.cycle_of(message.cycle) if message.cycle else (),
+        count=message.count,
+        sent=sent,
+    )
+
+
+@dataclass(slots=True)
+class Grant:
+    """What a lock object needs of a LockAnswer. deadline: as if the hold had a lease of its own."""
+
+    token: int
+    deadline: float
+    sent: float
+
+
+def take(wants: Wants, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
+    """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
+    return Call(methods.LOCK, wants.message(session_id, agent, wait), _grant, _SAFE, True, None, wait, None, _CANCEL)
+
+
+def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
+    if not message.acquired:
+        return _lock_answer(False, message, sent)
+    return Grant(message.token, deadline_of(sent, message.lease_remaining_ms / 1000, message.waited_ms / 1000), sent)
+
+
+def taken_at_once(wants: Wants, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
+    """A lock that is taken, or not, without waiting. request: that of an earlier call, to learn what became of it."""
+    tries = 1
+    while True:
+        try:
+            answer: LockAnswer = yield lock(wants, agent=agent, request=request)
+            return answer
+        except LockdError as error:
+            if error.reason != WITHDRAWN or request is not None or tries == TRIES_MAX:
+                raise
+        tries += 1
+
+
+def checked_progress(within: float | None, *, renews: bool) -> float:
+    """renews: whether the lock has a lease of its own that is renewed. Raises InvalidArgument."""
+    if within is None:
+        return math.inf
+    if not within > 0:
+        raise InvalidArgument(f"progress_within is {within}; it is a number of seconds, more than 0")
+    if not renews:
+        raise InvalidArgument("progress_within is for locks that are renewed, and on their own: with a ttl, no session")
+    return within
+
+
+class Holding(Watched):
+    """One hold at a time, of one lock or of a set."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        wants: Wants,
+        *,
+        auto_renew: bool,
+        signal: Callable[[bool], object],
+        session: Callable[[], Flow[SessionHold]] | None = None,
+        progress_within: float = math.inf,
+    ) -> None:
+        """session: a flow that answers the session to hold it in; None: a lease of its own."""
+        super().__init__(driver, signal)
+        self.wants = wants
+        self.token = 0
+        self.count = 0  # re-entrant acquisitions that were not released yet
+        self.lease: Lease | None = None
+        self._auto_renew = auto_renew
+        self._progress_within = progress_within
+        self._session = session
+        self._in_the_clients = False
+        self._is_gone = False  # the hold ended, its session did not
+        self._unwatch: Callable[[], None]  # while something is held
+
+    @property
+    def is_owned(self) -> bool:
+        """Whether it is held, by this client's own clock."""
+        return self.state() not in (None, State.LOST)
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether something was acquired and not released. It may have been lost since."""
+        return self.lease is not None
+
+    def leave_to_parent(self) -> None:
+        """In a child after a fork, before it acquires for itself."""
+        self._clear()
+
+    def remaining(self) -> float:
+        return 0.0 if self.lease is None or self._is_gone else self.lease.remaining(now())
+
+    def state(self) -> State | None:
+        if self.lease is None:
+            return None
+        return State.LOST if self._is_gone else self.lease.state(now())
+
+    def check(self) -> None:
+        """Raises LockLost, NotOwned."""
+        self._present()
+
+    def progress(self) -> None:
+        """Raises LockLost, NotOwned."""
+        lease = self._present()
+        with self.driver.inside() as engine:
+            lease.progress(now())
+            if lease in engine.leases:
+                engine.leases.keep(lease)
+
+    def acquire(self, agent: str, end: float) -> Flow[bool]:
+        """end: the moment until which it may wait; infinite for as long as it takes. Raises LockLost where it holds it
+        already, and lost it.
+        """
+        if self.lease is not None:
+            self._present()
+        for tries in count(1):
+            session = None if self._session is None else (yield from self._session())
+            session_id = 0 if session is None else session.id
+            left = math.inf if end == math.inf else max(0.0, end - now())
+            try:
+                answer = yield take(self.wants, session_id, agent, left)
+            except LockdError as error:
+                if error.reason != WITHDRAWN:
+                    raise
+            else:
+                if isinstance(answer, Grant):
+                    if (yield from self._take(answer, session)):
+                        return True
+                elif not _ended_meanwhile(answer):
+                    return False
+            if tries >= TRIES_MAX and now() >= end:
+                break
+        return False
+
+    def release(self) -> Flow[None]:
+        """Raises NotOwned, LockLost: as often as it was acquired. What is interrupted, or fails, goes on in the
+        background.
+        """
+        lease, token = self.lease, self.token
+        with self.driver.inside() as engine:
+            if lease is None or self.lease is not lease or self.token != token:  # another thread was quicker
+                raise NotOwned(self._names())
+            was_lost = self._is_gone or lease.has_passed(now())
+            if was_lost and not lease.is_foreign:
+                if lease.has_passed(now()):  # a session may live on, if only the hold has ended
+                    engine.leases.lose(lease, now())
+                engine.background(calls.unlock(token).issued_at(lease.opened), now())
+            self.count -= 1
+            if not self.count:
+                self._forget(engine)
+        if was_lost:
+            raise LockLost(self._names())
+        try:
+            answer = yield calls.give(token).issued_at(lease.opened)
+        except LockdError as error:
+            # Under the same id where it may have been done: a new one would take a second count off.
+            request = error.request if isinstance(error, OutcomeUnknown) else None
+            self.later(calls.unlock(token, request=request).issued_at(lease.opened))
+            raise
+        if not answer.released:
+            with self.driver.inside():
+                if self.token == token:
+                    self._has_gone(lease)
+            raise LockLost(self._names())
+
+    def forsake(self) -> None:
+        """Nobody has the lock object any more: its hold ends with its ttl, or with its session. At any moment, in any
+        thread.
+        """
+        lease = self.lease
+        if lease is None:
+            return
+        if not lease.session_id:
+            lease.renews = False
+        elif self._in_the_clients:
+            lease.forsake(self._let_go)
+
+    def give_back(self, count: int, token: int) -> bool:
+        """Releases in the background what was acquired beyond `count`, of which nobody was told. False: nothing; it
+        was released, and it may be another's by now.
+        """
+        lease = self.lease
+        if lease is None or self.token != token or self.count <= count:
+            return False
+        with self.driver.inside() as engine:
+            engine.background(calls.unlock(self.token).issued_at(lease.opened), now())
+            self.count = count
+            if not count:
+                self._forget(engine)
+        return True
+
+    def locked(self) -> Flow[bool]:
+        """Asks the cluster whether anybody holds the lock."""
+        for name, _ in self.wants.names:
+            if (yield calls.is_locked(name)):
+                return True
+        return False
+
+    def _take(self, answer: Grant, session: SessionHold | None) -> Flow[bool]:
+        """False where the hold ended on the way, or too little of it would be left."""
+        try:
+            if session is not None:
+                lease = session.present()
+            else:
+                lease = Lease(
+                    self.wants.ttl,
+                    deadline=answer.deadline if self.wants.ttl else NO_DEADLINE,
+                    sent=answer.sent,
+                    token=answer.token,
+                    renews=self._auto_renew,
+                    progress_within=self._progress_within,
+                )
+                if lease.is_short(now()) and not (yield from lengthened(lease)):
+                    self.later(calls.unlock(answer.token).issued_at(answer.sent))
+                    return False
+            with self.driver.inside() as engine:
+                if lease.is_lost:
+                    raise SessionLost
+                if self.count and self.token != answer.token:  # what was held has ended, and nobody was told
+                    self._has_gone(lease)
+                    raise LockLost(self._names())
+                self.token, self.count = answer.token, self.count + 1
+                if self.lease is not lease:
+                    self.lease, self._was_lost = lease, False
+                    self._unwatch = lease.listen(partial(self.heard, lease))
+                if session is None:
+                    if self._progress_within < math.inf:
+                        lease.progress(now())
+                    engine.leases.keep(lease)
+                else:
+                    self._in_the_clients = session.is_the_clients
+        except BaseException:
+            self.later(calls.unlock(answer.token).issued_at(answer.sent))
+            raise
+        return True
+
+    def _present(self) -> Lease:
+        lease = self.lease
+        if lease is None:
+            raise NotOwned
+        if self._is_gone or lease.has_passed(now()):
+            raise LockLost(self._names())
+        return lease
+
+    def _has_gone(self, lease: Lease) -> None:
+        """Inside. It has ended, its session may not have."""
+        if not self._is_gone:
+            self._is_gone = True
+            self.heard(lease, State.LOST)
+
+    def _let_go(self) -> list[Call[Any]]:
+        """Inside. The calls that end what was forsaken."""
+        lease, unlocks = self.lease, [calls.unlock(self.token) for _ in range(self.count)]
+        if lease is None:
+            return []
+        self._unwatch()
+        self._clear()
+        self.heard(lease, State.LOST)
+        return unlocks
+
+    def _forget(self, engine: Engine) -> None:
+        self._unwatch()
+        if self.lease is not None and not self.lease.session_id:
+            engine.leases.forget(self.lease)
+        self._clear()
+
+    def _clear(self) -> None:
+        self.lease, self.token, self.count, self._is_gone = None, 0, 0, False
+
+    def _names(self) -> str:
+        return ", ".join(name for name, _ in self.wants.names)
+
+
+def _ended_meanwhile(answer: LockAnswer) -> bool:
+    """Whether another request may be granted. Raises what a refusal means; otherwise somebody else holds the lock."""
+    match answer.outcome:
+        case Outcome.LOST:
+            return True
+        case Outcome.HELD_BY_OTHER | Outcome.TIMED_OUT | Outcome.CANCELLED:
+            return False
+        case Outcome.DEADLOCK:
+            ring = " -> ".join(f"{link.owner} ({link.agent}) waits for {link.name}" for link in answer.cycle)
+            raise DeadlockError(ring, cycle=answer.cycle)
+        case Outcome.UPGRADE_REFUSED:
+            raise UpgradeRefused
+        case _:
+            raise CallFailed(f"an outcome that this version does not know: {answer.outcome}")

@@ -1,0 +1,183 @@
+"""What becomes of calls where something fails: an attempt, a link, the time. engine.py has their way where all is well.
+
+A link that broke gives its calls back; they go out again on the next one, under the same id, as further attempts.
+"""
+
+import math
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from lockd_client._core.links import Link, Links
+from lockd_client._core.operation import Answer, Operation, OwnId, Requests, cancel
+from lockd_client._core.renewals import Renewals
+from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
+from lockd_client._rpc.calls import Call
+from lockd_client.errors import ClientClosed, LockdError, RequestTooOld
+from lockd_client.values import RequestId
+
+Done = Callable[[Operation], None]
+
+
+class Recovery(ABC):
+    """Of the engine, which says what its fields are."""
+
+    links: Links
+    leases: Renewals
+    is_paused: bool
+    _alarm: float
+    _requests: Requests
+    _clock: tuple[int, float] | None
+    _operations: dict[Operation, None]
+    _queue: deque[Operation]
+
+    @abstractmethod
+    def submit(self, call: Call[Any], done: Done, time: float) -> Operation: ...
+
+    @abstractmethod
+    def _pump(self, time: float) -> None: ...
+
+    @abstractmethod
+    def _ask(self, operation: Operation, link: Link | None, time: float) -> None: ...
+
+    @abstractmethod
+    def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None: ...
+
+    # ---- time
+
+    def due(self, time: float) -> None:
+        """Does what is due: links and calls that ran out of time, renewals, losses."""
+        self._requests.give_up(time)
+        self.links.refresh(time, may_open=not self.is_paused)
+        for link in [link for link in self.links.all if link.due() <= time]:
+            if link.ping_key or link.wants_ping:
+                self._give_up(link, link.silence(link.ping_sent, time), time)
+            else:
+                self.links.ask_status(link, time)
+        for operation in [operation for operation in self._operations if operation.due() <= time]:
+            self._overdue(operation, time)
+        self._pump(time)
+        self.leases.tend(time)
+        self._alarm = self._next_due(time)
+
+    def _next_due(self, time: float) -> float:
+        found = min(*self.links.due(), math.inf, math.inf)
+        for operation in self._operations:
+            found = min(found, operation.due())
+        if self._queue and not self.is_paused:
+            pauses = [operation.not_before for operation in self._queue]
+            if self.links.current is None:
+                pauses.append(self.links.route.not_before)
+            found = min(found, min((pause for pause in pauses if pause > time), default=math.inf))
+        return found
+
+    def _overdue(self, operation: Operation, time: float) -> None:
+        if operation.result is not None:
+            return
+        link = operation.link or self.links.current
+        endpoint = operation.call.endpoint or (link.endpoint if link else "")
+        if time < operation.deadline:  # the attempt's time has run out, not the call's
+            if operation.link is not None:
+                self._give_up(operation.link, operation.silence(endpoint, time), time)
+            return
+        was_sent, link = operation.key != 0, operation.link
+        error = operation.doubt.failed(operation.silence(endpoint, time)) if endpoint else None
+        self._finish(operation, error or operation.doubt.exhausted(), time)
+        if was_sent:
+            self._unanswered(operation, link, time)
+
+    def _unanswered(self, operation: Operation, link: Link | None, time: float) -> None:
+        """A call ran out of time after it was sent. Its connection may be dead."""
+        silence = self.links.unanswered(link, operation.call.endpoint, operation.sent, time)
+        if link is not None and silence is not None:
+            self._give_up(link, silence, time)
+
+    # ---- attempts and links
+
+    def _failed(self, operation: Operation, failure: Failure, time: float) -> None:
+        """One attempt failed: by the node's word or, of a unary call, by the connection's end."""
+        link = operation.link
+        operation.come_back(time)
+        if failure.code == "DEADLINE_EXCEEDED" and not failure.reason:
+            self._unanswered(operation, link, time)
+        failure = self.links.credentials.judged(failure, operation.edition)
+        error = operation.doubt.failed(failure)
+        if isinstance(error, RequestTooOld) and operation.takes_another_id(self._requests, time):
+            self._clock = None
+            self._queue.append(operation)
+        elif failure.reason == RECONNECT and operation.may_return():
+            self._return(operation, link, failure, time)
+        elif error is not None and operation.is_background and failure.is_of_the_caller:
+            self._again(operation, time, time + REFUSED_PAUSE_S)
+        elif error is not None or operation.call.endpoint:
+            self._finish(operation, error or operation.doubt.exhausted(), time)
+        else:
+            if link is not None and link is self.links.current:
+                self._take_back(self.links.turn_away(link, time), failure, time)
+                if failure.reason == NO_LEADER:
+                    self.links.ask_status(link, time)  # which other nodes it reaches
+            self._again(operation, time, self.links.route.not_before)
+        self._pump(time)
+
+    def _return(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
+        """Sends a call to the same node by another connection, since the node asked for that."""
+        if operation.call.endpoint:
+            self._ask(operation, None, time)
+            return
+        if link is not None and link.is_stream and operation.call.method.field:
+            self.links.come_back(link, time)
+            self._take_back(self.links.drop(link), failure, time)
+        self._again(operation, time, self.links.route.not_before)
+
+    def _give_up(self, link: Link, failure: Failure, time: float) -> None:
+        """A link is of no use any more."""
+        was_current = link is self.links.current
+        failure = self.links.credentials.judged(failure, link.edition)
+        self._take_back(self.links.broke(link, failure, time), failure, time)
+        if was_current and failure.code != "UNIMPLEMENTED":
+            self._tell_queue(failure, time)
+        self._pump(time)
+
+    def _take_back(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
+        """Calls come back from a link that broke. Those that were not written to it were not carried out."""
+        for operation in operations:
+            was_sent = operation.key != 0
+            operation.come_back(time)
+            error = operation.doubt.failed(failure.on_the_way()) if was_sent else None
+            if error is not None:
+                self._finish(operation, error, time)
+            else:
+                self._again(operation, time, 0.0)
+
+    def _tell_queue(self, failure: Failure, time: float) -> None:
+        """What waits for a link learns why there is none, or that a node refuses this client, or that none of them
+        can be reached at all.
+        """
+        unsent = replace(failure, sent=failure.is_refusal)
+        is_shut = self.links.route.is_shut(time)
+        for operation in list(self._queue):
+            if operation.result is None and not operation.key:
+                error = operation.doubt.failed(unsent)
+                if is_shut and not operation.is_background and not operation.doubt.in_doubt:
+                    error = error or operation.doubt.exhausted()
+                if error is not None and not (operation.is_background and failure.is_of_the_caller):
+                    self._finish(operation, error, time)
+
+    def _again(self, operation: Operation, time: float, not_before: float) -> None:
+        operation.not_before = not_before
+        self._alarm = min(self._alarm, operation.deadline, max(not_before, self.links.route.not_before))
+        if operation.has_time(max(time, not_before)):
+            self._queue.append(operation)
+        else:
+            self._finish(operation, operation.doubt.exhausted(), time)
+
+    def _undo(self, request: RequestId | OwnId, time: float) -> None:
+        """Cancels a request, and goes on trying until a node has answered that."""
+
+        def done(cancel: Operation) -> None:
+            if request.client == self._requests.client and not isinstance(cancel.result, ClientClosed):
+                self._requests.answered(request.sequence)
+
+        self.submit(cancel(request, math.inf), done, time).is_background = True

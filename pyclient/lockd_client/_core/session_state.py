@@ -1,0 +1,209 @@
+"""What a session does, and what it has in common with a hold (holding.py): a lease that tells what becomes of it."""
+
+import weakref
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, Protocol
+
+from lockd_client._core.engine import Engine
+from lockd_client._core.leases import Lease
+from lockd_client._rpc import calls
+from lockd_client._rpc.calls import Call, Flow
+from lockd_client.clock import now
+from lockd_client.errors import LockdError, SessionLost
+from lockd_client.values import State
+
+RENEWALS_MAX = 3  # of a lease that is too short to be reported
+
+
+class Driver(Protocol):
+    """What a flow needs from the transport that runs it."""
+
+    def inside(self) -> AbstractContextManager[Engine]:
+        """The engine. Nothing may be awaited in the block."""
+
+    def fire(self, callback: Callable[[], object]) -> None:
+        """Has `callback` called soon, outside the block of inside() in which this is called."""
+
+
+class Watched:
+    """A lease that tells what becomes of it: where it is lost once `signal`, at once, and then each callback,
+    elsewhere.
+    """
+
+    def __init__(self, driver: Driver, signal: Callable[[bool], object]) -> None:
+        """signal: must not block. Its argument: whether it is another process's lease (forks)."""
+        self.driver = driver
+        self._signal = signal
+        self._callbacks: tuple[Callable[[], object], ...] = ()
+        self._observers: tuple[Callable[[State], object], ...] = ()
+        self._was_lost = False
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        with self.driver.inside():
+            self._callbacks += (callback,)
+            if self._was_lost:
+                self.driver.fire(callback)
+
+    def on_state(self, callback: Callable[[State], object]) -> None:
+        with self.driver.inside():
+            self._observers += (callback,)
+
+    def later(self, call: Call[Any]) -> None:
+        """In the background, until a node has answered it."""
+        with self.driver.inside() as engine:
+            engine.background(call, now())
+
+    def heard(self, lease: Lease, state: State) -> None:
+        """The lease has a new state. To be called inside()."""
+        if state is State.LOST:
+            self._was_lost = True
+            self._signal(lease.is_foreign)
+        if lease.is_foreign:
+            return
+        for observer in self._observers:
+            self.driver.fire(partial(observer, state))
+        if state is State.LOST:
+            for callback in self._callbacks:
+                self.driver.fire(callback)
+
+
+class SessionHold(Watched):
+    """A session of this client's. Its lease is looked after until it is closed or lost."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        ttl: float,
+        owner: str | None,
+        signal: Callable[[bool], object],
+        *,
+        is_the_clients: bool = False,
+    ) -> None:
+        """is_the_clients: not a user's. Its locks know nothing of each other; each ends with its own object."""
+        super().__init__(driver, signal)
+        self.ttl = ttl
+        self.is_the_clients = is_the_clients
+        self.id = 0
+        self.lease: Lease | None = None
+        self.is_closed = False
+        self._owner = owner
+
+    def open(self) -> Flow[None]:
+        opened = yield calls.open_session(self.ttl, self._owner)
+        lease = Lease(
+            opened.ttl, deadline=opened.renewal.deadline, sent=opened.renewal.sent, session_id=opened.session_id
+        )
+        if not (yield from lengthened(lease)):
+            raise SessionLost("it ended before it could be used")
+        with self.driver.inside() as engine:
+            self.id, self.lease = opened.session_id, lease
+            lease.listen(partial(self.heard, lease))
+            engine.leases.keep(lease)
+
+    def get(self) -> Flow["SessionHold"]:
+        """Itself. Raises SessionLost."""
+        yield from ()
+        self.present()
+        return self
+
+    def present(self) -> Lease:
+        """Raises SessionLost."""
+        lease = self.lease
+        if lease is None or self.is_closed or lease.has_passed(now()):
+            raise SessionLost("it was closed" if self.is_closed else "")
+        return lease
+
+    def remaining(self) -> float:
+        return 0.0 if self.lease is None or self.is_closed else self.lease.remaining(now())
+
+    def state(self) -> State | None:
+        return None if self.lease is None or self.is_closed else self.lease.state(now())
+
+    def forsake(self) -> None:
+        """The session's object is gone, so it ends with its ttl. Any thread may call this at any moment."""
+        if self.lease is not None:
+            self.lease.renews = False
+
+    def close(self) -> Flow[None]:
+        if self.lease is None or self.is_closed:
+            return
+        self.is_closed = True
+        with self.driver.inside() as engine:
+            engine.leases.forget(self.lease)
+            was_lost = self.lease.is_lost
+            self.lease.is_lost = True
+        if was_lost:
+            return
+        try:
+            yield calls.close_session(self.id).issued_at(self.lease.opened)
+        except LockdError:
+            self.later(calls.close_session(self.id).issued_at(self.lease.opened))
+            raise
+
+
+class OwnSessions:
+    """A client's own sessions, one for each ttl, opened when they are first needed."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._sessions: dict[float, SessionHold] = {}
+        weakref.finalize(self, _forsake_all, self._sessions).atexit = False
+
+    def get(self, ttl: float) -> Flow[SessionHold]:
+        session = self._living(ttl)
+        if session is not None:
+            return session
+        opened = SessionHold(self._driver, ttl, None, _no_signal, is_the_clients=True)
+        yield from opened.open()
+        with self._driver.inside() as engine:
+            session = self._living(ttl)
+            if session is None:
+                self._sessions[ttl] = session = opened
+            else:  # another thread was quicker
+                self._end(engine, opened)
+        return session
+
+    def close(self) -> None:
+        """Closes them in the background."""
+        with self._driver.inside() as engine:
+            for session in self._sessions.values():
+                self._end(engine, session)
+            self._sessions.clear()
+
+    def _end(self, engine: Engine, session: SessionHold) -> None:
+        if session.lease is not None and not session.lease.is_lost:
+            engine.leases.forget(session.lease)
+            engine.background(calls.close_session(session.id).issued_at(session.lease.opened), now())
+
+    def _living(self, ttl: float) -> SessionHold | None:
+        session = self._sessions.get(ttl)
+        if session is None or session.lease is None or session.lease.has_passed(now()):
+            return None
+        return session
+
+
+def lengthened(lease: Lease) -> Flow[bool]:
+    """Renews a lease that is too short to be reported, as after a long wait: the margin grows with the wait. Nobody
+    was told of it yet, so that a deadline that has passed is no loss. False where the hold has ended.
+    """
+    for _ in range(RENEWALS_MAX):
+        if not lease.is_short(now()):
+            return True
+        call = calls.keep_alive(lease.session_id) if lease.session_id else calls.renew(lease.token, lease.ttl)
+        answer = yield call.issued_at(lease.opened)
+        if not answer.renewed:
+            return False
+        lease.report(answer)
+    return not lease.has_passed(now())
+
+
+def _forsake_all(sessions: dict[float, SessionHold]) -> None:
+    """The client and all the objects that it made are gone: its sessions end with their ttl."""
+    for session in list(sessions.values()):
+        session.forsake()
+
+
+def _no_signal(_is_foreign: bool) -> None:
+    """The signal of a client's own session. Only the locks in that session need to know, and they watch it."""

@@ -1,0 +1,80 @@
+"""Following events through lost connections and other nodes. Pure: time is an argument."""
+
+import math
+from dataclasses import replace
+
+from lockd_client._core.retry import RECONNECT, Doubt, Failure, Repeat, Route
+from lockd_client._rpc.translate import event_of
+from lockd_client.errors import Compacted, LockdError
+from lockd_client.proto import lockd_pb2
+from lockd_client.values import Event
+
+SILENCE_S = 5.0
+"""A watch moves on after this long without a message. A node that works sends one every 2 s."""
+
+
+def as_lost_connection(failure: Failure) -> Failure:
+    """Return the failure as UNAVAILABLE if it means that something between client and node has reset the stream.
+
+    gRPC reports a proxy's reset as INTERNAL, UNKNOWN or CANCELLED. A node's own errors always carry a reason. This is
+    only for streams that are safe to open again.
+    """
+    is_reset = failure.code in ("INTERNAL", "UNKNOWN", "CANCELLED") and not failure.reason
+    return replace(failure, code="UNAVAILABLE") if is_reset else failure
+
+
+class Watching:
+    """from_revision 0: from the first answer on; what happens while no node answers before that is not seen."""
+
+    def __init__(self, prefix: str, from_revision: int, route: Route, timeout: float, time: float) -> None:
+        """timeout: seconds after which it fails, counted from when the last connection that worked broke."""
+        self.route = route
+        self._prefix = prefix
+        self._next = from_revision
+        self._timeout = timeout
+        self._without_since = time
+        self._is_connected = self._expects_progress = False
+        self._doubt = Doubt(Repeat.READ)
+
+    def request(self) -> lockd_pb2.WatchRequest:
+        """Raises ValueError for text that is not UTF-8."""
+        return lockd_pb2.WatchRequest(prefix=self._prefix, from_revision=self._next, progress=True)
+
+    def silence_limit(self) -> float:
+        """Return the seconds to wait for the next message. Nodes before 0.5 send only the first one promptly."""
+        return SILENCE_S if self._expects_progress or not self._is_connected else math.inf
+
+    def timed_out(self, endpoint: str, time: float) -> None:
+        """Move on to the next endpoint because no message came in time.
+
+        This never ends the watch with an error. The delay may have been a slow DNS lookup or a pause of this process.
+        """
+        self._is_connected, self._without_since = False, time
+        self.route.failed(endpoint, time)
+
+    def took(self, response: lockd_pb2.WatchResponse, endpoint: str) -> list[Event]:
+        """The events that are new."""
+        self.route.succeeded(endpoint)
+        self._is_connected, self._expects_progress = True, response.progress
+        self._doubt = Doubt(Repeat.READ)
+        events = [event_of(event) for event in response.events if event.revision >= self._next]
+        last = max((event.revision for event in events), default=0)
+        self._next = max(self._next, last + 1 if last else 0, response.revision + 1)
+        return events
+
+    def failed(self, failure: Failure, time: float) -> LockdError | None:
+        """The connection broke, or there was none. Returns what to raise; None: ask route.endpoint, not before
+        route.not_before.
+        """
+        if self._is_connected:
+            self._is_connected, self._without_since = False, time
+        if failure.reason == Compacted.default_reason:
+            return Compacted(str(failure), endpoints=(failure.endpoint,))
+        if failure.reason == RECONNECT:
+            self.route.returned(time)
+        else:
+            self.route.failed(failure.endpoint, time, failure.patience)
+        error = self._doubt.failed(as_lost_connection(failure))
+        if error is None and (time - self._without_since >= self._timeout or self.route.is_shut(time)):
+            return self._doubt.exhausted()
+        return error

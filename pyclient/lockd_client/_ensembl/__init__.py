@@ -1,0 +1,1 @@
+"""Code that the clients of Ensembl's services share."""

@@ -1,0 +1,244 @@
+"""Calls of a service over HTTP, for the clients of handovers and events. Needs the standard library alone.
+
+Whatever is asked may be asked again: what changes something carries an id, by which it acts once. So a call that gets
+no answer is repeated until its time is over.
+"""
+
+import http.client
+import json
+import os
+import ssl
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from dataclasses import replace as changed
+from random import random
+from typing import Any, ClassVar
+from urllib.parse import quote, urlencode, urlsplit
+
+from lockd_client._config import files
+from lockd_client._config.credentials import Credentials
+from lockd_client._config.endpoints import is_loopback
+from lockd_client._config.settings import Given, resolve
+from lockd_client.errors import InvalidArgument, LimitReached, LockdError, PermissionDenied, Unauthenticated
+
+TIMEOUT_S = 30.0
+TRIES = 3  # at least so many fit into the time-out, each with a third of it
+PAUSE_S = 0.2  # before the second attempt; twice as long before each further one
+PAUSE_MAX_S = 5.0
+REASON_MAX = 1000  # characters of what a service says
+
+_PASSING = frozenset({429, 502, 503, 504})
+
+
+class ServiceError(LockdError):
+    """The service failed the call. Look into its log.
+
+    `status`: of its answer over HTTP, 0 where there was none.
+    """
+
+    default_reason: ClassVar[str] = "SERVICE_FAILED"
+
+    def __init__(self, last_error: str = "", *, status: int = 0) -> None:
+        super().__init__(last_error)
+        self.status = status
+
+
+class NotTaken(InvalidArgument):
+    """The service does not take this, and has changed nothing."""
+
+
+class NotFound(ServiceError, LookupError):
+    """The service knows no such thing: it may have been deleted, or uri names another service."""
+
+    default_reason = "NOT_FOUND"
+
+
+class Conflict(ServiceError):
+    """The call was refused and changed nothing: something else is in its way."""
+
+    default_reason = "CONFLICT"
+
+
+class NoAnswer(ServiceError):
+    """The service did not answer in time. Check that it runs (`lockd handover serve`, `lockd event serve`), and that
+    uri names it.
+    """
+
+    default_reason = "UNAVAILABLE"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """Who we are to a service, as LockdClient takes it: each comes from the environment or client.toml if not given."""
+
+    token: str | None = None
+    token_file: str | os.PathLike[str] | None = None
+    cacert: str | os.PathLike[str] | None = None
+    cert: str | os.PathLike[str] | None = None
+    key: str | os.PathLike[str] | None = None
+    insecure: bool = False
+
+
+class Service:
+    """Thread-safe; keeps no connections."""
+
+    def __init__(self, uri: str, timeout: float, access: Access, *, attempts: int = TRIES) -> None:
+        """At least `attempts` attempts fit into the timeout. Raises InvalidArgument."""
+        self._attempts = attempts
+        self.uri = _checked_uri(uri)
+        if not 0 < timeout <= 86_400:
+            raise InvalidArgument(f"timeout is {timeout!r}; it is a number of seconds, more than 0 and at most a day")
+        self._timeout = timeout
+        parts = urlsplit(self.uri)
+        paths: dict[str, Any] = {name: _path(getattr(access, name)) for name in ("token_file", "cacert", "cert", "key")}
+        given = Given(host="localhost", token=access.token, insecure=access.insecure, **paths)
+        settings = resolve(given, os.environ)
+        if parts.scheme == "http":  # nothing is encrypted, whatever is set for lockd itself
+            settings = changed(settings, cacert=None, cert=None, key=None)
+        endpoint = f"{parts.hostname}:{parts.port or 80}"
+        self._is_here = is_loopback(endpoint)
+        self._credentials = Credentials(settings)
+        if parts.scheme == "http" and self._credentials.metadata and not (settings.insecure or self._is_here):
+            raise InvalidArgument(
+                f"the token would travel to {endpoint} in clear: use https://, or insecure=True (LOCKD_INSECURE=1) "
+                "where nobody can listen"
+            )
+
+    def get(self, *path: str, **query: str | None) -> Any:
+        """Raises LockdError."""
+        return self._ask("GET", path, query, None)
+
+    def post(self, *path: str, body: Mapping[str, Any], **query: str | None) -> Any:
+        """The body or the query has an id. Raises LockdError."""
+        return self._ask("POST", path, query, json.dumps(body).encode())
+
+    def delete(self, *path: str, **query: str | None) -> Any:
+        """None: an earlier attempt of this call has done it, and its answer was lost. Raises LockdError."""
+        return self._ask("DELETE", path, query, None)
+
+    def _ask(self, method: str, path: tuple[str, ...], query: Mapping[str, str | None], body: bytes | None) -> Any:
+        url = self.uri + "/".join(quote(part, safe="") for part in path)
+        if fields := {name: value for name, value in query.items() if value is not None}:
+            url += "?" + urlencode(fields)
+        end, pause, tried = time.monotonic() + self._timeout, PAUSE_S, 0
+        while True:
+            tried += 1
+            wait = pause * (1 + random())
+            left = end - time.monotonic()
+            try:
+                return self._attempt(method, url, body, max(min(left, self._timeout / self._attempts), 0.001))
+            except urllib.error.HTTPError as error:
+                with error:
+                    if method == "DELETE" and error.code == 404 and tried > 1:
+                        return None
+                    failure = _failure(error)
+                    if error.code not in _PASSING:
+                        raise failure from None
+                    wait = max(wait, _retry_after(error))
+            except (OSError, http.client.HTTPException) as error:
+                reason = getattr(error, "reason", error)
+                if isinstance(reason, ssl.SSLCertVerificationError):
+                    raise NoAnswer(f"its certificate is not trusted: {reason.verify_message}; give cacert=") from None
+                failure = NoAnswer(f"{self.uri}: {reason or type(reason).__name__}")
+            if time.monotonic() + wait >= end:
+                raise failure
+            time.sleep(wait)
+            pause = min(pause * 2, PAUSE_MAX_S)
+
+    def _attempt(self, method: str, url: str, body: bytes | None, timeout: float) -> Any:
+        """Raises HTTPError, OSError, HTTPException, ServiceError."""
+        self._credentials.look()
+        headers = {
+            "Accept": "application/json",
+            **{name.title(): value for name, value in self._credentials.metadata or ()},
+        }
+        if body is not None:
+            headers["Content-Type"] = "application/json"
+        handlers: list[Any] = [_NoRedirects]
+        if self._is_here:
+            handlers.append(urllib.request.ProxyHandler({}))  # what stays on this machine needs none
+        if url.startswith("https:"):
+            handlers.append(urllib.request.HTTPSHandler(context=self._context()))
+        request = urllib.request.Request(url, body, headers, method=method)  # noqa: S310 - http or https: _checked_uri
+        with urllib.request.build_opener(*handlers).open(request, timeout=timeout) as answer:
+            content = answer.read()
+        try:
+            return json.loads(content)
+        except ValueError:
+            raise ServiceError(f"{self.uri} answered with something else than JSON: is it another service?") from None
+
+    def _context(self) -> ssl.SSLContext:
+        pem = self._credentials.pem
+        context = ssl.create_default_context(cadata=pem.cacert.decode() if pem else None)
+        if pem and pem.cert and pem.key:
+            files.load_chain(context, pem.cert, pem.key, password="")
+        return context
+
+
+class _NoRedirects(urllib.request.HTTPRedirectHandler):
+    """Elsewhere the token would be a stranger's."""
+
+    def redirect_request(self, *_arguments: Any) -> None:
+        return None
+
+
+def _checked_uri(uri: object) -> str:
+    """With a slash at the end."""
+    form = "it has the form http://HOST:PORT/ or https://HOST:PORT/"
+    if not isinstance(uri, str):
+        raise InvalidArgument(f"uri is no text; {form}")
+    try:
+        parts = urlsplit(uri)
+        known = parts.scheme in ("http", "https") and parts.hostname and (parts.port is None or parts.port > 0)
+    except ValueError:
+        known = False
+    if not known or not uri.isprintable() or " " in uri or parts.query or parts.fragment:
+        raise InvalidArgument(f"uri does not name a service: {form}")
+    if "@" in parts.netloc:
+        raise InvalidArgument(f"uri has a user or a password in it; {form}, and token= says who you are")
+    return uri if uri.endswith("/") else uri + "/"
+
+
+def _path(value: str | os.PathLike[str] | None) -> str | None:
+    return None if value is None else os.fspath(value)
+
+
+def _failure(error: urllib.error.HTTPError) -> LockdError:
+    """By its status, with what the service said."""
+    said = _said(error)
+    refusals: dict[int, Callable[[str], LockdError]] = {
+        400: NotTaken,
+        401: Unauthenticated,
+        403: PermissionDenied,
+        413: NotTaken,
+        415: NotTaken,
+        422: NotTaken,
+        429: LimitReached,
+    }
+    if make := refusals.get(error.code):
+        return make(said)
+    if 300 <= error.code < 400:
+        return ServiceError(f"it is at another address: {error.headers.get('Location', 'unknown')}", status=error.code)
+    kinds: dict[int, type[ServiceError]] = {404: NotFound, 409: Conflict, 502: NoAnswer, 503: NoAnswer, 504: NoAnswer}
+    return kinds.get(error.code, ServiceError)(said, status=error.code)
+
+
+def _said(error: urllib.error.HTTPError) -> str:
+    try:
+        content = error.read(64 * 1024).decode(errors="replace")
+    except (OSError, http.client.HTTPException):
+        content = ""
+    try:
+        found = json.loads(content)
+        said = next(str(found[name]) for name in ("error", "detail", "message", "title") if found.get(name))
+    except (ValueError, AttributeError, StopIteration):
+        said = f"{error.code} {error.reason}"
+    return said[:REASON_MAX]
+
+
+def _retry_after(error: urllib.error.HTTPError) -> float:
+    value = error.headers.get("Retry-After", "")
+    return float(value) if value.isascii() and value.isdecimal() else 0.0

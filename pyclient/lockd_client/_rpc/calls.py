@@ -1,0 +1,303 @@
+"""What a client asks for, as values: the request, how it may be repeated, and what its answer means. Pure."""
+
+import getpass
+import math
+import os
+import socket
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass
+from enum import Enum, auto
+from functools import cache
+from typing import Any, Generic, TypeVar
+
+from google.protobuf.message import Message
+
+from lockd_client._core.retry import Repeat
+from lockd_client._rpc import methods, translate
+from lockd_client._rpc.methods import Method
+from lockd_client.errors import InvalidArgument
+from lockd_client.proto import lockapi_pb2, lockd_pb2
+from lockd_client.values import (
+    Holder,
+    LockInfo,
+    Mode,
+    Outcome,
+    RenewAnswer,
+    RequestId,
+    Status,
+    TokenCheck,
+    UnlockAnswer,
+)
+
+PAGE = 1000  # the least that a node may be configured to allow
+AGENT_BYTES = 6  # of chance in the labels of a client's threads or tasks
+
+T = TypeVar("T")
+
+
+class Gone(Enum):
+    """What becomes of a call whose caller does not wait for it any more."""
+
+    DROP = auto()
+    FINISH = auto()  # it goes on in the background until it is answered
+    CANCEL = auto()  # it is undone, in the background until that is answered
+
+
+@dataclass(slots=True, eq=False)
+class Call(Generic[T]):
+    """message: without id and attempt, which belong to each attempt; it is the call's own. decode: of the answer, and
+    of when the attempt that it answers was sent. wait: seconds that a Lock may be queued. timeout: seconds without an
+    answer after which it fails; None: the client's. endpoint: where one attempt is made, and no other. issued: when the
+    client asked for the token or session that the call names; see issued_at().
+    """
+
+    method: Method[Any, Any]
+    message: Message
+    decode: Callable[[Any, float], T]
+    repeat: Repeat
+    identified: bool = False
+    request: RequestId | None = None
+    wait: float = 0.0
+    timeout: float | None = None
+    gone: Gone = Gone.DROP
+    endpoint: str = ""
+    issued: float = math.inf
+
+    def issued_at(self, time: float) -> "Call[T]":
+        """Note when the token or session in this call was asked for, and return the call.
+
+        A new cluster hands out the same numbers again. So the call is not sent if the client has started afresh since.
+        """
+        self.issued = time
+        return self
+
+
+_SAFE, _FINISH = Repeat.SAFE, Gone.FINISH  # Python 3.11 is slow to find a member in its Enum
+
+Flow = Generator[Call[Any], Any, T]
+"""Calls that depend on each other. It yields each, is sent what it answers, and returns the outcome."""
+
+
+def alone(call: Call[T]) -> Flow[T]:
+    """The flow of this one call."""
+    answer: T = yield call
+    return answer
+
+
+class arguments:  # noqa: N801  # it is used as a function
+    """What a message cannot hold (text that is not UTF-8, numbers out of range) is the caller's mistake."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is not None and isinstance(error, ValueError | TypeError) and not isinstance(error, InvalidArgument):
+            raise InvalidArgument(str(error)) from error
+
+
+@cache
+def default_owner() -> str:
+    """user@host:pid, of this process."""
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # a user id without a name, as in containers
+        user = str(os.getuid())
+    return f"{user}@{socket.gethostname()}:{os.getpid()}"
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=default_owner.cache_clear)
+
+
+def give(token: int) -> Call[UnlockAnswer]:
+    """The Unlock of a lock object."""
+    return Call(methods.UNLOCK, lockd_pb2.UnlockRequest(token=token), _unlock_answer, _SAFE, True, gone=_FINISH)
+
+
+def unlock(
+    token: int,
+    *,
+    name: str = "",
+    request: RequestId | None = None,
+    force: bool = False,
+    reason: str = "",
+    owner: str = "",
+    gone: Gone = Gone.DROP,
+) -> Call[UnlockAnswer]:
+    with arguments():
+        message = lockd_pb2.UnlockRequest(token=token, name=name, force=force, reason=reason, owner=owner)
+    return Call(
+        method=methods.UNLOCK,
+        message=message,
+        decode=_unlock_answer,
+        repeat=Repeat.SAFE,
+        identified=True,
+        request=request,
+        gone=gone,
+    )
+
+
+_FREED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
+
+
+def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAnswer:
+    if message.released and not message.count and message.outcome == lockd_pb2.RELEASED:
+        return _FREED
+    return UnlockAnswer(
+        released=message.released,
+        outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),
+        holders=translate.holders_of(message.holders, message.clock_ms) if message.holders else (),
+        count=message.count,
+    )
+
+
+def renew(token: int, ttl: float, timeout: float | None = None) -> Call[RenewAnswer]:
+    with arguments():
+        message = lockd_pb2.RenewRequest(token=token, ttl_ms=translate.milliseconds(ttl))
+    return Call(
+        method=methods.RENEW, message=message, decode=translate.renew_answer, repeat=Repeat.SAFE, timeout=timeout
+    )
+
+
+def open_session(ttl: float, owner: str | None) -> Call[translate.Opened]:
+    """A session that nobody waits for any more ends with its ttl."""
+    with arguments():
+        message = lockd_pb2.OpenSessionRequest(
+            ttl_ms=translate.milliseconds(ttl), owner=default_owner() if owner is None else owner
+        )
+    return Call(
+        method=methods.OPEN_SESSION,
+        message=message,
+        decode=translate.opened,
+        repeat=Repeat.SAFE,
+        identified=True,
+    )
+
+
+def keep_alive(session_id: int, timeout: float | None = None) -> Call[RenewAnswer]:
+    return Call(
+        method=methods.KEEP_ALIVE,
+        message=lockd_pb2.KeepAliveRequest(session_id=session_id),
+        decode=translate.kept_answer,
+        repeat=Repeat.SAFE,
+        timeout=timeout,
+    )
+
+
+def close_session(session_id: int, timeout: float | None = None) -> Call[None]:
+    return Call(
+        method=methods.CLOSE_SESSION,
+        message=lockd_pb2.CloseSessionRequest(session_id=session_id),
+        decode=lambda _answer, _sent: None,
+        repeat=Repeat.SAFE,
+        timeout=timeout,
+        gone=Gone.FINISH,
+    )
+
+
+def holders(name: str) -> Call[tuple[Holder, ...]]:
+    with arguments():
+        message = lockd_pb2.IsLockedRequest(name=name)
+    return Call(
+        method=methods.IS_LOCKED,
+        message=message,
+        decode=lambda answer, _: translate.holders_of(answer.holders, answer.clock_ms),
+        repeat=Repeat.READ,
+    )
+
+
+def is_locked(name: str) -> Call[bool]:
+    with arguments():
+        message = lockd_pb2.IsLockedRequest(name=name)
+    return Call(
+        method=methods.IS_LOCKED,
+        message=message,
+        decode=lambda answer, _: bool(answer.is_locked),
+        repeat=Repeat.READ,
+    )
+
+
+def get(name: str, limit: int) -> Call[LockInfo]:
+    with arguments():
+        message = lockd_pb2.GetRequest(name=name, limit=limit)
+    return Call(
+        method=methods.GET,
+        message=message,
+        decode=lambda answer, _: translate.lock_info(name, answer),
+        repeat=Repeat.READ,
+    )
+
+
+_FILTERS = {
+    None: lockd_pb2.ANY_MODE,
+    Mode.EXCLUSIVE: lockd_pb2.ONLY_EXCLUSIVE,
+    Mode.SHARED: lockd_pb2.ONLY_SHARED,
+}
+
+
+def page(prefix: str, after: str, *, owner: str, mode: Mode | None, waiters: bool) -> Call[translate.Page]:
+    with arguments():
+        message = lockd_pb2.ListRequest(
+            prefix=prefix, after=after, limit=PAGE, owner=owner, mode=_FILTERS[mode], with_waiters=waiters
+        )
+    return Call(
+        method=methods.LIST, message=message, decode=lambda answer, _: translate.page_of(answer), repeat=Repeat.READ
+    )
+
+
+def check_token(name: str, token: int) -> Call[TokenCheck]:
+    with arguments():
+        message = lockd_pb2.CheckTokenRequest(name=name, token=token)
+    return Call(
+        method=methods.CHECK_TOKEN,
+        message=message,
+        decode=lambda answer, _: translate.token_check(answer),
+        repeat=Repeat.READ,
+    )
+
+
+def status(endpoint: str = "") -> Call[Status]:
+    return Call(
+        method=methods.STATUS,
+        message=lockd_pb2.StatusRequest(),
+        decode=lambda answer, _: translate.status_of(answer),
+        repeat=Repeat.READ,
+        endpoint=endpoint,
+    )
+
+
+def by_name(method: Method[lockapi_pb2.LockName, lockapi_pb2.LockResult], name: str) -> Call[bool]:
+    """A call of the Go lockd's protocol. It carries no request id."""
+    with arguments():
+        message = lockapi_pb2.LockName(name=name)
+    return Call(method=method, message=message, decode=lambda answer, _: bool(answer.success), repeat=Repeat.ONCE)
+
+
+def is_locked_by_name(name: str) -> Call[bool]:
+    with arguments():
+        message = lockapi_pb2.LockName(name=name)
+    return Call(
+        method=methods.IS_LOCKED_BY_NAME,
+        message=message,
+        decode=lambda answer, _: bool(answer.is_locked),
+        repeat=Repeat.READ,
+    )
+
+
+def names_of(names: Iterable[str | tuple[str, bool]]) -> tuple[tuple[str, bool], ...]:
+    """Raises InvalidArgument."""
+    if isinstance(names, str):
+        raise InvalidArgument(f"names is a list, as in lock_all([{names!r}])")
+    found = tuple((each, False) if isinstance(each, str) else (each[0], bool(each[1])) for each in names)
+    if not found:
+        raise InvalidArgument("names is empty")
+    return found
+
+
+def seconds(value: float | None, what: str) -> float:
+    """A number of seconds as callers give it; None becomes infinity. Raises InvalidArgument."""
+    if value is None:
+        return math.inf
+    if math.isnan(value) or value < 0:
+        raise InvalidArgument(f"{what} is {value}; it is a number of seconds, 0 or more, or None for ever")
+    return float(value)

@@ -1,0 +1,1 @@
+"""Support for forks, greenlets and signal handlers in the host program."""

@@ -1,0 +1,1 @@
+"""The parts of the blocking client that do I/O."""

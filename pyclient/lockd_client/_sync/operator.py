@@ -1,0 +1,87 @@
+"""What operators ask a cluster for: `lockd backup` and `lockd transfer` do it by these."""
+
+import threading
+from collections.abc import Generator, Iterator
+from typing import Any, NamedTuple
+
+from lockd_client._core.retry import Doubt, Failure, Repeat
+from lockd_client._rpc import channels, methods
+from lockd_client._rpc.calls import Call
+from lockd_client._rpc.channels import grpc
+from lockd_client.client import LockdClient
+from lockd_client.errors import CallFailed
+
+
+class Part(NamedTuple):
+    data: bytes
+    records: int  # that have come
+    records_all: int
+
+
+def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None) -> Generator[Part]:
+    """Stream a backup from this endpoint, or from the first of the client's endpoints that starts to send one.
+
+    `timeout` is how many seconds a node may take for each part. Raises LockdError, also if the stream breaks off.
+    """
+    transport, doubt = client._transport, Doubt(Repeat.READ)
+    for each in [endpoint] if endpoint else client.endpoints:
+        has_begun = False
+        failure: Failure
+        with transport.way(each) as (way, edition, metadata):
+            call = None
+            try:
+                call = way.channel.unary_stream(
+                    methods.BACKUP.path,
+                    request_serializer=methods.BACKUP.request.SerializeToString,
+                    response_deserializer=methods.BACKUP.answer.FromString,
+                )(methods.BACKUP.request(), metadata=metadata)
+                responses = transport.responses(call)
+                while (response := _next_within(responses, call, timeout)) is not None:
+                    way.was_heard = has_begun = True
+                    yield Part(response.data, response.records, response.records_all)
+                return
+            except grpc.RpcError as error:
+                failure = channels.failure_of(each, error, way.pem)
+                if call is not None and call.cancelled():
+                    details = f"no answer within {timeout:g} s"
+                    failure = Failure(endpoint=each, code="DEADLINE_EXCEEDED", details=details)
+            except ValueError:  # what gRPC raises for a closed channel
+                failure = channels.closed(each)
+            finally:
+                if call is not None:
+                    call.cancel()
+            failure = transport.judged(way, edition, failure)
+        if has_begun:
+            raise CallFailed(f"the backup broke off: {failure}", reason=failure.reason, endpoints=[each])
+        raised = doubt.failed(failure)
+        if raised is not None:
+            raise raised
+    raise doubt.exhausted()
+
+
+def _next_within(responses: Iterator[Any], call: Any, timeout: float | None) -> Any:
+    """Return the next response, or None at the end of the stream. Cancel the call if that takes too long."""
+    if timeout is None:
+        return next(responses, None)
+    timer = threading.Timer(timeout, call.cancel)
+    timer.start()
+    try:
+        return next(responses, None)
+    finally:
+        timer.cancel()
+
+
+def transfer(client: LockdClient, leader: str, to: int) -> int:
+    """Asks the node that leads, at this address, once. to: a node's id; 0: whichever is ready. Returns who leads now.
+
+    Raises LockdError.
+    """
+    return client._transport.ask(
+        Call(
+            method=methods.TRANSFER,
+            message=methods.TRANSFER.request(to_node=to),
+            decode=lambda answer, _: int(answer.leader_id),
+            repeat=Repeat.READ,  # it can be asked again: the answer is who leads
+            endpoint=leader,
+        )
+    )
