@@ -79,7 +79,7 @@ copies: $(STAMP) mysql8  ## copy, verify and damage 300 random databases for eac
 
 .PHONY: trial
 trial: $(STAMP)  ## all that operators do, in random order, while callers take 500 locks a second; ARGS: --minutes N --seed N
-	@$(BIN)/python -m tests.operations.run $(ARGS)
+	@$(BIN)/python -m tests.soak.run $(ARGS)
 
 .PHONY: simulate
 simulate: $(STAMP)  ## 500 simulated clusters in trouble; ARGS: --first SEED --seeds N --nodes 5 --mutant FAULT

@@ -25,7 +25,7 @@ import psutil  # noqa: E402
 
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402  # found through the line before
 from lockd_client import AsyncLockdClient, LockdClient  # noqa: E402
-from tests.integration.cluster import Cluster, free_port  # noqa: E402
+from tests.support.cluster import Cluster, free_port  # noqa: E402
 
 TASKS = 16
 TTL_S = 30.0

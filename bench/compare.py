@@ -35,7 +35,7 @@ from bench.gaps import longest_gaps  # noqa: E402
 from bench.loops import NameOf, Rows, in_rounds, one_name, overtaken, own_names  # noqa: E402
 from bench.services import EtcdService, Lockd, Redis, Service  # noqa: E402
 from bench.shares import leaders_shares  # noqa: E402
-from tests.integration.cluster import Cluster, running  # noqa: E402
+from tests.support.cluster import Cluster, running  # noqa: E402
 
 MANUAL = ROOT / "docs" / "performance.md"
 DETAILS = ROOT / "bench" / "README.md"

@@ -26,8 +26,8 @@ from lockd.workflows.databases.heartbeat import Pulse  # noqa: E402
 from lockd.workflows.databases.mysql.connection import asking, names  # noqa: E402
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, check_copy  # noqa: E402
 from lockd.workflows.databases.swap import plan_mysql_copy  # noqa: E402
-from tests.fence import databases  # noqa: E402
-from tests.integration.cluster import free_port  # noqa: E402
+from tests.support import databases  # noqa: E402
+from tests.support.cluster import free_port  # noqa: E402
 
 FEATURE = """(id INT UNSIGNED PRIMARY KEY, region INT UNSIGNED NOT NULL, first INT UNSIGNED NOT NULL,
     last INT UNSIGNED NOT NULL, strand TINYINT NOT NULL, hit VARCHAR(40) NOT NULL, score FLOAT, identity FLOAT,

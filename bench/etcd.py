@@ -9,9 +9,9 @@ from typing import Any, Self
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from tests.certificates import Authority
-from tests.eventually import eventually
-from tests.integration.cluster import free_port
+from tests.support.certificates import Authority
+from tests.support.cluster import free_port
+from tests.support.eventually import eventually
 
 LEASE_S = 3600
 KEYS_IN_ONE = 128  # what a transaction may have

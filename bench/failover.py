@@ -24,8 +24,8 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 from bench.figures import load, machine, spread, table  # noqa: E402  # they are found through the lines before
 from lockd_client import LockdClient  # noqa: E402
-from tests.eventually import eventually  # noqa: E402
-from tests.integration.cluster import Cluster, running  # noqa: E402
+from tests.support.cluster import Cluster, running  # noqa: E402
+from tests.support.eventually import eventually  # noqa: E402
 
 FINE_S = 0.002
 """The pause between two questions to the other nodes who leads."""

@@ -12,7 +12,7 @@ from bench.etcd import Etcd, EtcdClient
 from bench.figures import spread, table
 from bench.services import EtcdService, Lockd
 from lockd_client import LockdError
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 AFTER_S = 0.5
 ATTEMPT_S = 0.5  # after which etcd's next node is asked

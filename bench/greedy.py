@@ -32,8 +32,8 @@ from bench.figures import Series, load, machine, milliseconds, table  # noqa: E4
 from lockd_client import LockdClient  # noqa: E402
 from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
 from lockd_client.proto import lockd_pb2_grpc  # noqa: E402
-from tests.eventually import eventually  # noqa: E402
-from tests.integration.cluster import Cluster  # noqa: E402
+from tests.support.cluster import Cluster  # noqa: E402
+from tests.support.eventually import eventually  # noqa: E402
 
 MODEST, GREEDY = "modest-" + "m" * 40, "greedy-" + "g" * 40
 CALL_S = 30.0

@@ -25,8 +25,8 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from bench.figures import load, machine  # noqa: E402  # they are found through the line before
-from tests.eventually import eventually  # noqa: E402
-from tests.integration.cluster import free_port, running  # noqa: E402
+from tests.support.cluster import free_port, running  # noqa: E402
+from tests.support.eventually import eventually  # noqa: E402
 
 SUBMITTERS = 8
 READY_WITHIN_S = 60.0

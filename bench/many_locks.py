@@ -34,8 +34,8 @@ from bench.pipeline import Pipeline  # noqa: E402
 from lockd_client import LockdClient, LockdError  # noqa: E402
 from lockd_client._sync.operator import backup  # noqa: E402
 from lockd_client.proto import lockd_pb2 as pb  # noqa: E402
-from tests.eventually import eventually  # noqa: E402
-from tests.integration.cluster import Cluster, running  # noqa: E402
+from tests.support.cluster import Cluster, running  # noqa: E402
+from tests.support.eventually import eventually  # noqa: E402
 
 PAGE = 1000
 NAME = "many/{:03}/{:06}"

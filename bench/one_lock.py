@@ -33,7 +33,7 @@ from lockd.persistence.open_store import open_store  # noqa: E402
 from lockd_client import LockdClient  # noqa: E402
 from lockd_client._rpc import methods  # noqa: E402
 from lockd_client.proto import lockd_pb2  # noqa: E402
-from tests.integration.cluster import Cluster, running  # noqa: E402
+from tests.support.cluster import Cluster, running  # noqa: E402
 
 TTL_MS = 30_000
 OWNER = "bench@host:12345"

@@ -15,8 +15,8 @@ from redis.asyncio.lock import Lock as RedisLock
 from bench.etcd import Etcd, EtcdClient
 from lockd_client import AsyncLockdClient
 from lockd_client.aio_locks import AsyncLock, AsyncSession
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, free_port, is_free
+from tests.support.cluster import Cluster, free_port, is_free
+from tests.support.eventually import eventually
 
 TTL_S = 60.0
 CALL_S = 30.0

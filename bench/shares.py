@@ -84,8 +84,8 @@ async def leaders_shares(folder: Path, seconds: float) -> str:
     from bench.figures import table
     from bench.loops import measure, own_names
     from bench.services import Lockd
-    from tests.eventually import eventually
-    from tests.integration.cluster import running
+    from tests.support.cluster import running
+    from tests.support.eventually import eventually
 
     outs = {id: folder / f"shares{id}.json" for id in (1, 2, 3)}
     found = {}

@@ -163,7 +163,7 @@ def of_threads(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
 
 def measured(folder: Path, size: int, times: int) -> dict[str, Counts]:
     """The clients are counted beside the single node."""
-    from tests.integration.cluster import running
+    from tests.support.cluster import running
 
     outs = {id: folder / f"calls{id}of{size}.json" for id in range(1, size + 1)}
     with running(folder / str(size), size, under=lambda id: [sys.executable, __file__, "--node", str(outs[id])]) as up:

@@ -18,7 +18,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.state import State
 from lockd.raft.pending_calls import Patience
-from tests.engine.cluster import Cluster
+from tests.raft.cluster import Cluster
 
 CALLER = Caller("peer", 1.0)
 CALL = c.Call(1, 7, 1)

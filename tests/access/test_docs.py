@@ -11,8 +11,8 @@ from lockd.config import Auth, DeclaredToken, RoleName
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.access.roles import DOCS, table
-from tests.server.node import Node, running
 from tests.server.test_access import bearer, hashed
+from tests.support.node import Node, running
 
 ROLES: tuple[RoleName, ...] = ("read", "lock", "admin")
 BREAK = "Unlock with `force`"

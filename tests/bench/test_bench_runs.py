@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.house.sources import ROOT
+from tests.conventions.sources import ROOT
 
 TITLES = [
     "Lock: grpc.aio echo",

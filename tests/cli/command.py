@@ -17,7 +17,7 @@ import lockd_client
 from lockd.cli import main
 from tests.cli.stacks import MAIN, Stacks, who_has
 from tests.client.fake_node import FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 ROOT = Path(__file__).resolve().parents[2]
 NOWHERE = "127.0.0.1:1"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 WITHIN_S = 5.0
 ASKED = signal.SIGTRAP  # which no program here handles

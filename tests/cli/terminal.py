@@ -7,7 +7,7 @@ import signal
 import time
 from collections.abc import Mapping, Sequence
 
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 WITHIN_S = 30.0
 

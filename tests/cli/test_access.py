@@ -11,10 +11,10 @@ import grpc
 import pytest
 
 from lockd_client.proto import lockd_pb2
-from tests.certificates import Authority
 from tests.cli.command import Process, run
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.guard import Guard
+from tests.support.certificates import Authority
 
 TOKEN = "lockd_" + "t" * 40
 OTHER = "lockd_" + "o" * 40

@@ -22,7 +22,7 @@ from lockd.cli import main
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.command import NOWHERE, ROOT, WITHIN_S, Process, run
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import stretched
+from tests.support.eventually import stretched
 
 SAMPLE = (ROOT / "tests" / "promises" / "backups" / "ba8620c.backup").read_bytes()
 

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from lockd.cli import main
 from lockd.config import Flags, load
-from tests.examples import DOCS
+from tests.support.examples import DOCS
 
 PAGE = (DOCS / "cluster.md").read_text()
 

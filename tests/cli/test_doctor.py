@@ -11,7 +11,7 @@ from lockd.cli.diagnosis.health import Asked
 from lockd_client import Member, Peer, Status
 from tests.cli.command import run
 from tests.client.fake_node import FakeNode
-from tests.integration.cluster import running
+from tests.support.cluster import running
 
 GIB = 1024**3
 PLACES = {1: "db1:2080", 2: "db2:2080", 3: "db3:2080"}

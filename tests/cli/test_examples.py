@@ -12,7 +12,7 @@ from tests.cli.command import FOLDERS
 from tests.cli.reference import DOCS
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
-from tests.integration.cluster import running
+from tests.support.cluster import running
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 CHANGING = {

@@ -11,8 +11,8 @@ import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient, LockdError
 from tests.cli.command import run
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 WITHIN_S = 20.0
 AUTH = {"tokens": ({"name": "admin", "role": "admin"}, {"name": "db", "role": "lock", "prefixes": ["db/"]})}

@@ -10,7 +10,7 @@ import pytest
 from lockd.cli.commands.history import moment
 from lockd_client import AsyncLockdClient, EventKind, InvalidArgument, LockdClient, LockTimeout
 from tests.cli.command import run
-from tests.integration.cluster import running
+from tests.support.cluster import running
 
 
 @pytest.fixture(scope="module")

@@ -6,7 +6,7 @@ import threading
 from lockd.testing import InProcessLockd
 from lockd_client import LockdClient
 from tests.cli.command import run
-from tests.house.sources import ROOT
+from tests.conventions.sources import ROOT
 
 SHOWN = re.compile(r"^\$ lockd explain (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 TIME_OF_DAY = re.compile(r"since \d\d:\d\d")

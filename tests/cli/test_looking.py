@@ -9,7 +9,7 @@ import lockd_client
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.cli.command import NOWHERE, WITHIN_S, Process, run
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 
 def waiter(name: str, place: int, owner: str, **more: object) -> lockd_pb2.Waiter:

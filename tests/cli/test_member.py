@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.cli.command import run
-from tests.eventually import eventually
-from tests.integration.cluster import running
+from tests.support.cluster import running
+from tests.support.eventually import eventually
 
 
 @pytest.fixture(scope="module")

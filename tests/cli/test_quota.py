@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.cli.command import run
-from tests.integration.cluster import running
+from tests.support.cluster import running
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ import pytest
 from click.testing import Result
 
 from tests.cli.command import run
-from tests.integration.cluster import running
+from tests.support.cluster import running
 
 NAMES = [
     "a",

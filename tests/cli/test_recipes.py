@@ -20,8 +20,8 @@ from lockd_client import LockdClient, LockLost
 from tests.cli.command import FOLDERS, WITHIN_S, Started
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
-from tests.eventually import eventually
-from tests.examples import DOCS
+from tests.support.eventually import eventually
+from tests.support.examples import DOCS
 
 PAGE = (DOCS / "recipes.md").read_text()
 WORK = """#!/bin/sh

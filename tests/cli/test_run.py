@@ -17,7 +17,7 @@ from tests.cli.command import FOLDERS, NOWHERE, Process, Started
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.client.fake_node import FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 WITHIN_S = 30.0
 STAMP = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"

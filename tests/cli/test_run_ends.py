@@ -19,7 +19,7 @@ from tests.cli.command import WITHIN_S, Started
 from tests.cli.stacks import MAIN
 from tests.cli.test_run import ENDLESS, is_alive, on_a_terminal, quoted, shell
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 NOBODY = 65534
 

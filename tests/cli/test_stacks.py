@@ -6,7 +6,7 @@ import pytest
 
 from tests.cli.command import WITHIN_S, Process, Started
 from tests.client.fake_node import FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 
 def test_of_a_process_that_does_not_end_its_stacks_are_shown(node: FakeNode) -> None:

@@ -11,7 +11,7 @@ from lockd_client import LockdClient
 from tests.cli.command import FOLDERS, run
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
-from tests.integration.cluster import running
+from tests.support.cluster import running
 
 WIDTH = 80
 LONG = "ci/a-name/that-is-longer/than-people-like/in-a-table/of-80-columns/main"

@@ -10,7 +10,7 @@ import pytest
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import WITHIN_S, Process, run
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 GRANTED = lockd_pb2.Event(
     revision=1,

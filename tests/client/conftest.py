@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
 from tests.client.fake_node import FakeNode
 from tests.client.guard import Guard
 from tests.client.secured import TOKEN
+from tests.support.certificates import Authority
 
 
 @pytest.fixture

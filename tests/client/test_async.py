@@ -11,7 +11,7 @@ from lockd_client import AsyncLockdClient, LockLost, LockTimeout, NotOwned, Outc
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
-from tests.eventually import async_eventually, stretched
+from tests.support.eventually import async_eventually, stretched
 
 BROKE_OFF = Fail(grpc.StatusCode.UNAVAILABLE)
 

@@ -13,7 +13,7 @@ from lockd_client import AsyncLockdClient, ClientClosed
 from lockd_client._core import links
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.eventually import async_eventually
+from tests.support.eventually import async_eventually
 
 WITHIN_S = 30.0
 TURNS = 25  # of a loop, from the first call on: the stream is opened meanwhile

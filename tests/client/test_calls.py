@@ -15,7 +15,7 @@ from lockd_client import InvalidArgument, LockdClient, Outcome, now
 from lockd_client._rpc import methods
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2 as pb
 from tests.client.fake_node import FakeNode
 from tests.client.test_engine import GRANTED, Bench
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 A, B, C = "aaaaaaaaaaaaaaaa", "bbbbbbbbbbbbbbbb", "cccccccccccccccc"
 DOWN, SILENT = "down", "silent"

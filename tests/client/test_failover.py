@@ -25,7 +25,7 @@ from lockd_client import (
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
-from tests.eventually import eventually, stretched
+from tests.support.eventually import eventually, stretched
 
 WITHIN_S = 20.0
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE

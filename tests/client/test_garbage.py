@@ -14,7 +14,7 @@ import pytest
 from lockd_client import LockdClient, LockdError
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 WITHIN_S = 10.0
 

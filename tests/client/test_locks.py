@@ -22,7 +22,7 @@ from lockd_client import (
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
-from tests.eventually import eventually, stretched
+from tests.support.eventually import eventually, stretched
 
 BROKE_OFF = Fail(grpc.StatusCode.UNAVAILABLE)
 

@@ -11,7 +11,7 @@ from lockd_client import AsyncLockdClient, Lock, LockdClient, State
 from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.eventually import async_eventually, eventually, stretched
+from tests.support.eventually import async_eventually, eventually, stretched
 
 WITHIN_S = 10.0
 TTL_S = 0.3

@@ -17,7 +17,6 @@ from lockd_client import (
     Unavailable,
 )
 from lockd_client.proto import lockd_pb2
-from tests.certificates import Authority
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.fake_state import State
 from tests.client.guard import Guard
@@ -30,7 +29,8 @@ from tests.client.secured import (
     replace,
     used,
 )
-from tests.eventually import async_eventually, eventually
+from tests.support.certificates import Authority
+from tests.support.eventually import async_eventually, eventually
 
 # ---- what is replaced while a client runs
 

@@ -9,7 +9,7 @@ import pytest
 
 from lockd_client._config import files, strict_yaml
 from lockd_client._config.files import BadFile, load_chain
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 CLEAN = "eins: zwölf\nzwei: 2\n"
 

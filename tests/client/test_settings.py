@@ -9,7 +9,7 @@ import pytest
 from lockd_client import InvalidArgument, LockdClient
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Given, Settings, resolve
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 TOKEN = "lockd_" + "t" * 40
 OTHER = "lockd_" + "o" * 40

@@ -28,7 +28,7 @@ from lockd_client._sync import transport
 from lockd_client.locks import Turns
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import eventually, stretched
+from tests.support.eventually import eventually, stretched
 
 WITHIN_S = 10.0
 

@@ -11,8 +11,8 @@ from lockd_client._core import links, operation
 from lockd_client._rpc import channels
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
-from tests.eventually import async_eventually, eventually
-from tests.way import Way
+from tests.support.eventually import async_eventually, eventually
+from tests.support.proxy import Way
 
 WITHIN_S = 30.0
 

@@ -20,7 +20,7 @@ from lockd_client import (
 )
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import async_eventually, eventually
+from tests.support.eventually import async_eventually, eventually
 
 WITHIN_S = 20.0
 REFUSED = Fail(grpc.StatusCode.INTERNAL, "FAILED")

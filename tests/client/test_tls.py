@@ -20,7 +20,6 @@ from lockd_client import (
     Unavailable,
 )
 from lockd_client.proto import lockd_pb2
-from tests.certificates import Authority
 from tests.client.fake_node import Fail, FakeNode
 from tests.client.guard import Guard
 from tests.client.secured import (
@@ -32,7 +31,8 @@ from tests.client.secured import (
     replace,
     used,
 )
-from tests.eventually import eventually
+from tests.support.certificates import Authority
+from tests.support.eventually import eventually
 
 
 def arrived(node: FakeNode) -> set[str | None]:

@@ -11,8 +11,8 @@ from lockd.cli.commands import serve
 from lockd.config import ConfigError, Flags
 from lockd.config.hosts import UnresolvedHost
 from lockd.config.load import load_again, load_to_serve
-from tests.dns import fake_dns
-from tests.eventually import eventually
+from tests.support.dns import fake_dns
+from tests.support.eventually import eventually
 
 # Nothing is sent to the second and third address. They are only found not to be local.
 RECORDS = {"db1.lockd.test": "127.0.0.1", "db2.lockd.test": "203.0.113.2", "db3.lockd.test": "203.0.113.3"}

@@ -11,7 +11,7 @@ from lockd.config.cluster_file import parse
 from lockd.config.load import resolve
 from lockd.config.security import DECLARED_MAX
 from lockd.config.values import Auth, CertificateGrant, DeclaredToken, Tls
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 HOME = {"HOME": "/home/me"}
 FIRST = Flags(id=1)

@@ -8,7 +8,7 @@ import pytest
 from lockd_client import LockdClient
 from tests.dropins.peers import Peer, redis_server
 from tests.dropins.redis_sides import OverLockd, OverRedis
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from lockd_client.distributed_lock import (
     get_read_lock,
     get_write_lock,
 )
-from tests.driven import Driven, serve
+from tests.support.driven import Driven, serve
 
 WITHIN_S = 60.0
 GETTERS = {"lock": get_lock, "read": get_read_lock, "write": get_write_lock}

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.integration.cluster import free_port
-from tests.servers import EXIT_WITHIN_S, serving
+from tests.support.cluster import free_port
+from tests.support.servers import EXIT_WITHIN_S, serving
 
 HOST = "127.0.0.1"
 ANSWER_WITHIN_S = 2.0

@@ -12,7 +12,7 @@ from redis.exceptions import LockError
 
 from lockd_client.redis_lock import Lock
 from tests.dropins.peers import Peer
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 TIMEOUT_S = 2.0  # the shortest that a node takes
 WITHIN_S = 20.0

@@ -10,7 +10,7 @@ from lockd_client.distributed_lock import get_lock, get_locking_client, update_c
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.dropins.lossy import Way, lossy_way
 from tests.dropins.peers import Peer, redis_server, zookeeper_server
-from tests.eventually import eventually, stretched
+from tests.support.eventually import eventually, stretched
 
 WITHIN_S = 30.0
 TTL_S = 60  # longer than any test waits: what is free before was given back

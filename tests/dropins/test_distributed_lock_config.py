@@ -37,8 +37,8 @@ from lockd_client.distributed_lock.config import KINDS, entries_of, read_config
 from lockd_client.distributed_lock.servers import Refused, Server
 from tests.dropins.distributed_lock_user import User
 from tests.dropins.peers import Peer, redis_server, zookeeper_server
-from tests.eventually import eventually
-from tests.integration.cluster import ROOT, free_port, running
+from tests.support.cluster import ROOT, free_port, running
+from tests.support.eventually import eventually
 
 VARIABLE = "ISF_DISTRIBUTED_LOCK_CONFIG"
 FILE = {"type": "file"}

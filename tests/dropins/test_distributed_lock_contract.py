@@ -17,8 +17,8 @@ from lockd_client.distributed_lock import get_lock, get_locking_server, get_read
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.dropins.distributed_lock_user import User
 from tests.dropins.peers import redis_server, zookeeper_server
-from tests.eventually import eventually
-from tests.integration.cluster import running
+from tests.support.cluster import running
+from tests.support.eventually import eventually
 
 REFUSED_S = 0.4  # that those wait who are not to get it
 LET_IN_S = 30.0  # that those wait at most who are to get it

@@ -15,7 +15,7 @@ import pytest
 from lockd_client import NotOwned
 from lockd_client.distributed_lock import InterProcessLockNoWritePermission
 from tests.dropins.distributed_lock_user import User
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 REFUSED_S = 0.3
 LET_IN_S = 30.0

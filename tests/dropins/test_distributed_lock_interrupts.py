@@ -13,7 +13,7 @@ from lockd_client.distributed_lock import InterProcessLockNoWritePermission, get
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.dropins.distributed_lock_user import User
 from tests.dropins.peers import redis_server
-from tests.interrupting import handling, interrupted_at
+from tests.support.interrupting import handling, interrupted_at
 
 PACKAGE = str(Path(distributed_lock.__file__).parent)
 LINES_MIN = 50  # of the module, for an acquisition and a release

@@ -17,7 +17,7 @@ from lockd_client.distributed_lock import get_lock, get_locking_client, update_c
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import TTL_S
 from tests.dropins.peers import Peer, redis_server, zookeeper_server
-from tests.eventually import eventually, stretched
+from tests.support.eventually import eventually, stretched
 
 WITHIN_S = 30.0
 

@@ -10,10 +10,10 @@ import pytest
 
 from lockd_client.distributed_lock import BadLockingConfig, NoLockingServer, get_lock, get_locking_server, update_config
 from lockd_client.distributed_lock.choice import CHOICE
-from tests.certificates import Authority
 from tests.dropins.lossy import lossy_way
 from tests.dropins.peers import HOST, redis_server, zookeeper_server
-from tests.integration.cluster import free_port, running
+from tests.support.certificates import Authority
+from tests.support.cluster import free_port, running
 
 FILE = {"type": "file"}
 

@@ -9,8 +9,8 @@ import redis
 from lockd_client import LockdClient
 from lockd_client.distributed_lock.choice import CHOICE
 from tests.dropins.peers import Peer
-from tests.examples import examples
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
+from tests.support.examples import examples
 
 THREE = "db1:2080,db2:2080,db3:2080"
 

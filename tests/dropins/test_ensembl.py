@@ -15,8 +15,8 @@ from lockd_client._ensembl import resources
 from lockd_client._rpc import registry
 from lockd_client.ensembl import Client, LockException, Resource, ResourceLock, ResourceLocker
 from tests.client.fake_node import Fail, FakeNode
-from tests.eventually import eventually, stretched
-from tests.integration.cluster import running
+from tests.support.cluster import running
+from tests.support.eventually import eventually, stretched
 
 WITHIN_S = 20.0
 ANN, BOB = "ann@ebi.example", "ProteinFeaturePipeline"

@@ -12,7 +12,7 @@ from lockd_client.ensembl import LockException, ResourceLocker, options_of
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.dropins.racers import race
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
 
 ANN, BOB = "ann@ebi.example", "ProteinFeaturePipeline"
 DB = "mysql://user@server:3306/homo_sapiens_core_100_38"

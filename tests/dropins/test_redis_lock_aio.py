@@ -17,8 +17,8 @@ import redis.asyncio.lock
 from lockd_client import AsyncLockdClient
 from lockd_client.redis_lock import AsyncLock
 from tests.dropins.peers import Peer
-from tests.eventually import async_eventually
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
+from tests.support.eventually import async_eventually
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 

@@ -16,8 +16,8 @@ import redis.lock
 from lockd_client import LockdClient, errors, redis_lock
 from lockd_client.redis_lock import Lock
 from tests.dropins.redis_sides import TIMEOUT_S, WITHIN_S, OverLockd, OverRedis, check_not_held, in_another_thread
-from tests.eventually import eventually, stretched
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually, stretched
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 

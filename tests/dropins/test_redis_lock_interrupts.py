@@ -11,8 +11,8 @@ import lockd_client
 from lockd_client import LockdClient
 from lockd_client.redis_lock import Lock
 from tests.client.fake_node import FakeNode
-from tests.eventually import eventually
-from tests.interrupting import Interrupted, Tracing, handling, interrupted_at
+from tests.support.eventually import eventually
+from tests.support.interrupting import Interrupted, Tracing, handling, interrupted_at
 
 PACKAGE = str(lockd_client.__path__[0])
 LINES_MIN = 100  # of the client's code that runs in the calling thread for an acquisition and a release

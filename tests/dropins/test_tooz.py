@@ -18,8 +18,8 @@ from tooz import coordination
 
 from lockd_client import LockdClient, tooz_driver
 from lockd_client.tooz_driver import LockdDriver, LockdLock
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 WITHIN_S = 20.0
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.fence import databases
+from tests.support import databases
 
 
 @pytest.fixture(scope="session")

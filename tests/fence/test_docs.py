@@ -14,9 +14,9 @@ from sqlalchemy.pool import NullPool
 from lockd_client import LockdClient
 from lockd_client.fence import StaleToken
 from lockd_client.fence.asgi import Receive, Scope, Send
-from tests.examples import examples
 from tests.fence.resources import put_to_asgi
-from tests.integration.cluster import running
+from tests.support.cluster import running
+from tests.support.examples import examples
 
 IMPORTS, SQL, FILE, REQUEST, SERVICE, STRICT, ERRORS = examples("fencing.md")
 

@@ -13,7 +13,7 @@ import pytest
 from lockd_client import InvalidArgument
 from lockd_client.fence import DamagedMark, FenceBusy, StaleToken
 from lockd_client.fence.file import FileFence, FileMarks
-from tests.integration.cluster import ROOT
+from tests.support.cluster import ROOT
 
 WITHIN_S = 30.0
 

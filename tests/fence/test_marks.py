@@ -29,7 +29,7 @@ from lockd_client.fence.file import FileMarks
 from lockd_client.fence.marks import Marks, MemoryMarks
 from lockd_client.fence.sql import SqlMarks
 from tests.fence.resources import FENCE, METADATA
-from tests.integration.cluster import ROOT
+from tests.support.cluster import ROOT
 
 THREADS = 8
 

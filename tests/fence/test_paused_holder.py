@@ -21,9 +21,9 @@ from lockd_client import LockdClient
 from lockd_client.fence.marks import MemoryMarks
 from lockd_client.fence.web import headers
 from lockd_client.fence.wsgi import FenceMiddleware
-from tests.eventually import eventually
 from tests.fence.resources import METADATA, put_over_http, read, write
-from tests.integration.cluster import ROOT, running
+from tests.support.cluster import ROOT, running
+from tests.support.eventually import eventually
 
 WITHIN_S = 60.0
 GUARDS = ["sqlite", "postgresql", "mariadb", "file", "asgi", "wsgi"]

@@ -17,9 +17,9 @@ from sqlalchemy.pool import NullPool
 from lockd_client import InvalidArgument
 from lockd_client.fence import StaleToken
 from lockd_client.fence.sql import SqlFence, SqlMarks
-from tests.eventually import eventually
 from tests.fence.resources import FENCE, METADATA, WRITTEN
-from tests.integration.cluster import ROOT
+from tests.support.cluster import ROOT
+from tests.support.eventually import eventually
 
 WITHIN_S = 30.0
 WAITING = {

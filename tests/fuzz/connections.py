@@ -15,7 +15,7 @@ import grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.fuzz import frames
 from tests.fuzz.watching import Findings, Memory, Sentinel, Target
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 IDLE = 10_000
 CHANNELS = 2_000

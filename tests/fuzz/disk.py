@@ -31,7 +31,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.fuzz.driving import drive, weighted
 from tests.fuzz.watching import Findings, Target
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
 
 BESIDE = ("LOG", "LOG.old", "LOCK")
 """Files of LevelDB's from which nothing is read, so that damage to them means nothing."""

@@ -21,7 +21,7 @@ from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Accepting, Dialling
 from tests.fuzz.driving import drive, weighted
 from tests.fuzz.messages import fields, raw, valid
 from tests.fuzz.watching import Findings
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 SECRET = "a secret between fuzzed nodes"
 LIAR = 3

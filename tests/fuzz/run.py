@@ -19,7 +19,7 @@ from typing import Any
 
 from tests.fuzz import connections, disk, peers, rpc
 from tests.fuzz.watching import GROWTH_MAX, Findings, Memory, Sentinel, Target, check_end
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
 
 LIMITS = {"records_per_caller_max": 10_000_000, "sessions_per_caller_max": 1_000_000}
 """Higher limits for the nodes.

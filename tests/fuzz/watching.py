@@ -15,7 +15,7 @@ import psutil
 
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 DEADLINE_S, ATTEMPT_S = 10.0, 2.5
 """How long a call of the other client may take, and when it is sent again."""

@@ -12,8 +12,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from lockd.config import Auth, Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon.node import Node
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from tests.eventually import async_eventually
-from tests.server.node import WITHIN_S
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S
 
 HOST = "127.0.0.1"
 

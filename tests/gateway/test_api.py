@@ -12,9 +12,9 @@ from lockd.access.errors import Reason
 from lockd.gateway.problems import STATUS
 from lockd.gateway.routes import ROUTES
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import async_eventually
 from tests.gateway.web import serving
-from tests.server.node import WITHIN_S
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:

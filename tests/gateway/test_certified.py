@@ -13,7 +13,7 @@ import pytest
 from lockd.gateway.listener import Certificates
 from lockd.gateway.web_server import Listener
 from lockd.pki.files import read
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 WITHIN_S = 30.0
 ANSWER = b"HTTP/1.1 200 OK"

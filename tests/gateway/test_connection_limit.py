@@ -15,9 +15,9 @@ from lockd.gateway import web_server
 from lockd.gateway.listener import Certificates
 from lockd.gateway.web_server import Listener
 from lockd.pki.files import read
-from tests.certificates import Authority
-from tests.eventually import async_eventually
-from tests.raft.loops import on_each_loop, run_on
+from tests.raft.transport.loops import on_each_loop, run_on
+from tests.support.certificates import Authority
+from tests.support.eventually import async_eventually
 
 LIMIT = 3
 WITHIN_S = 10.0

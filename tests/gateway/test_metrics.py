@@ -12,7 +12,7 @@ from lockd.daemon.node import Node
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.monitored import metrics, until, whole
-from tests.server.node import Talk
+from tests.support.node import Talk
 
 SECRET = "a" * 40
 READER = DeclaredToken(name="reader", role="read", prefixes=("a/",), sha256=hashlib.sha256(SECRET.encode()).digest())

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.conventions.sources import ROOT
 from tests.gateway.monitored import whole
-from tests.house.sources import ROOT
 
 RULES = ROOT / "packaging/prometheus/lockd.rules.yml"
 DASHBOARD = ROOT / "packaging/grafana/lockd.json"

@@ -8,9 +8,9 @@ import pytest
 
 from lockd.config import Auth
 from lockd.metrics.health import all_hold
-from tests.eventually import async_eventually
 from tests.gateway.monitored import whole
-from tests.server.node import WITHIN_S
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S
 
 
 @pytest.mark.parametrize("host", ["lockd.default.svc.cluster.local:2081", "10.1.2.3", "evil.example", ""])

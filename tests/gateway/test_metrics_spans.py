@@ -12,7 +12,7 @@ from lockd.metrics import spans
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.gateway.monitored import whole
-from tests.server.node import Talk
+from tests.support.node import Talk
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 PARENT = {"traceparent": f"00-{TRACE}-b7ad6b7169203331-01"}

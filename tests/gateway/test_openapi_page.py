@@ -4,7 +4,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from tests.console.browsing import browser, looking, nodes
+from tests.gateway.console.browsing import browser, looking, nodes
 
 
 def test_a_call_is_looked_up_and_tried(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ import os
 import sys
 
 from tests.gateway.web import serving
-from tests.integration.cluster import ROOT
+from tests.support.cluster import ROOT
 
 SEED = "1"
 PHASES = "coverage,fuzzing"

@@ -10,7 +10,7 @@ from lockd.config import Auth
 from lockd.gateway.application import application
 from lockd.gateway.calls import Edge
 from lockd.gateway.web_server import Listener
-from tests.server.node import WITHIN_S, Node, running
+from tests.support.node import WITHIN_S, Node, running
 
 
 @asynccontextmanager

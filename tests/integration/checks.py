@@ -5,8 +5,8 @@ import statistics
 from collections.abc import Iterable
 
 from lockd_client import Holder
-from tests.integration.cluster import Cluster
 from tests.integration.contender import Grant, Tally
+from tests.support.cluster import Cluster
 
 
 def held_through(cluster: Cluster, id: int, prefix: str = "") -> dict[str, int]:

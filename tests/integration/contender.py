@@ -22,7 +22,7 @@ from lockd_client import (
     Session,
     Unavailable,
 )
-from tests.driven import Driven, serve
+from tests.support.driven import Driven, serve
 
 SETTLED_WITHIN_S = 60.0
 """An outcome that is still unknown after so many more attempts stays so, and the scenario fails."""

@@ -15,9 +15,9 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.eventually import eventually
 from tests.integration.emulated import NEEDS, PACKAGES, Host, System, hosts, names, run
 from tests.integration.packaged import ROOT, Load, newest_package, next_version
+from tests.support.eventually import eventually
 
 SYSTEM = System(ROOT / ".debian")
 COUNT = 3

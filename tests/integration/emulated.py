@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 NEEDS = ("debootstrap", "ip", "mkfs.ext4", "qemu-img", "qemu-system-x86_64", "ssh", "ssh-keygen", "unshare")
 PACKAGES = "debootstrap e2fsprogs iproute2 openssh-client qemu-system-x86 qemu-utils util-linux"

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from lockd_client import LockdClient, LockLost
-from tests.driven import Driven, serve
+from tests.support.driven import Driven, serve
 
 ASKED_EVERY_S = 0.002
 

@@ -15,10 +15,10 @@ import grpc
 from lockd_client import EventKind
 from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import eventually
 from tests.integration.checks import milliseconds
-from tests.integration.cluster import running
 from tests.integration.raw import CALL_S, Raw
+from tests.support.cluster import running
+from tests.support.eventually import eventually
 
 TTL_MS = 3000
 TTL_S = TTL_MS / 1000

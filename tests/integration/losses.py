@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from lockd_client import LockdClient
-from tests.eventually import eventually
 from tests.integration.checks import spread
-from tests.integration.cluster import ROOT, Cluster, running
 from tests.integration.holder import Holders, Loss
+from tests.support.cluster import ROOT, Cluster, running
+from tests.support.eventually import eventually
 
 TTL_S = 3.0
 AT_ONCE = 5

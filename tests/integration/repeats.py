@@ -14,9 +14,9 @@ from typing import Any
 import grpc
 
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, running
 from tests.integration.raw import CALL_S, Raw, Wire, reason_of
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 TTL_MS = 20_000
 HAS_PASSED_MS = 2_000

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from lockd_client import LockdClient
-from tests.eventually import eventually
 from tests.integration.checks import (
     all_grants,
     calls_of,
@@ -22,7 +21,6 @@ from tests.integration.checks import (
     spread,
     tokens_of,
 )
-from tests.integration.cluster import Cluster, running
 from tests.integration.contender import Contenders, Tally, tally_of
 from tests.integration.leases import leases_end_in_time, leases_outlive_their_leader
 from tests.integration.losses import holders_that_are_paused_past_their_lease, holders_without_a_network
@@ -34,6 +32,8 @@ from tests.integration.turns import (
     tasks_and_threads_of_one_client,
     waiters_take_turns,
 )
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 Scenario = Callable[[Path], str]
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.integration.cluster import GO_PEER_PORT_OFFSET, ROOT, running
+from tests.support.cluster import GO_PEER_PORT_OFFSET, ROOT, running
 
 SAMPLE = """\
 >>> from lockd import LockdClient

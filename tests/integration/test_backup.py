@@ -9,9 +9,9 @@ from pathlib import Path
 from lockd.backup.format import read
 from lockd_client import AsyncLockdClient, ClientClosed, Event, EventKind, QuotaBound
 from tests.cli.command import run
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, running
-from tests.integration.load import Load
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
+from tests.support.load import Load
 
 HELD = 300
 BACKUPS = 5

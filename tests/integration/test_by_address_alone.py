@@ -15,8 +15,8 @@ from google.rpc import error_details_pb2, status_pb2
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from tests.eventually import eventually
-from tests.integration.cluster import ROOT, running
+from tests.support.cluster import ROOT, running
+from tests.support.eventually import eventually
 
 SERVICES = {"lockd.v1.LockService", "lockd.v1.ClusterService", "lockapi.Locking", "grpc.health.v1.Health"}
 DEADLINE_S = 10.0

@@ -1,7 +1,7 @@
 """Callers without a token, or with one that is not good for what they ask: by every way in, at any node.
 
 What a leader does with a command whose node let it through, because it had not applied a revocation yet, is in
-tests/engine/test_denials.py.
+tests/raft/test_denials.py.
 """
 
 import hashlib
@@ -16,9 +16,9 @@ from lockd_client import LockdClient
 from lockd_client._rpc import methods
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, new_secret, running
 from tests.integration.raw import CALL_S, OPTIONS, reason_of
+from tests.support.cluster import Cluster, new_secret, running
+from tests.support.eventually import eventually
 
 WITHIN_S = 20.0
 UNAUTHENTICATED, DENIED = "UNAUTHENTICATED", "PERMISSION_DENIED"

@@ -10,8 +10,8 @@ import grpc
 
 from lockd_client.proto.lockapi_pb2 import LockName, LockResult
 from tests.cli.command import run
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 CALLERS = 16
 ROUNDS = 3

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 import pytest
 
 from lockd_client import AsyncLockdClient, LockdClient
-from tests.eventually import eventually
-from tests.integration.cluster import ROOT, Cluster, running
+from tests.support.cluster import ROOT, Cluster, running
+from tests.support.eventually import eventually
 
 ACQUISITIONS = 200
 NAMES = 4  # so that most of them wait

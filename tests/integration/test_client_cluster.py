@@ -9,8 +9,8 @@ import pytest
 from lockd_client import AsyncLockdClient, Compacted, LockdClient
 from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc
 from tests.cli.command import run
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 
 WITHIN_S = 60.0
 

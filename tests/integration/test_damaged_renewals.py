@@ -12,8 +12,8 @@ import pytest
 from lockd.pki.x509 import Pair, make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import AsyncLockdClient, LockdClient
-from tests.integration.cluster import running
-from tests.integration.load import Load
+from tests.support.cluster import running
+from tests.support.load import Load
 
 HALF = b"-----BEGIN CERTIFICATE-----\nMIIB"
 

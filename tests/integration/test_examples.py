@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from lockd_client import LockdClient
-from tests.integration.cluster import ROOT, Cluster, running
+from tests.support.cluster import ROOT, Cluster, running
 
 README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

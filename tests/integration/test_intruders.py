@@ -21,10 +21,10 @@ from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Dialling
 from lockd_client import LockdClient, Unauthenticated, Unavailable
 from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
-from tests.certificates import Authority, write
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, Node, running
 from tests.integration.raw import CALL_S, OPTIONS, reason_of
+from tests.support.certificates import Authority, write
+from tests.support.cluster import Cluster, Node, running
+from tests.support.eventually import eventually
 
 CONFIG = 78
 WITHIN_S = 20.0

@@ -10,10 +10,10 @@ from pathlib import Path
 
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.cli.command import run
-from tests.eventually import eventually
 from tests.integration.checks import held_through
-from tests.integration.cluster import Cluster, Node, running
-from tests.integration.load import Load
+from tests.support.cluster import Cluster, Node, running
+from tests.support.eventually import eventually
+from tests.support.load import Load
 
 log = logging.getLogger("figures")
 

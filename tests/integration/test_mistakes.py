@@ -12,10 +12,10 @@ from lockd.machine import commands as c
 from lockd.machine.tables import Change, Entry
 from lockd.persistence.open_store import open_store
 from lockd.raft import codec
-from tests.eventually import eventually
 from tests.integration.checks import held_through
-from tests.integration.cluster import Cluster, running
 from tests.promises.data import wire_to
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 WITHIN_S = 60.0
 EXIT_CONFIG = 78

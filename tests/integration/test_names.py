@@ -9,8 +9,8 @@ import pytest
 from lockd_client import InvalidArgument, LockdClient
 from lockd_client._rpc import methods
 from lockd_client.proto import lockd_pb2 as pb
-from tests.integration.cluster import Cluster, running
 from tests.integration.raw import OPTIONS, reason_of
+from tests.support.cluster import Cluster, running
 
 DEADLINE_S = 10.0
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, free_port
+from tests.support.cluster import Cluster, free_port
+from tests.support.eventually import eventually
 
 if shutil.which("curl") is None:
     pytest.skip("curl is not installed", allow_module_level=True)

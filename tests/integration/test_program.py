@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.cluster import ROOT
 from tests.integration.scenarios import SCENARIOS
+from tests.support.cluster import ROOT
 
 PROGRAM = ROOT / "scripts" / "integration"
 

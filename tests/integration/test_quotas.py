@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from lockd_client import LimitReached, LockdClient
-from tests.integration.cluster import running
+from tests.support.cluster import running
 
 PATIENCE_S = 60.0
 

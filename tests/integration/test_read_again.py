@@ -12,9 +12,9 @@ import pytest
 from lockd.pki.x509 import make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, Unauthenticated
-from tests.certificates import Authority
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, free_port, new_secret, running
+from tests.support.certificates import Authority
+from tests.support.cluster import Cluster, free_port, new_secret, running
+from tests.support.eventually import eventually
 
 WITHIN_S = 20.0
 

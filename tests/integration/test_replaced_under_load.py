@@ -18,9 +18,9 @@ from lockd.private_files import NewFile, replace
 from lockd_client import AsyncLockdClient, LockdClient
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 from tests.cli.command import run
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, new_secret, running
-from tests.integration.load import Load
+from tests.support.cluster import Cluster, new_secret, running
+from tests.support.eventually import eventually
+from tests.support.load import Load
 
 log = logging.getLogger("figures")
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from lockd_client import AsyncLockdClient
 from tests.cli.command import run
-from tests.integration.cluster import running
-from tests.integration.load import Load
+from tests.support.cluster import running
+from tests.support.load import Load
 
 log = logging.getLogger("figures")
 

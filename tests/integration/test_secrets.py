@@ -16,9 +16,9 @@ from lockd_client import LockdClient, LockdError, PermissionDenied, Unauthentica
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.cli.command import run
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, Node, Secured, new_secret, running
 from tests.integration.raw import CALL_S
+from tests.support.cluster import Cluster, Node, Secured, new_secret, running
+from tests.support.eventually import eventually
 
 WITHIN_S = 20.0
 MANY = 150  # of locks taken and released: more than compact_entries, so that there are snapshots

@@ -10,9 +10,9 @@ import pytest
 
 from lockd_client import LockAnswer, Outcome
 from lockd_client.proto import lockd_pb2
-from tests.eventually import eventually
-from tests.integration.cluster import running
 from tests.integration.syscalls import RECEIVES, SENDS, Logged, Missing, Syscall, crossing, logged, parse, strace
+from tests.support.cluster import running
+from tests.support.eventually import eventually
 
 CALLS = 5
 LEADER = 1

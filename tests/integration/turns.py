@@ -7,10 +7,10 @@ from itertools import islice, pairwise
 from pathlib import Path
 
 from lockd_client import AsyncLockdClient, Event, EventKind, LockdClient, Mode
-from tests.eventually import eventually
 from tests.integration.checks import check_grants, milliseconds
-from tests.integration.cluster import Cluster, running
 from tests.integration.contender import Contender, Contenders, Tally, tally_of
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 PROCESSES = 8
 ROUNDS = 25

@@ -20,9 +20,9 @@ from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material, Watched, read
 from lockd.pki.x509 import make_ca, make_node
 from lockd.raft.transport.tls import contexts
-from tests.certificates import Authority
 from tests.pki import forge
 from tests.pki.forge import CLIENT, SERVER, Forged
+from tests.support.certificates import Authority
 
 
 @dataclass

@@ -12,11 +12,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster
 from tests.promises.released import RELEASES, as_released, extract
 from tests.promises.rich import DELAYED, FREE, fill
 from tests.promises.wire import Wire, deadlines, everything
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 
 BACKUPS = Path(__file__).with_name("backups")
 

@@ -10,8 +10,8 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import eventually
 from tests.promises.wire import CALL_S, Wire, knows_quotas, plain
+from tests.support.eventually import eventually
 
 HOURS_MS = 12 * 3_600_000
 NOT_AFTER_MS = 240_000

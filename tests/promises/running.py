@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 PROGRAMS = Path(__file__).with_name("programs")
 KINDS = ("client", "commands")

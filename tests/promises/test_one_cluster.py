@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from lockd.machine.constants import VERSION
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster
 from tests.promises import rich
 from tests.promises.data import cluster_for, wire_to
 from tests.promises.released import as_released, distinct_releases
 from tests.promises.wire import everything
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 
 TTL_S = 20.0
 SOON_S = 10.0

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cluster import running
 from tests.promises.released import as_released, distinct_releases
 from tests.promises.running import KINDS, PROGRAMS, WITHIN_S, environment, node, run
+from tests.support.cluster import running
 
 
 @pytest.mark.parametrize("commit", distinct_releases())

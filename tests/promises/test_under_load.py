@@ -9,13 +9,13 @@ from lockd.machine.commands import ChangeMember
 from lockd.machine.constants import VERSION
 from lockd.machine.versions import SINCE
 from tests.cli.command import run
-from tests.eventually import eventually
 from tests.integration.checks import held_through
-from tests.integration.cluster import Cluster
 from tests.integration.scenarios import take
-from tests.operations.callers import Callers
 from tests.promises.data import Kept, cluster_for
 from tests.promises.released import as_released
+from tests.soak.callers import Callers
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 
 COMMITS = ("aaf61ce", "ba60fd5")
 """The first release, and the last one that does not know quotas. `make trial` begins with the newest one."""

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from lockd_client import CallFailed, LockdClient
-from tests.integration.cluster import Cluster
 from tests.promises.released import as_released
+from tests.support.cluster import Cluster
 
 BEFORE = "ba60fd5"
 """The last release that does not know quotas."""

@@ -12,11 +12,11 @@ from lockd.workflows.databases import Address, connected
 from lockd.workflows.jobs import Database, Jobs, State
 from lockd_client.event import EventClient
 from lockd_client.handover import HandoverClient
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, free_port
 from tests.promises import workflows
 from tests.promises.released import releases
 from tests.promises.workflows import JOB_DATABASES, METADATA, WITHIN_S, Recorded, Site, rows
+from tests.support.cluster import Cluster, free_port
+from tests.support.eventually import eventually
 from tests.workflows.reports.mailbox import Mailbox
 
 COMMITS = [commit for commit in releases() if Recorded(commit).archive.exists()]

@@ -23,11 +23,11 @@ from lockd.workflows.databases import Address
 from lockd_client import LockdClient
 from lockd_client.event import EventClient
 from lockd_client.handover import HandoverClient
-from tests.eventually import eventually
-from tests.fence import databases
-from tests.integration.cluster import Cluster, free_port
 from tests.promises.data import anonymous
 from tests.promises.released import RELEASES, as_released, extract
+from tests.support import databases
+from tests.support.cluster import Cluster, free_port
+from tests.support.eventually import eventually
 from tests.workflows.event.hives import Hive
 from tests.workflows.handover import samples
 

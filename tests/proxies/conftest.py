@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.cluster import Cluster
 from tests.proxies.proxy import Backend, Proxy, proxy_for
+from tests.support.cluster import Cluster
 from tests.workflows.serving.service import Service, started
 
 

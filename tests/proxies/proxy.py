@@ -13,9 +13,9 @@ import httpx
 import pytest
 
 from lockd_client import LockdClient
-from tests.eventually import eventually
-from tests.integration.cluster import DAYS, ROOT, Cluster, free_port
-from tests.servers import serving
+from tests.support.cluster import DAYS, ROOT, Cluster, free_port
+from tests.support.eventually import eventually
+from tests.support.servers import serving
 
 WITHIN_S = 60.0
 

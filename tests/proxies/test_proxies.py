@@ -11,10 +11,10 @@ from playwright.sync_api import Browser, Page, expect
 
 from lockd_client._core import watch_cursor
 from lockd_client._core.retry import Failure
-from tests.console.browsing import browser, looking
-from tests.eventually import eventually
-from tests.integration.cluster import free_port
+from tests.gateway.console.browsing import browser, looking
 from tests.proxies.proxy import WITHIN_S, Backend, Proxy, proxy_for
+from tests.support.cluster import free_port
+from tests.support.eventually import eventually
 
 
 @pytest.fixture(scope="module")

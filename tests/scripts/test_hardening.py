@@ -8,10 +8,10 @@ import sys
 import pytest
 
 from lockd_client import LockdClient
-from tests.eventually import eventually
-from tests.house.sources import ROOT
-from tests.integration.cluster import free_port, is_free
-from tests.servers import serving
+from tests.conventions.sources import ROOT
+from tests.support.cluster import free_port, is_free
+from tests.support.eventually import eventually
+from tests.support.servers import serving
 
 UNIT = (ROOT / "packaging" / "debian" / "lockd.service").read_text()
 CALL = re.compile(r"^\d+ +(\w+)\(", re.MULTILINE)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.house.sources import ROOT
+from tests.conventions.sources import ROOT
 
 OTHERS = sysconfig.get_path("purelib")
 BUNDLED, APART = "lockd/_bundled/lockd_client", "lockd_client"

@@ -9,9 +9,9 @@ from typing import Any
 import yaml
 
 from lockd.config.cluster_file import parse, read_cluster
-from tests.house.sources import ROOT
-from tests.integration.cluster import free_port
-from tests.servers import serving
+from tests.conventions.sources import ROOT
+from tests.support.cluster import free_port
+from tests.support.servers import serving
 
 PACKAGING = ROOT / "packaging"
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.eventually import eventually
-from tests.processes import has_ended
+from tests.support.eventually import eventually
+from tests.support.processes import has_ended
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -12,8 +12,8 @@ from lockd.access.caller import Caller
 from lockd.config import Auth, DeclaredToken
 from lockd_client.proto import lockapi_pb2, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import async_eventually
-from tests.server.node import WITHIN_S, Node, Refusal, Talk, running
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S, Node, Refusal, Talk, running
 
 ADMIN, CI, READER = "a" * 40, "c" * 40, "r" * 40
 

@@ -12,9 +12,9 @@ from lockd.backup.format import Backup, BadBackup, read
 from lockd.config import Auth, DeclaredToken
 from lockd.server.services.backup import BACKUPS_MAX
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import async_eventually
-from tests.server.node import WITHIN_S, Node, Refusal, running
 from tests.server.test_access import ADMIN, CI, READER, bearer, hashed
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S, Node, Refusal, running
 
 BOUND = "b" * 40
 AUTH = Auth(

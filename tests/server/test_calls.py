@@ -10,8 +10,8 @@ import pytest
 from lockd.machine.constants import VERSION
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import async_eventually
-from tests.server.node import WITHIN_S, Node, Refusal, running
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S, Node, Refusal, running
 
 CLIENT = bytes(range(16))
 

@@ -15,7 +15,7 @@ from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 from lockd.server.client_certs import Guests, Standing
 from lockd.server.sockets import Peer, connected, peer_of
 from lockd.server.tls import ServerTls
-from tests.eventually import async_eventually
+from tests.support.eventually import async_eventually
 
 OLD, NEW = make_ca("old"), make_ca("new")
 NODE = make_node(OLD, 1, ["127.0.0.1"])

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.node import Node, Refusal, running
 from tests.server.test_access import ADMIN, AUTH, CI, READER, ask
+from tests.support.node import Node, Refusal, running
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from lockd.machine.members import Roster
-from tests.server.node import Refusal, running
 from tests.server.test_access import ADMIN, AUTH, CI, ask
+from tests.support.node import Refusal, running
 
 
 def test_it_takes_an_admin():

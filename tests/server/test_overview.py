@@ -9,7 +9,7 @@ import pytest
 from lockd.config import Auth, DeclaredToken
 from lockd.server.services import overview
 from tests.gateway.web import serving
-from tests.server.node import Node, Refusal, running
+from tests.support.node import Node, Refusal, running
 
 WAIT_MS = 60_000
 

@@ -12,8 +12,8 @@ from lockd.machine import outcomes as o
 from lockd.machine.commands import Kind, Role
 from lockd.server.services import paging, tokens, translate
 from lockd_client.proto import lockd_pb2 as pb
-from tests.server.node import Node, running
 from tests.server.test_access import CI, ask, bearer, hashed
+from tests.support.node import Node, running
 
 LARGE = {"note": "ü" * 30_000}
 BYTES_MAX = 2 * paging.BYTES_MAX + 100_000

@@ -8,8 +8,8 @@ import pytest
 
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.server.node import Node, Refusal, running
 from tests.server.test_access import ADMIN, AUTH, CI, READER, bearer
+from tests.support.node import Node, Refusal, running
 
 
 def on_a_node(scenario: Any, **how: Any) -> None:

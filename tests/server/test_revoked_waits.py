@@ -7,9 +7,9 @@ import pytest
 
 from lockd.config import Auth
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import async_eventually
-from tests.server.node import WITHIN_S, Node, Refusal
 from tests.server.test_access import ADMIN, AUTH, CI, ask, create, on_a_node
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S, Node, Refusal
 
 OLD, NEW = "o" * 40, "n" * 40
 

@@ -7,8 +7,8 @@ import pytest
 
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
-from tests.server.node import Node, Refusal, Talk, running
 from tests.server.test_access import ADMIN, READER, bearer, on_a_node
+from tests.support.node import Node, Refusal, Talk, running
 
 
 async def opens(talk: Talk) -> bool:

@@ -9,7 +9,7 @@ from lockd.raft.replica import Replica
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.gateway.web import serving
-from tests.server.node import Node, Refusal, Talk, running
+from tests.support.node import Node, Refusal, Talk, running
 
 
 @pytest.fixture(autouse=True)

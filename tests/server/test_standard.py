@@ -14,7 +14,7 @@ from lockd.access.limits.per_caller import Room, Unsent
 from lockd.server.callers import Callers
 from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.rpc import Edge, generic_handler
-from tests.eventually import async_eventually
+from tests.support.eventually import async_eventually
 
 SERVICES = ("lockd.v1.LockService",)
 CALLER = Caller("test")

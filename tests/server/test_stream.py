@@ -18,8 +18,8 @@ from lockd.machine.state import State
 from lockd.server.services import stream as module
 from lockd.server.services.dispatch import BY_FIELD
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import async_eventually
-from tests.server.node import WITHIN_S, Node, Refusal, Talk, running
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S, Node, Refusal, Talk, running
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:

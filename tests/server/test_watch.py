@@ -11,8 +11,8 @@ import pytest
 from lockd.access.limits.per_caller import STARTS_A_TURN
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
-from tests.eventually import async_eventually
-from tests.server.node import WITHIN_S, Node, Refusal, Talk, running
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S, Node, Refusal, Talk, running
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]], **settings: Any) -> None:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.testing.test_plugin import SETTINGS
 
 pytest_plugins = ["pytester"]

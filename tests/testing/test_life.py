@@ -14,7 +14,7 @@ from lockd.testing import InProcessLockd
 from lockd_client import LockdClient, now
 from lockd_client.clock import grpc_timeout
 from lockd_client.errors import ClientClosed
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.testing.conftest import WITHIN_S
 
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from lockd_client import LockdClient, State, now
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.testing.conftest import WITHIN_S
 
 

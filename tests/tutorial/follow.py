@@ -21,8 +21,8 @@ from pathlib import Path
 import psutil
 
 from tests.cli.terminal import Terminal
-from tests.eventually import eventually
-from tests.examples import DOCS
+from tests.support.eventually import eventually
+from tests.support.examples import DOCS
 
 PAGE = DOCS / "tutorial.md"
 FENCED = re.compile(r"^```(\w+) (?:terminal=(\d)|file=(\S+))\n(.*?)^```$", re.DOTALL | re.MULTILINE)

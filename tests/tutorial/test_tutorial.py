@@ -10,7 +10,7 @@ import sys
 import sysconfig
 from pathlib import Path
 
-from tests.house.sources import ROOT
+from tests.conventions.sources import ROOT
 from tests.integration.losses import OWN_NETWORK
 
 WITHOUT_A_NETWORK = {"PIP_NO_INDEX": "1", "PIP_NO_DEPS": "1", "PIP_NO_BUILD_ISOLATION": "false"}

@@ -8,8 +8,8 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.pool import NullPool
 
 from lockd.workflows.databases import Address
-from tests.fence import databases
-from tests.integration.cluster import free_port
+from tests.support import databases
+from tests.support.cluster import free_port
 from tests.workflows import mysql_server
 
 PASSWORD = "S3cret-pa55"

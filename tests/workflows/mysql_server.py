@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from lockd.workflows.databases import Address
-from tests.integration.cluster import free_port
-from tests.servers import serving
+from tests.support.cluster import free_port
+from tests.support.servers import serving
 
 PROGRAM = Path(os.environ.get("MYSQLD") or Path(__file__).parents[2] / ".mysql8" / "bin" / "mysqld")
 

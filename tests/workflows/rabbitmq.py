@@ -9,8 +9,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tests.eventually import eventually
-from tests.integration.cluster import free_port
+from tests.support.cluster import free_port
+from tests.support.eventually import eventually
 
 SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # Debian's; the one in PATH begins by becoming another user
 READY_WITHIN_S = 60.0

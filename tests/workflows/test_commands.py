@@ -12,7 +12,7 @@ import pytest
 
 from lockd.workflows import subprocesses
 from lockd.workflows.steps import Failed, Stopped
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 
 wait = threading.Event().wait
 SLEEPERS = "sleep 1000 & setsid sleep 1000 & echo $! > {}; "

@@ -13,7 +13,7 @@ from lockd import logs
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown
 from lockd.workflows.passwords import encoded, has_password, hidden
-from tests.integration.cluster import free_port
+from tests.support.cluster import free_port
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 
 from lockd.workflows.event import Events
 from lockd.workflows.serving import offers
-from tests.examples import DOCS
+from tests.support.examples import DOCS
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import started

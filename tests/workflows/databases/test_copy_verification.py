@@ -21,7 +21,7 @@ from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.swap import plan_mysql_copy
 from lockd.workflows.steps import Failed, Stopped, TryAgain
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.databases.rich import create, rows
 
 TOKEN = "token"

@@ -17,7 +17,7 @@ from lockd.workflows.databases.mysql import swap
 from lockd.workflows.databases.mysql.connection import Ask, asking
 from lockd.workflows.databases.mysql.tools import querying, run
 from lockd.workflows.steps import Failed, TryAgain
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.databases.rich import create, described, rows
 
 TOKEN = "token-a"

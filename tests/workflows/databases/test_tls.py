@@ -8,9 +8,9 @@ import pytest
 from lockd.workflows.databases import Address, copy, replace, settle, tables
 from lockd.workflows.databases.mysql.tools import run
 from lockd.workflows.steps import TryAgain
-from tests.certificates import Authority
-from tests.fence import databases
-from tests.integration.cluster import free_port
+from tests.support import databases
+from tests.support.certificates import Authority
+from tests.support.cluster import free_port
 from tests.workflows.databases.rich import create, described
 
 

@@ -17,8 +17,8 @@ from lockd.workflows.event import EventJob, Events, Settings, State, submit, wor
 from lockd.workflows.jobs import Jobs, Workers, WrongState
 from lockd.workflows.settings import Common, Lockd
 from lockd_client import LockdClient
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 from tests.workflows.event import worker
 from tests.workflows.event.hives import Hive, look_ups
 

@@ -10,7 +10,7 @@ import pytest
 from lockd.workflows.event import Rejected, Settings
 from lockd.workflows.event.client import post
 from lockd.workflows.steps import TryAgain
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.workflows.serving.test_callers import secret
 
 

@@ -12,8 +12,8 @@ from lockd.workflows.handover.ensembl_services import Service, ask
 from lockd.workflows.serving.callers import Holders
 from lockd.workflows.settings import Lockd
 from lockd.workflows.steps import Failed
-from tests.certificates import Authority
 from tests.gateway.monitored import whole
+from tests.support.certificates import Authority
 from tests.workflows.serving.service import serving
 from tests.workflows.serving.test_callers import secret, token
 

@@ -13,7 +13,7 @@ from lockd.workflows.jobs import Database, Job, Jobs, State, Workers
 from lockd.workflows.settings import Common
 from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE, genes
 

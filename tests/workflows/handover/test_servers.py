@@ -7,7 +7,7 @@ from lockd.workflows import databases
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.handover import Rejected, Settings, check
 from lockd.workflows.handover.source_state import has_changed, state_of
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 
 

@@ -11,8 +11,8 @@ from lockd.workflows.jobs import Database, Jobs, Workers
 from lockd.workflows.settings import Common, Lockd
 from lockd.workflows.steps import Run, Step, Workflow
 from lockd_client import LockdClient
-from tests.fence import databases
-from tests.integration.cluster import Cluster, running
+from tests.support import databases
+from tests.support.cluster import Cluster, running
 from tests.workflows.jobs.empty import empty_database
 
 

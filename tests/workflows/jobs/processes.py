@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.integration.cluster import ROOT
+from tests.support.cluster import ROOT
 
 EXIT_WITHIN_S = 60.0
 

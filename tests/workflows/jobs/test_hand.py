@@ -10,8 +10,8 @@ from lockd.workflows.jobs.locks import Circle, Hand, Lost
 from lockd.workflows.steps import TryAgain
 from lockd_client import LockdClient
 from lockd_client.errors import OutcomeUnknown
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster, running
+from tests.support.cluster import Cluster, running
+from tests.support.eventually import eventually
 
 SOON_S = 20.0
 

@@ -15,8 +15,8 @@ from lockd.workflows.reports import Reports
 from lockd.workflows.settings import Common
 from lockd.workflows.worker_main import workers_of_service
 from lockd_client import LockdClient
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 from tests.workflows.jobs.processes import Program
 from tests.workflows.jobs.program import workflow
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed

@@ -9,8 +9,8 @@ from lockd.workflows.databases import Address
 from lockd.workflows.jobs import Database, DatabaseDown, Jobs, State, Submission, Workers
 from lockd.workflows.settings import Common, Lockd
 from lockd.workflows.steps import Run, Step, Workflow
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 from tests.workflows.jobs.empty import empty_database
 from tests.workflows.jobs.gate import gate
 

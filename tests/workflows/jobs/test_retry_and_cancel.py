@@ -10,7 +10,7 @@ from lockd.workflows.jobs import RETRIES, Jobs, State, Submission, WrongState, c
 from lockd.workflows.jobs.claims import Cancelled, Claim, Taken
 from lockd.workflows.steps import Failed, Run, Step, TryAgain, Workflow
 from lockd_client import LockdClient
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.jobs.test_service import SOON_S, Serve, ended, is_at, messages
 
 KIND = "handover"

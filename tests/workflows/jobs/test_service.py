@@ -10,8 +10,8 @@ import pytest
 from lockd.workflows.jobs import Job, Jobs, State, Submission, UnknownJob, Workers
 from lockd.workflows.steps import Failed, Run, Step, Stopped, TryAgain, Workflow
 from lockd_client import LockdClient
-from tests.eventually import eventually
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
+from tests.support.eventually import eventually
 
 Serve = Callable[..., Workers]
 SOON_S = 20.0

@@ -14,7 +14,7 @@ from lockd.workflows.jobs.claims import Claim, Said
 from lockd.workflows.reports import Reports, mail
 from lockd.workflows.settings import BadSetting, Common, Smtp
 from lockd_client._config.files import load_chain
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.reports.mailbox import HANG_UP, Mailbox
 from tests.workflows.reports.queues import sending, set_aside, waiting
 

@@ -19,7 +19,7 @@ from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
 from lockd_client.handover import Conflict, HandoverClient
 from tests.cli.test_handover import WHO, run
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, started
 

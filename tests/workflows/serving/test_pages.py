@@ -11,7 +11,7 @@ from sqlalchemy import update
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import Level, tables
 from lockd.workflows.serving import offers
-from tests.console.browsing import browser, looking
+from tests.gateway.console.browsing import browser, looking
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
 from tests.workflows.serving.service import Service, started

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from lockd.cli import main
 from lockd.workflows.serving.listen_settings import Place
 from lockd.workflows.settings import BadSetting
-from tests.certificates import Authority
-from tests.eventually import async_eventually
+from tests.support.certificates import Authority
+from tests.support.eventually import async_eventually
 from tests.workflows.serving.service import WITHIN_S, serving
 
 

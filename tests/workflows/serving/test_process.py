@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner
 
 from lockd.cli import main
-from tests.eventually import eventually, stretched
-from tests.integration.cluster import ROOT, Cluster, free_port
+from tests.support.cluster import ROOT, Cluster, free_port
+from tests.support.eventually import eventually, stretched
 from tests.workflows.handover import samples
 
 WITHIN_S = 60.0

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lockd.workflows.jobs import Job, State
-from tests.eventually import eventually
+from tests.support.eventually import eventually
 from tests.workflows.trial.databases import Place
 from tests.workflows.trial.world import World, made
 

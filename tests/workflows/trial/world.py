@@ -15,8 +15,8 @@ from sqlalchemy import create_engine, make_url, text
 from sqlalchemy.pool import NullPool
 
 from lockd.workflows.jobs import Database, Jobs
-from tests.fence import databases
-from tests.integration.cluster import ROOT, Cluster, free_port, running
+from tests.support import databases
+from tests.support.cluster import ROOT, Cluster, free_port, running
 from tests.workflows.rabbitmq import RabbitMQ
 from tests.workflows.trial.databases import Place
 

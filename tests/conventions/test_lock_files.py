@@ -1,0 +1,73 @@
+"""requirements/ has a version of all that the two pyproject.toml ask for. `make lock` writes it."""
+
+import re
+import tomllib
+from collections.abc import Iterator
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests.conventions.sources import ROOT
+
+PROJECTS = ("pyproject.toml", "pyclient/pyproject.toml")
+STALE = "requirements/ does not fit pyproject.toml: run `make lock`, and put what it writes into the same commit"
+
+
+def project(path):
+    return tomllib.loads((ROOT / path).read_text())
+
+
+def locked(name):
+    """Name and version of each package of a lock file."""
+    text = (ROOT / "requirements" / f"{name}.txt").read_text()
+    return dict(re.findall(r"^([a-z0-9-]+)==([^ ]+)", text, re.MULTILINE))
+
+
+def asked_for_by_hand(name):
+    """The packages that a pyproject.toml names, as far as the lock file says so."""
+    text = (ROOT / "requirements" / f"{name}.txt").read_text()
+    entries = re.split(r"\n(?=[a-z])", text)[1:]
+    return {each.split("==")[0] for each in entries if "(pyproject.toml)" in each or "(pyclient/" in each}
+
+
+def needs() -> Iterator[Requirement]:
+    """Of both distributions, with all extras, but for what they ask of each other."""
+    for path in PROJECTS:
+        declared = project(path)["project"]
+        for group in (declared["dependencies"], *declared["optional-dependencies"].values()):
+            yield from (each for each in map(Requirement, group) if not each.name.startswith("lockd"))
+
+
+def unmet(requirements, versions):
+    return [
+        str(each)
+        for each in requirements
+        if not each.specifier.contains(versions.get(canonicalize_name(each.name), "0"), prereleases=True)
+    ]
+
+
+def test_the_locked_versions_are_such_as_pyproject_asks_for():
+    assert unmet(needs(), locked("dev")) == [], STALE
+
+
+def test_nothing_is_locked_that_pyproject_asks_for_no_more():
+    assert asked_for_by_hand("dev") <= {canonicalize_name(each.name) for each in needs()}, STALE
+
+
+def test_the_build_backends_are_locked():
+    backends = [Requirement(each) for path in PROJECTS for each in project(path)["build-system"]["requires"]]
+    assert unmet(backends, locked("build")) == [], STALE
+
+
+def test_the_floor_is_the_oldest_that_the_client_allows():
+    oldest = dict(re.findall(r"^(\w+)>=([^,]+)", "\n".join(project(PROJECTS[1])["project"]["dependencies"]), re.M))
+    assert oldest.items() <= locked("floor").items(), STALE
+
+
+@pytest.mark.parametrize("name", ["build", "dev", "floor", "proto", "site"])
+def test_each_package_has_hashes_and_no_address(name):
+    text = (ROOT / "requirements" / f"{name}.txt").read_text()
+    assert "://" not in text
+    versions = re.findall(r"^[a-z0-9-]+==", text, re.MULTILINE)  # of one package perhaps two, for different Pythons
+    assert len(re.findall(r"==\S+.* \\\n    --hash=sha256:", text)) == len(versions) > 0

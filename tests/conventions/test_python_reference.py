@@ -1,0 +1,42 @@
+"""Checks that docs/python-api.md covers the client's public names, and that their docstrings explain every argument."""
+
+import inspect
+import re
+from dataclasses import fields, is_dataclass
+
+import pytest
+
+import lockd_client
+from lockd_client import values
+from tests.conventions.sources import ROOT
+
+CLASSES = ("LockdClient", "Lock", "Session", "AsyncLockdClient", "AsyncLock", "AsyncSession")
+METHODS = {
+    f"{name}.{attribute}": member
+    for name in CLASSES
+    for attribute, member in vars(getattr(lockd_client, name)).items()
+    if inspect.isfunction(member) and (not attribute.startswith("_") or (attribute == "__init__" and "Client" in name))
+}
+RESULTS = [name for name in lockd_client.__all__ if is_dataclass(getattr(values, name, None))]
+
+
+def explained(documented: object, heading: str) -> set[str]:
+    """Returns the names in one section of a docstring, such as "Args"."""
+    section = (inspect.getdoc(documented) or "").partition(f"\n{heading}:\n")[2].partition("\n\n")[0]
+    return set(re.findall(r"^    \**(\w+): ", section, re.MULTILINE))
+
+
+def test_the_reference_lists_every_public_name_once() -> None:
+    listed = re.findall(r"^\.\. auto\w+:: lockd_client\.(\w+)$", (ROOT / "docs" / "python-api.md").read_text(), re.M)
+    assert sorted(listed) == sorted(lockd_client.__all__)
+
+
+@pytest.mark.parametrize("name", METHODS)
+def test_every_argument_is_explained(name: str) -> None:
+    assert explained(METHODS[name], "Args") == set(inspect.signature(METHODS[name]).parameters) - {"self"}
+
+
+@pytest.mark.parametrize("name", RESULTS)
+def test_every_field_is_explained(name: str) -> None:
+    result = getattr(values, name)
+    assert explained(result, "Attributes") == {field.name for field in fields(result)}

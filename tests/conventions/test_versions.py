@@ -1,0 +1,44 @@
+import tomllib
+from typing import Any
+
+import pytest
+
+import lockd
+from tests.conventions.sources import ROOT
+from tests.promises.released import NoHistory, releases, unpack
+
+
+def project(path: str) -> Any:
+    return tomllib.loads((ROOT / path).read_text())["project"]
+
+
+def test_both_distributions_and_the_module_have_one_version():
+    daemon, client = project("pyproject.toml"), project("pyclient/pyproject.toml")
+    assert daemon["version"] == client["version"] == lockd.__version__
+
+
+def test_lockd_needs_all_that_the_client_needs_which_it_brings():
+    """docs/adr/0024"""
+    daemon, client = project("pyproject.toml"), project("pyclient/pyproject.toml")
+    assert set(client["dependencies"]) <= set(daemon["dependencies"])
+    assert client["optional-dependencies"].items() <= daemon["optional-dependencies"].items()
+    assert client["entry-points"].items() <= daemon["entry-points"].items()
+
+
+def test_the_changelog_has_a_section_for_this_version():
+    assert f"## [{lockd.__version__}]" in (ROOT / "CHANGELOG.md").read_text()
+
+
+@pytest.mark.parametrize("commit", releases())
+def test_the_version_is_not_that_of_a_release(commit, tmp_path):
+    """`pip install -U git+URL` changes nothing where the installed version has the same number."""
+    try:
+        unpack(commit, tmp_path, "pyproject.toml")
+    except NoHistory as error:
+        pytest.skip(str(error))
+    released = tomllib.loads((tmp_path / "pyproject.toml").read_text())["project"]["version"]
+    assert lockd.__version__ != released, "raise the version in both pyproject.toml and in lockd/__init__.py"
+
+
+def test_both_distributions_carry_the_same_licence():
+    assert (ROOT / "LICENSE").read_text() == (ROOT / "pyclient" / "LICENSE").read_text()

@@ -1,0 +1,106 @@
+"""Certificates that change while a node runs: what it takes, and what it keeps."""
+
+from dataclasses import fields, replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from lockd.config import Auth, Config, DeclaredToken, Flags, load
+from lockd.config.values import Tls
+from lockd.daemon.reload import Renewal, needs_restart
+from lockd.pki.checks import CertificateError
+from lockd.pki.files import Material
+from tests.support.certificates import Authority
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Config:
+    authority = Authority(tmp_path)
+    cert, key = authority.node(1)
+    alone = load(Flags(persistence="memory"), {})
+    return replace(alone, tls=Tls(ca=authority.ca, cert=cert, key=key))
+
+
+def test_certificates_that_cannot_be_used_are_not_taken(config: Config, tmp_path: Path) -> None:
+    """Whatever finds it: the node keeps what it has, says why once, and takes the next ones."""
+    taken: list[Material] = []
+    refuses = True
+
+    def take(material: Material) -> None:
+        if refuses:
+            raise CertificateError("tls", "they cannot be used")
+        taken.append(material)
+
+    renewal = Renewal(config, take, lambda auth: None)
+    before = renewal.material
+    Authority(tmp_path / "new").node(1)
+    for name in ("ca.crt", "node-1.crt", "node-1.key"):
+        (tmp_path / name).write_bytes((tmp_path / "new" / name).read_bytes())
+    with capture_logs() as said:
+        for _ in range(3):
+            renewal.look()
+    assert [(line["event"], line["reason"]) for line in said] == [
+        ("certificates stay as they are", "tls: they cannot be used")
+    ]
+    assert renewal.material == before
+    refuses = False
+    renewal.look()
+    assert taken == [renewal.material]
+    assert taken != [before]
+
+
+def said(renewal: Renewal) -> list[str]:
+    with capture_logs() as lines:
+        renewal.look()
+    return [line["event"] for line in lines]
+
+
+def test_it_reminds_once_a_day_that_the_certificate_will_soon_end(config: Config, tmp_path: Path) -> None:
+    """Which command replaces it stands beside."""
+    authority = Authority(tmp_path)
+    authority.node(1, days=39.5)
+    config, now = replace(config, source="/etc/lockd/cluster.yml"), datetime.now(UTC)
+    renewal = Renewal(config, lambda material: None, lambda auth: None, lambda: now)
+    expires = renewal.expires()
+    assert expires is not None
+    assert abs(expires - now - timedelta(days=39.5)) < timedelta(minutes=10)
+    reminded = []
+    for hour in range(0, 14 * 24, 6):
+        now = datetime.now(UTC) + timedelta(hours=hour)
+        reminded += [(hour // 24, each) for each in said(renewal)]
+    assert [day for day, _ in reminded] == [10, 11, 12, 13]
+    assert "node-1.crt expires on " in reminded[0][1]
+    assert reminded[0][1].endswith(" lockd certs node --cluster /etc/lockd/cluster.yml --id 1 --renew")
+    authority.node(1, days=300)
+    now += timedelta(days=2)
+    assert "certificates renewed" in said(renewal)
+    now += timedelta(days=2)
+    assert said(renewal) == []
+
+
+def test_without_tls_nothing_ends(config: Config) -> None:
+    now = datetime.now(UTC)
+    renewal = Renewal(replace(config, tls=None), lambda material: None, lambda auth: None, lambda: now)
+    now += timedelta(days=5)
+    assert (renewal.expires(), said(renewal)) == (None, [])
+
+
+def test_every_setting_is_either_reloaded_or_reported(config: Config) -> None:
+    changed: Any = object()
+    names = {field.name for field in fields(Config)} - {"nodes", "tls"}
+    reported = {name for name in names if needs_restart(config, replace(config, **{name: changed})) == [name]}
+    assert names - reported == {"http_origins", "warnings", "source", "http_is_default"}
+
+
+def test_a_token_is_revoked_although_another_change_needs_a_restart(config: Config) -> None:
+    declared: list[Auth] = []
+    token = DeclaredToken(name="leaked", role="admin", sha256=bytes(32))
+    renewal = Renewal(replace(config, auth=Auth(tokens=(token,))), lambda material: None, declared.append)
+    with capture_logs() as lines:
+        renewal.reload(replace(config, tls=None, auth=Auth()))
+    assert lines[0]["fields"] == ["tls"]
+    assert declared == [Auth()]
+    assert renewal.material is not None

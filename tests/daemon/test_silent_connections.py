@@ -1,0 +1,68 @@
+"""A client's host that loses its power: how long a node believes that it is still there."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+
+from lockd.config import Flags, load
+from lockd.daemon.node import Node
+from lockd.persistence.memory import MemoryShelf, MemoryStore
+from lockd.server.listener import KEEPALIVE
+from tests.support.eventually import async_eventually
+
+FASTER = 20
+WITHIN_S = 30.0
+"""Half of gRPC's own time-out for a ping, which decides unless it is set: far from both on a busy machine too."""
+
+SETTINGS, HEADERS, DATA, ACK, END_STREAM, END_HEADERS = 4, 1, 0, 1, 1, 4
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+    return len(payload).to_bytes(3, "big") + bytes((kind, flags)) + stream.to_bytes(4, "big") + payload
+
+
+def watch_of_health() -> bytes:
+    """All that a client sends for a call that stays open, in HTTP/2."""
+    fields = {
+        ":method": "POST",
+        ":scheme": "http",
+        ":path": "/grpc.health.v1.Health/Watch",
+        ":authority": "lockd",
+        "te": "trailers",
+        "content-type": "application/grpc",
+    }
+    packed = b"".join(
+        b"\0" + b"".join(bytes((len(text),)) + text.encode() for text in field) for field in fields.items()
+    )
+    return (
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+        + frame(SETTINGS, 0, 0)
+        + frame(SETTINGS, ACK, 0)
+        + frame(HEADERS, END_HEADERS, 1, packed)
+        + frame(DATA, END_STREAM, 1, bytes(5))
+    )
+
+
+def test_a_connection_whose_other_end_is_silent_breaks() -> None:
+    """After keepalive_time and keepalive_timeout, here a twentieth of them, and not after gRPC's minute."""
+
+    async def run(worker: ThreadPoolExecutor) -> None:
+        config = replace(load(Flags(persistence="memory"), {}), listen_port=0)
+        options = [(name, value // FASTER) for name, value in KEEPALIVE]
+        node = Node(config, MemoryStore(), MemoryShelf(), worker, lambda: config, options=options)
+        running = asyncio.ensure_future(node.run())
+        await async_eventually(lambda: node.port, WITHIN_S)
+        reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
+        writer.write(watch_of_health())
+        answer = await reader.readuntil(b"application/grpc")
+        assert answer
+        with suppress(ConnectionResetError):
+            async with asyncio.timeout(WITHIN_S):
+                await reader.read()  # to its end
+        writer.close()
+        node.stop()
+        await running
+
+    with ThreadPoolExecutor(1) as worker:
+        asyncio.run(run(worker))

@@ -1,0 +1,83 @@
+"""What a node says to systemd, heard on a socket such as systemd has."""
+
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from lockd.daemon.systemd import Supervisor
+from tests.support.cluster import free_port
+
+WITHIN_S = 60.0
+
+
+class Manager:
+    """systemd's end. environment: what it gives a unit."""
+
+    def __init__(self, folder: Path, watchdog_s: float = 0.3) -> None:
+        self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self.socket.bind(str(folder / "notify"))
+        self.socket.settimeout(WITHIN_S)
+        self.environment = {"NOTIFY_SOCKET": str(folder / "notify"), "WATCHDOG_USEC": str(int(watchdog_s * 1e6))}
+
+    def hear(self, *expected: str) -> list[str]:
+        """All up to the last of these, which came in this order."""
+        heard: list[str] = []
+        for each in expected:
+            while each not in (said := self.socket.recv(4096).decode()):
+                heard.append(said)
+            heard.append(said)
+        return heard
+
+
+@pytest.fixture
+def manager(tmp_path: Path) -> Iterator[Manager]:
+    found = Manager(tmp_path)
+    with found.socket:
+        yield found
+
+
+def test_a_node_is_ready_once_it_can_serve_and_says_that_it_lives_and_stops(manager: Manager, tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "lockd", "serve", "--listen", f"127.0.0.1:{free_port()}", "--http", "off"]
+    command += ["--data-dir", str(tmp_path / "data")]
+    with subprocess.Popen(command, env={**os.environ, **manager.environment}, stderr=subprocess.DEVNULL) as node:
+        try:
+            manager.hear("READY=1", "STATUS=serving", "WATCHDOG=1", "WATCHDOG=1")
+            node.terminate()
+            manager.hear("STOPPING=1")
+            assert node.wait(WITHIN_S) == 0
+        finally:
+            node.kill()
+
+
+def test_one_that_cannot_serve_says_what_it_waits_for_and_lives(manager: Manager) -> None:
+    wrong = {"leader": "no leader that it can reach", "disk": ""}
+    supervisor = Supervisor(manager.environment, lambda: {"disk": ""}, lambda: wrong)
+    for second in range(3):
+        supervisor.look(float(second))
+    assert manager.hear("leader", "WATCHDOG=1", "WATCHDOG=1")[0] == "WATCHDOG=1"
+    wrong["leader"] = ""
+    supervisor.look(3.0)
+    assert manager.hear("READY=1", "STATUS=serving") == ["WATCHDOG=1", "READY=1", "STATUS=serving"]
+
+
+def test_one_whose_disk_hangs_gives_no_sign_of_life(manager: Manager) -> None:
+    wrong = {"disk": "a write has not ended for 61 s"}
+    supervisor = Supervisor(manager.environment, lambda: wrong, lambda: wrong)
+    supervisor.look(0.0)
+    assert manager.hear("STATUS") == ["STATUS=disk: a write has not ended for 61 s"]
+
+
+def test_a_manager_that_has_gone_stops_no_node(manager: Manager) -> None:
+    manager.socket.close()
+    Supervisor(manager.environment, dict, dict).look(0.0)
+
+
+def test_a_watchdog_that_waits_for_another_process_gets_nothing(manager: Manager) -> None:
+    environment = {**manager.environment, "WATCHDOG_PID": "1"}
+    Supervisor(environment, dict, dict).look(0.0)
+    assert manager.hear("STATUS") == ["READY=1", "STATUS=serving"]

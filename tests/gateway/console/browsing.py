@@ -1,0 +1,73 @@
+"""Real nodes with their pages, and a real browser that looks at them."""
+
+import contextlib
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from tests.support.cluster import Cluster, free_port
+from tests.support.eventually import stretched
+
+LOOKS_WITHIN_S = 10.0
+"""What a page shows after something has happened, on a machine with nothing else to do."""
+
+CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium") or "chromium"
+
+QUIET = ("--disable-background-networking", "--disable-component-update", "--disable-quic", "--disable-sync")
+"""The browser asks nobody but the node."""
+
+
+class Nodes(Cluster):
+    """A cluster whose nodes serve HTTP."""
+
+    def __init__(self, folder: Path, size: int, **options: Any) -> None:
+        super().__init__(folder, size, **options)
+        self.http_ports = {id: free_port() for id in self.nodes}
+
+    def command(self, id: int) -> list[str]:
+        return [*super().command(id), "--http", f"127.0.0.1:{self.http_ports[id]}"]
+
+    def url(self, id: int = 1) -> str:
+        scheme = "https" if "tls" in self.settings else "http"
+        return f"{scheme}://127.0.0.1:{self.http_ports[id]}"
+
+
+@contextlib.contextmanager
+def nodes(folder: Path, size: int, **options: Any) -> Iterator[Nodes]:
+    with Nodes(folder, size, **options) as cluster:
+        cluster.start()
+        cluster.wait_until_whole()
+        yield cluster
+
+
+@contextlib.contextmanager
+def browser() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        chromium = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
+        try:
+            yield chromium
+        finally:
+            chromium.close()
+
+
+@contextlib.contextmanager
+def looking(chromium: Browser, url: str, **options: Any) -> Iterator[Page]:
+    """A tab of somebody new. Leaving it fails if a page had a fault, or asked for anything beyond its node."""
+    context = chromium.new_context(base_url=url, **options)
+    within_ms = stretched(LOOKS_WITHIN_S) * 1000
+    context.set_default_timeout(within_ms)
+    expect.set_options(timeout=within_ms)
+    faults: list[str] = []
+    page = context.new_page()
+    page.on("pageerror", lambda error: faults.append(str(error)))
+    page.on("console", lambda said: faults.append(said.text) if "Content Security Policy" in said.text else None)
+    page.on("request", lambda request: None if request.url.startswith(url) else faults.append(request.url))
+    try:
+        yield page
+    finally:
+        context.close()
+    assert not faults

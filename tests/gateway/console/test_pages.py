@@ -1,0 +1,197 @@
+"""The pages for people, used as people do: in a browser, at a real node."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
+from playwright.sync_api import Browser, Page, Route, expect
+
+from lockd_client import LockdClient
+from tests.gateway.console.browsing import Nodes, browser, looking, nodes
+from tests.support.eventually import eventually, stretched
+
+FIRST_PAGE_BYTES_MAX = 200_000
+
+ODD_NAMES = (
+    '<img src=x onerror="document.title=1">',
+    "=1+1",
+    "שלום/עולם 123",
+    "a b  c/?&#%2F+",
+    "..",
+    "x" * 512,
+)
+
+
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[Browser]:
+    with browser() as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    with nodes(tmp_path_factory.mktemp("node"), 1) as found:
+        yield found
+
+
+@pytest.fixture
+def client(node: Nodes) -> Iterator[LockdClient]:
+    with node.client() as found:
+        yield found
+
+
+@pytest.fixture
+def page(chromium: Browser, node: Nodes) -> Iterator[Page]:
+    with looking(chromium, node.url()) as found:
+        yield found
+
+
+def row(page: Page, name: str) -> object:
+    return page.get_by_role("row").filter(has=page.get_by_role("link", name=name, exact=True))
+
+
+def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> None:
+    page.goto("/")
+    page.get_by_role("button", name="Take a lock").click()
+    page.get_by_label("Lock", exact=True).fill("deploy/shop")
+    page.get_by_label("Your name").fill("ann")
+    page.get_by_label("Why").fill("maintenance")
+    page.get_by_role("button", name="Take it").click()
+    page.get_by_label("Name begins with").fill("deploy/")
+    page.get_by_role("link", name="deploy/shop").click()
+    expect(page.get_by_text("ann has held this lock")).to_be_visible()
+    assert [(each.owner, each.reason) for each in client.get("deploy/shop").holders] == [("ann", "maintenance")]
+    page.get_by_role("button", name="Release…").click()
+    page.get_by_role("button", name="Release", exact=True).click()
+    expect(page.get_by_text("This lock is free.")).to_be_visible()
+    assert not client.IsLocked("deploy/shop")
+
+
+def test_who_blocks_a_job_is_seen_and_broken(page: Page, client: LockdClient) -> None:
+    held = client.lock("db/main", ttl=stretched(60), owner="ada@host1", reason="backup")
+    held.acquire()
+    page.goto("/ui/lock?name=db%2Fmain")
+    expect(page.get_by_text("ada@host1 has held this lock")).to_be_visible()
+    page.get_by_role("button", name="Break…").click()
+    page.get_by_label("Why").fill("host1 is gone")
+    page.get_by_label("Your name").fill("ann")
+    page.get_by_role("button", name="Break the lock").click()
+    expect(page.get_by_text("This lock is free.")).to_be_visible()
+    assert not client.IsLocked("db/main")
+
+
+def test_the_list_follows_what_happens(page: Page, client: LockdClient) -> None:
+    page.goto("/ui/?prefix=live/")
+    expect(page.get_by_text("No lock that is held fits this search.")).to_be_visible()
+    client.Lock("live/one")
+    expect(page.get_by_role("link", name="live/one")).to_be_visible()
+    client.Unlock("live/one")
+    expect(page.get_by_role("link", name="live/one")).to_have_count(0)
+
+
+def test_names_stay_text(page: Page, client: LockdClient) -> None:
+    for name in ODD_NAMES:
+        client.lock(name, ttl=stretched(60), owner=name[:64], reason=name, metadata={name: name}).acquire()
+    page.goto("/")
+    for name in ODD_NAMES:
+        page.get_by_role("link", name=name, exact=True).click()
+        expect(page.get_by_role("heading", level=1)).to_have_text(name, use_inner_text=False)
+        expect(page.get_by_text("has held this lock")).to_be_visible()
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), name[:20]
+        page.go_back()
+
+
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_everybody_can_use_the_pages(chromium: Browser, node: Nodes, client: LockdClient, scheme: str) -> None:
+    client.Lock("seen")
+    with looking(chromium, node.url(), color_scheme=scheme, viewport={"width": 390, "height": 844}) as page:
+        for path, shown in {
+            "/ui/": "seen",
+            "/ui/lock?name=seen": "Nobody waits for it.",
+            "/ui/sessions": "A session is",
+            "/ui/tokens": "This cluster asks nobody",
+            "/ui/cluster": "Node 1 leads.",
+        }.items():
+            page.goto(path)
+            expect(page.get_by_text(shown).first).to_be_visible()
+            found = Axe().run(page)
+            assert not found.violations_count, found.generate_report()
+
+
+def test_the_first_page_is_small(chromium: Browser, node: Nodes) -> None:
+    sizes: list[int] = []
+    with looking(chromium, node.url()) as page:
+        page.on("requestfinished", lambda request: sizes.append(request.sizes()["responseBodySize"]))
+        page.goto("/ui/", wait_until="networkidle")
+    assert 0 < sum(sizes) < FIRST_PAGE_BYTES_MAX
+
+
+def enter(page: Page, secret: str) -> None:
+    page.get_by_label("Token", exact=True).fill(secret)
+    page.get_by_role("button", name="Enter", exact=True).click()
+
+
+def test_a_token_opens_what_it_is_for(chromium: Browser, tmp_path: Path) -> None:
+    with nodes(tmp_path, 1, tls="none") as cluster, cluster.client() as client:
+        client.Lock("ci/build")
+        client.Lock("db/main")
+        with looking(chromium, cluster.url(), ignore_https_errors=True) as page:
+            page.goto("/")
+            enter(page, "not a token of this cluster, at all")
+            expect(page.get_by_text("is not known here")).to_be_visible()
+            enter(page, cluster.secured.secret("dashboard"))
+            expect(page.get_by_role("link", name="db/main")).to_be_visible()
+            expect(page.get_by_role("button", name="Take a lock")).to_be_hidden()
+            page.get_by_role("button", name="Forget the token").click()
+            enter(page, cluster.secured.secret("ci"))
+            expect(page.get_by_role("link", name="ci/build")).to_be_visible()
+            expect(page.get_by_role("link", name="db/main")).to_have_count(0)
+            page.get_by_role("button", name="Forget the token").click()
+            enter(page, cluster.secured.secret("admin"))
+            page.get_by_role("link", name="Tokens").click()
+            page.get_by_role("button", name="Make a token").click()
+            page.get_by_label("Who is it for?").fill("backup")
+            page.get_by_role("button", name="Make it").click()
+            secret = page.get_by_label("Token", exact=True).input_value()
+            page.get_by_role("button", name="Cancel").click()
+            expect(page.get_by_role("row", name="backup")).to_be_visible()
+            assert secret.startswith("lockd_")
+            assert [each.name for each in client.list_tokens()] == ["backup"]
+
+
+def test_the_cluster_page_shows_the_id_and_a_foreign_node(chromium: Browser, node: Nodes) -> None:
+    def with_foreign_peer(route: Route) -> None:
+        peer = {"nodeId": 2, "address": "db2:2080", "connected": True}
+        problem = {"kind": "foreign_node", "nodeId": 2, "message": "Node 2 is from <b>another</b> cluster."}
+        route.fulfill(json=route.fetch().json() | {"peers": [peer], "problems": [problem]})
+
+    cluster_id = eventually(lambda: node.statuses()[1].cluster_id, 30)
+    with looking(chromium, node.url()) as page:
+        page.goto("/ui/cluster")
+        expect(page.get_by_text(cluster_id)).to_be_visible()
+        expect(page.get_by_role("heading", name="Problems")).to_be_hidden()
+        page.route("**/status", with_foreign_peer)
+        page.reload()
+        expect(page.get_by_text("Node 2 is from <b>another</b> cluster.")).to_be_visible()
+        expect(page.get_by_role("row", name="Node 2")).to_contain_text("ignored")
+        expect(page.get_by_text("1 of 2 nodes")).to_be_visible()
+        page.unroute_all(behavior="ignoreErrors")
+
+
+def test_a_node_dies(chromium: Browser, tmp_path: Path) -> None:
+    with nodes(tmp_path, 3) as cluster, cluster.client() as client, looking(chromium, cluster.url(1)) as page:
+        client.Lock("kept")
+        page.goto("/ui/cluster")
+        expect(page.get_by_text("3 of 3 nodes are seen")).to_be_visible()
+        cluster.kill(3)
+        expect(page.get_by_text("2 of 3 nodes are seen")).to_be_visible()
+        cluster.kill(2)
+        expect(page.get_by_text("The cluster has no leader now.")).to_be_visible()
+        page.goto("/")
+        expect(page.get_by_role("link", name="kept")).to_be_visible()
+        cluster.kill(1)
+        expect(page.get_by_text("This node does not answer.")).to_be_visible()
+        cluster.start()
+        cluster.wait_until_whole()
+        expect(page.get_by_role("alert")).to_be_hidden()

@@ -1,0 +1,30 @@
+"""One clock for both sides: the plain library reads it too."""
+
+import pytest
+
+from lockd.raft.engine import adapter
+from tests.raft.cluster import worlds
+from tests.raft.rig import HandClock, running
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> HandClock:
+    hand = HandClock()
+    monkeypatch.setitem(adapter._plain, "monotonicTime", hand.monotonic)
+    return hand
+
+
+@pytest.fixture(autouse=True)
+def _end_plain_nodes():
+    yield
+    while running:
+        running.pop().destroy()
+
+
+@pytest.fixture(autouse=True)
+def _end_clusters():
+    """End the tasks of simulated nodes. One that never got to run would cause a warning in some later test."""
+    yield
+    while worlds:
+        for process in worlds.pop().processes:
+            process.bury()

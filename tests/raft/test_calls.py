@@ -1,0 +1,117 @@
+"""Calls whose callers go before they are answered, on real replicas in simulated time."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from lockd.machine import commands as c
+from lockd.machine.outcomes import Answer, Granted, Queued
+from lockd.raft.errors import NoLeader, OutcomeUnknown
+from lockd.raft.pending_calls import Calls, Patience, Told
+from lockd.raft.withdrawals import COME_BACK_S
+from tests.raft.cluster import Cluster, Member, acquire
+
+NAME = "wanted"
+WORK_S = 3.0
+
+
+def asking(calls: Calls, number: int, wait_ms: int = 0) -> c.Acquire:
+    request = c.Request(c.Key("test", c.FREE_ID + b"%d" % number), b"asked %d" % number, 240_000)
+    wants = (c.Want(NAME, c.Mode.EXCLUSIVE),)
+    return c.Acquire(call=calls.new_call(), request=request, wants=wants, wait_ms=wait_ms)
+
+
+def start(member: Member, number: int, wait_ms: int = 0) -> "asyncio.Task[Any]":
+    """A caller without a deadline."""
+    calls = member.replica.calls
+    return member.process.start(calls.propose(asking(calls, number, wait_ms), None))
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return Cluster(3)
+
+
+def test_a_cancelled_caller_leaves_the_queue(cluster: Cluster):
+    node = cluster.leader
+    start(node, 1)
+    waiting = start(node, 2, wait_ms=-1)
+    cluster.until(lambda: node.replica.state.waiters)
+    node.process.call(waiting.cancel)
+    cluster.run(COME_BACK_S / 2)
+    assert node.replica.state.waiters  # its client may come back through another node
+    cluster.until(lambda: not node.replica.state.waiters)
+    cluster.until(lambda: not len(node.replica.calls))
+
+
+def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+):
+    """The outcome is there, and the task has not gone on yet."""
+    node = cluster.leader
+    task: list[asyncio.Task[Any]] = []
+    answer_all = Calls.answer_all
+
+    def cancelled_at_once(calls: Calls, given: Sequence[Answer]) -> None:
+        answer_all(calls, given)
+        if task and any(isinstance(each.outcome, Granted) for each in given):
+            task[0].cancel()
+
+    monkeypatch.setattr(Calls, "answer_all", cancelled_at_once)
+    task.append(start(node, 1))
+    cluster.until(lambda: node.replica.state.holds)
+    cluster.until(lambda: not node.replica.state.holds)
+    assert task[0].cancelled()
+
+
+def test_a_call_that_was_queued_is_sent_until_it_is_known_what_became_of_it(cluster: Cluster):
+    """After a snapshot, what the node skipped may have been its answer; and what it sends may be lost."""
+    follower = cluster.followers[0]
+    start(cluster.leader, 1)
+    done: list[Any] = []
+    calls = follower.replica.calls
+    follower.process.call(lambda: calls.submit(asking(calls, 2, wait_ms=-1), done.append, None))
+    cluster.until(lambda: done)
+    assert isinstance(done[0], Queued)
+    leader = (cluster.leader.id, cluster.leader.replica.engine.term)
+    calls.send_all_again()
+    (queued,) = calls.errands.values()
+    assert queued.is_queued
+    (command,) = queued.commands.values()
+    assert [one.commands for one in calls.to_send(leader, 1000.0)] == [[command]]
+    assert [one.commands for one in calls.to_send(leader, 1001.0)] == [[command]]  # the first was lost
+
+
+def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster):
+    follower = cluster.followers[0]
+    cluster.isolate(follower)
+    for number in range(5):
+        start(follower, number)
+        cluster.run(4.0)
+    asked = [errand.commands[number] for number, errand in follower.replica.calls.errands.items()]
+    assert len([command for command in asked if isinstance(command, c.OpenNode)]) == 1
+
+
+def test_what_is_asked_together_is_answered_together(cluster: Cluster):
+    """Also through a follower; and what nothing came of ends together, too."""
+    for node in (cluster.leader, cluster.followers[0]):
+        heard: list[Sequence[Told]] = []
+        node.process.call(ask_together, node, heard, range(node.id * 100, node.id * 100 + 10))
+        cluster.until(lambda heard=heard: heard)  # type: ignore[misc]
+        assert [type(outcome) for _, outcome in heard[0]] == [Granted] * 10
+        assert [number for number, _ in heard[0]] == sorted(number for number, _ in heard[0])
+    cluster.isolate(node)
+    heard = []
+    node.process.call(ask_together, node, heard, range(900, 910))
+    cluster.run(WORK_S + 0.1)
+    assert [type(outcome) for told in heard for _, outcome in told] in ([OutcomeUnknown] * 10, [NoLeader] * 10)
+    cluster.heal()
+    cluster.until(lambda: not len(node.replica.calls))
+    assert len(node.replica.state.holds) == 20
+
+
+def ask_together(node: Member, heard: list[Sequence[Told]], locks: range) -> None:
+    calls = node.replica.calls
+    calls.submit_all([acquire(calls.new_call(), lock) for lock in locks], Patience(WORK_S), heard.append)

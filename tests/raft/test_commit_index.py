@@ -1,0 +1,112 @@
+"""How followers hear what is committed: with the next entry, unless somebody waits for it."""
+
+from typing import Any
+
+import pytest
+
+from lockd.raft.peer_messages import Content, Envelope
+from lockd.raft.replica import TICK_S
+from tests.raft.cluster import HOP_S, WRITE_S, Cluster
+
+HANDFUL = 4 * (HOP_S + WRITE_S)
+"""Seconds in which a node has heard of what is sent at once."""
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    cluster = Cluster(3)
+    cluster.do(range(2))
+    cluster.run(0.2)
+    return cluster
+
+
+def appends(cluster: Cluster) -> list[tuple[int, int]]:
+    """From now on: to whom, and with how many entries."""
+    seen: list[tuple[int, int]] = []
+
+    def note(source: int, target: int, envelope: Envelope) -> Content:
+        message: Any = envelope.content
+        if isinstance(message, dict) and message["type"] == "append_entries":
+            seen.append((target, len(message["entries"])))
+        return message  # type: ignore[no-any-return]
+
+    cluster.taps.append(note)
+    return seen
+
+
+def test_a_busy_leader_sends_entries_and_nothing_else(cluster: Cluster):
+    leader, seen = cluster.leader, appends(cluster)
+    first = leader.replica.journal.last
+    began = cluster.world.now
+    cluster.do(range(10, 30), through=leader)
+    heartbeats = 2 * (1 + (cluster.world.now - began) / cluster.settings.timing.heartbeat)
+    entries = leader.replica.journal.last - first
+    assert entries >= 20
+    assert sum(not entries for _, entries in seen) <= heartbeats
+
+
+def test_a_follower_whose_caller_waits_hears_at_once(cluster: Cluster):
+    leader, (follower, other) = cluster.leader, cluster.followers
+    seen = appends(cluster)
+    proposal = cluster.acquire(10, through=follower)
+    began = cluster.world.now
+    cluster.until(lambda: proposal.outcome is not None)
+    assert cluster.world.now - began < TICK_S
+    assert (follower.id, 0) in seen
+    assert (other.id, 0) not in seen
+    assert leader.replica.journal.applied == follower.replica.journal.applied == other.replica.journal.applied + 1
+
+
+def test_a_peer_that_knows_more_is_believed_where_both_have_the_entry(cluster: Cluster):
+    """It may have been removed, and its vote cannot be had: then this is how the others learn that they need it not."""
+    proposal = cluster.acquire(10, through=cluster.followers[0])
+    cluster.until(lambda: proposal.outcome is not None)
+    late = cluster.followers[1].replica
+    last, term, known = late.journal.last, late.journal.term_of(late.journal.last), late.journal.getRaftCommitIndex()
+    assert known < last
+    for index, other_term in ((last, term + 1), (last + 1, term)):
+        late.engine.hear_committed(index, other_term)
+        assert late.journal.getRaftCommitIndex() == known
+    late.engine.hear_committed(last, term)
+    assert late.journal.getRaftCommitIndex() == last
+
+
+def test_the_others_hear_when_nothing_more_comes(cluster: Cluster):
+    leader = cluster.leader
+    cluster.do(range(10, 11), through=leader)
+    cluster.run(TICK_S + HANDFUL)
+    assert {member.replica.journal.applied for member in cluster.members.values()} == {leader.replica.journal.applied}
+    seen = appends(cluster)
+    cluster.run(cluster.settings.timing.heartbeat / 2)
+    assert len(seen) <= 2, "who has heard it is not told again"
+
+
+def test_a_follower_applies_small_entries_together_and_within_a_tick(cluster: Cluster):
+    leader, follower = cluster.leader, cluster.followers[0].replica
+    committed_at: dict[int, float] = {}
+    lags = []
+    for number in range(10, 110):
+        cluster.do(range(number, number + 1), through=leader)
+        committed_at.setdefault(follower.journal.commit, cluster.world.now)
+        waiting = [at for index, at in committed_at.items() if index > follower.journal.applied]
+        assert cluster.world.now - min(waiting, default=cluster.world.now) <= TICK_S
+        lags.append(len(waiting))
+    assert max(lags) > 2
+
+
+def test_a_follower_acknowledges_before_it_applies(cluster: Cluster, monkeypatch: pytest.MonkeyPatch):
+    """The next entry waits for the one, and for nobody's other."""
+    monkeypatch.setattr("lockd.raft.replica.SMALL_BYTES", 0)
+    leader, follower = cluster.leader, cluster.followers[0]
+    seen: list[tuple[int, int]] = []
+
+    def note(source: int, target: int, envelope: Envelope) -> Content:
+        message: Any = envelope.content
+        if source == follower.id and isinstance(message, dict) and message["type"] == "next_node_idx":
+            seen.append((message["next_node_idx"] - 1, max(follower.states)))
+        return message  # type: ignore[no-any-return]
+
+    cluster.taps.append(note)
+    first = leader.replica.journal.last + 1
+    cluster.do(range(10, 13), through=leader)
+    assert seen == [(first, first - 1), (first + 1, first - 1), (first + 2, first)], "acknowledged, and applied by then"

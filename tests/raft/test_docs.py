@@ -1,0 +1,32 @@
+"""docs/engine.md: each row of the table of faults leads to code that is there, and has tests."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+import lockd.raft
+from tests.support.cluster import ROOT
+
+RAFT, TESTS = Path(lockd.raft.__file__).parent, ROOT / "tests" / "engine"
+ROWS = re.findall(r"^\| (\d+) \|.*\| ([^|]+) \|$", (ROOT / "docs" / "engine.md").read_text(), re.MULTILINE)
+TESTED = {
+    int(number) for path in TESTS.glob("test_*.py") for number in re.findall(r"def test_(\d\d)_", path.read_text())
+}
+
+
+def test_every_row_has_tests_and_every_test_a_row():
+    assert [int(number) for number, _ in ROWS] == sorted(TESTED)
+
+
+@pytest.mark.parametrize(("number", "where"), ROWS)
+def test_a_row_names_code_that_is_there(number: str, where: str):
+    parts = re.findall(r"`([\w/.]+)`(?: \(([^)]+)\))?", where)
+    assert parts
+    for file, names in parts:
+        path = RAFT / file
+        assert path.exists(), file
+        for name in re.findall(r"\w+", names):
+            assert re.search(rf"^ *(?:async )?(?:def|class) {name}\b", path.read_text(), re.MULTILINE), (
+                f"{file}: {name}"
+            )

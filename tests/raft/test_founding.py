@@ -1,0 +1,218 @@
+"""A cluster that begins with the state of a backup: whole, on all nodes, and never over the locks of others."""
+
+from dataclasses import replace
+
+import pytest
+from structlog.testing import capture_logs
+
+from lockd.backup.format import Head, measured, read, written
+from lockd.backup.rebase import AHEAD_PER_S, GENERATION, founding_records, go_ahead
+from lockd.machine import commands as c
+from lockd.machine.constants import TOKEN_MAX
+from lockd.machine.state import State
+from lockd.persistence.memory import MemoryStore
+from lockd.raft.errors import Fatal
+from tests.raft.cluster import Cluster, Member
+
+HEAD = Head(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
+
+
+def backup_of(member: Member) -> bytes:
+    member.replica.compaction.wanted = True  # the coming write has the whole state
+    member.cluster.run(0.1)
+    view = member.disk.view()
+    return b"".join(part for part, _ in written(replace(HEAD, **measured(view)), view))
+
+
+def restore(member: Member, backup: bytes, quiet_ms: int = 0) -> None:
+    state = read(backup).state
+    go_ahead(state, age_ms=0, now_ms=0, keeps_tokens=True)
+    member.lose_disk()
+    member.disk.records = founding_records(state, MemoryStore(), index=7, quiet_ms=quiet_ms)
+
+
+@pytest.fixture
+def backup() -> bytes:
+    old = Cluster()
+    old.do(range(5))
+    old.settle()
+    return backup_of(old.leader)
+
+
+def fresh(size: int = 3) -> Cluster:
+    return Cluster(size, seed=2, boot=False)
+
+
+def boot(cluster: Cluster) -> None:
+    for member in cluster.members.values():
+        member.boot()
+
+
+def failures(cluster: Cluster) -> dict[int, str]:
+    return {id: str(member.failure) for id, member in cluster.members.items() if member.failure}
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 5])
+def test_every_node_begins_with_what_one_was_given(backup: bytes, size: int):
+    cluster = fresh(size)
+    restore(cluster.members[size], backup)
+    boot(cluster)
+    cluster.do(range(5, 7))
+    cluster.settle()
+    for member in cluster.members.values():
+        held = sorted(member.replica.state.holds)
+        assert held[:5] == [1, 2, 3, 4, 5]
+        assert held[5] > 10**9
+        assert member.replica.journal.joined
+
+
+def test_nobody_takes_part_before_all_have_the_state(backup: bytes):
+    cluster = fresh()
+    first, second, third = cluster.members.values()
+    restore(first, backup)
+    first.boot()
+    second.boot()
+    cluster.run(10.0)
+    assert not first.replica.journal.joined
+    assert not second.replica.journal.joined
+    third.boot()
+    cluster.do(range(5, 6))
+    assert not failures(cluster)
+
+
+def test_a_node_that_dies_while_it_fetches_goes_on(backup: bytes):
+    for after in (0.2, 0.21, 0.22, 0.25, 0.3, 0.42, 0.45):
+        cluster = fresh()
+        restore(cluster.members[1], backup)
+        boot(cluster)
+        cluster.run(after)
+        for member in cluster.members.values():
+            member.kill()
+        cluster.run(0.5)
+        boot(cluster)
+        cluster.do(range(5, 6))
+        assert sorted(cluster.leader.replica.state.holds)[:5] == [1, 2, 3, 4, 5], after
+
+
+def test_it_waits_in_silence_until_old_leases_are_over(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[1], backup, quiet_ms=20_000)
+    boot(cluster)
+    cluster.run(19.0)
+    assert not any(member.replica.journal.joined for member in cluster.members.values())
+    cluster.do(range(5, 6))
+
+
+def test_it_joins_no_members_that_have_locks(backup: bytes):
+    cluster = Cluster(seed=3)
+    cluster.do(range(20, 23))
+    cluster.settle()
+    lost = cluster.followers[0]
+    lost.kill()
+    restore(lost, backup)
+    lost.boot()
+    cluster.run(5.0)
+    assert isinstance(lost.failure, Fatal)
+    assert "restored from a backup, and nodes" in str(lost.failure)
+    cluster.do(range(23, 25))
+    lost.lose_disk()
+    lost.boot()
+    cluster.until(lambda: lost.replica.journal.joined)
+
+
+def test_two_that_were_restored_each_for_itself_refuse_each_other(backup: bytes):
+    cluster = fresh()
+    restore(cluster.members[1], backup)
+    restore(cluster.members[2], backup)
+    boot(cluster)
+    cluster.run(5.0)
+    assert set(failures(cluster)) == {1, 2}
+    assert "each for itself" in failures(cluster)[1]
+    cluster.members[2].lose_disk()
+    cluster.members[1].boot()
+    cluster.members[2].boot()
+    cluster.do(range(5, 6))
+
+
+def test_a_node_that_was_copied_back_later_joins_as_if_its_disk_was_lost(backup: bytes):
+    """The same directory, put there again: it has forgotten what it acknowledged since."""
+    cluster = fresh()
+    restore(cluster.members[1], backup)
+    kept = dict(cluster.members[1].disk.records)
+    boot(cluster)
+    cluster.do(range(5, 9))
+    again = cluster.members[1]
+    again.kill()
+    again.disk.records = kept
+    others = [member for member in cluster.members.values() if member is not again]
+    cluster.until(lambda: any(member.replica.reaches_leader for member in others))
+    again.boot()
+    cluster.until(lambda: again.replica.journal.joined)
+    cluster.settle()
+    assert len(again.replica.state.holds) == 9
+
+
+def restored_state(backup: bytes, *, taken_ms: int, now_ms: int) -> State:
+    state = read(backup).state
+    go_ahead(state, now_ms - taken_ms, now_ms, keeps_tokens=True)
+    return state
+
+
+@pytest.mark.parametrize(("quotas", "needed"), [([], 3), ([1], 4), ([1, None], 4)], ids=["none", "set", "removed"])
+def test_a_backup_asks_for_no_newer_lockd_than_its_content_needs(quotas: list[int | None], needed: int):
+    cluster = Cluster(1)
+    cluster.do(range(2))
+    for number, most in enumerate(quotas):
+        request = c.Request(c.Key("test", c.FREE_ID + b"quota %010d" % number), b"asked", 240_000)
+        bounds = (c.Bound(c.Counted.HOLDS, most),) if most else ()
+        cluster.leader.propose(lambda call, r=request, b=bounds: c.SetQuota(call=call, request=r, prefix="x", bounds=b))  # type: ignore[misc]
+        cluster.run(0.1)
+    backup = read(backup_of(cluster.leader))
+    assert backup.head.machine == backup.state.scalars.version == needed
+    assert backup.head.cluster_id == cluster.leader.replica.cluster_id
+
+
+def test_every_restore_has_a_new_id_and_names_the_cluster_that_it_came_from(backup: bytes):
+    old = read(backup).state.scalars.cluster_id
+    one, other = (restored_state(backup, taken_ms=0, now_ms=0).scalars for _ in range(2))
+    assert len({old, one.cluster_id, other.cluster_id} - {0}) == 3
+    assert one.restored_from == other.restored_from == (old,)
+
+
+@pytest.mark.parametrize("second_taken_s", [0, -86_400, 86_400], ids=["same backup", "older one", "newer one"])
+@pytest.mark.parametrize("was_restored_before", [False, True])
+def test_a_later_restore_starts_above_all_numbers_of_an_earlier_one(
+    backup: bytes, second_taken_s: int, was_restored_before: bool
+):
+    day_ms, taken_ms = 86_400_000, 1_800_000_000_000
+    if was_restored_before:
+        store = MemoryStore()
+        state = restored_state(backup, taken_ms=0, now_ms=taken_ms - day_ms)
+        view = MemoryStore(founding_records(state, store, index=7, quiet_ms=0)).view()
+        backup = b"".join(part for part, _ in written(HEAD, view))
+    first = restored_state(backup, taken_ms=taken_ms, now_ms=taken_ms + 2 * day_ms).scalars
+    second = restored_state(
+        backup, taken_ms=taken_ms + 1000 * second_taken_s, now_ms=taken_ms + 2 * day_ms + 1000
+    ).scalars
+    for number in ("last_token", "last_lease", "revision"):
+        assert getattr(second, number) - getattr(first, number) > AHEAD_PER_S * 0.99
+        assert getattr(second, number) < TOKEN_MAX // 10
+
+
+def test_an_old_disk_has_no_voice_in_the_new_cluster(backup: bytes):
+    old = Cluster()
+    old.do(range(9))
+    cluster = fresh()
+    restore(cluster.members[1], backup)
+    boot(cluster)
+    cluster.do(range(5, 6))
+    stranger = cluster.followers[0]
+    stranger.kill()
+    stranger.disk.records = dict(old.leader.disk.records)
+    with capture_logs() as logs:
+        stranger.boot()
+        cluster.do(range(6, 8))
+        cluster.run(1.0)
+    assert [line["node"] for line in logs if "does not belong here" in line["event"]] == [stranger.id]
+    assert stranger.replica.engine.term < GENERATION < cluster.leader.replica.engine.term
+    assert len(cluster.leader.replica.state.holds) == 8

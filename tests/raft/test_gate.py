@@ -1,0 +1,176 @@
+"""A newer machine version takes effect once every member knows it, and until then any of them may go back."""
+
+import pytest
+
+from lockd.machine import commands as c
+from lockd.machine import versions
+from lockd.machine.outcomes import Passed
+from lockd.raft import codec
+from lockd.raft.errors import Fatal, RaftError
+from tests.raft.cluster import Cluster, Member
+
+FIRST, NEXT = versions.FIRST, versions.FIRST + 1
+"""Two releases: what they know."""
+
+ON_DEMAND = versions.QUOTAS
+AUTOMATIC = ON_DEMAND - 1
+
+
+def cluster_of(*known: int, compact_entries: int = 10_000) -> Cluster:
+    """Nodes that know these versions."""
+    cluster = Cluster(len(known), boot=False, compact_entries=compact_entries)
+    for member, version in zip(cluster.members.values(), known, strict=True):
+        change(member, version)
+    return cluster
+
+
+def change(member: Member, version: int) -> None:
+    """Another release is installed."""
+    if member.process.alive:
+        member.kill()
+    member.machine_version = version
+    member.boot()
+
+
+def in_force(cluster: Cluster) -> set[int]:
+    cluster.settle()
+    return {member.replica.state.scalars.version for member in cluster.alive}
+
+
+def stopped(member: Member) -> str:
+    member.cluster.until(lambda: member.failure)
+    assert isinstance(member.failure, Fatal)
+    return str(member.failure)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_it_takes_effect_at_once_where_all_know_it(size: int):
+    cluster = cluster_of(*[NEXT] * size)
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+    begun = [entry for entry in entries(cluster.leader) if isinstance(entry, c.BeginEpoch)]
+    assert [entry.version for entry in begun] == [FIRST, NEXT]
+
+
+def entries(member: Member) -> list[c.Entry]:
+    journal = member.replica.journal
+    return [codec.decode_entry(data[1:]) for data, _, _ in journal if data[:1] == b"\0"]
+
+
+def test_one_that_only_a_feature_needs_waits_until_somebody_wants_it():
+    cluster = cluster_of(*[ON_DEMAND] * 3)
+    cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
+    cluster.run(2.0)
+    assert in_force(cluster) == {AUTOMATIC}
+    with cluster.followers[0].replica.gate.wanting(ON_DEMAND):
+        cluster.until(lambda: in_force(cluster) == {ON_DEMAND})
+
+
+def test_who_wanted_it_in_vain_does_not_bring_it_later():
+    """Nobody may go back from then on, and nobody needed it."""
+    cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
+    cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
+    for member in cluster.alive:
+        with member.replica.gate.wanting(ON_DEMAND):
+            cluster.run(1.0)
+    cluster.run(1.0)
+    change(cluster.members[3], ON_DEMAND)
+    cluster.run(2.0)
+    assert in_force(cluster) == {AUTOMATIC}
+
+
+def test_one_that_does_not_know_it_holds_it_back_until_it_is_upgraded():
+    cluster = cluster_of(NEXT, NEXT, FIRST)
+    cluster.run(2.0)
+    assert in_force(cluster) == {FIRST}
+    change(cluster.members[3], NEXT)
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+
+
+def test_until_then_a_node_may_go_back():
+    cluster = cluster_of(NEXT, NEXT, FIRST)
+    cluster.run(1.0)
+    change(cluster.members[1], FIRST)
+    cluster.run(1.0)
+    change(cluster.members[3], NEXT)
+    cluster.run(2.0)
+    assert in_force(cluster) == {FIRST}, "what a node knew in its former life does not count"
+
+
+def test_one_that_is_not_there_holds_it_back():
+    cluster = cluster_of(NEXT, NEXT, NEXT)
+    cluster.run(0.01)
+    cluster.members[3].kill()
+    cluster.run(3.0)
+    assert in_force(cluster) == {FIRST}
+    cluster.members[3].boot()
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+
+
+def test_it_stays_through_restarts_and_changes_of_the_leader():
+    cluster = cluster_of(NEXT, NEXT, NEXT)
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+    for member in list(cluster.alive):
+        member.kill()
+    for member in cluster.members.values():
+        member.boot()
+    cluster.leader.kill()
+    cluster.do(range(3))
+    assert in_force(cluster) == {NEXT}
+
+
+def test_an_older_release_stops_at_the_entry_that_raises_it():
+    cluster = cluster_of(NEXT, NEXT, NEXT)
+    behind = cluster.followers[0]
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+    change(behind, FIRST)
+    assert "Upgrade this node" in stopped(behind)
+
+
+def test_an_older_release_does_not_open_a_state_with_newer_rules():
+    cluster = cluster_of(NEXT, NEXT, NEXT)
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+    behind = cluster.followers[0]
+    behind.process.call(behind.replica.stop)
+    cluster.run(0.1)
+    behind.process.alive = False
+    key, _ = codec.NEWER_RULES
+    assert key in behind.disk.records, "releases without the gate refuse a record that they do not know"
+    with pytest.raises(Fatal, match=f"machine version {NEXT}.*Upgrade this node"):
+        change(behind, FIRST)
+
+
+def test_an_older_release_refuses_a_snapshot_with_newer_rules():
+    cluster = cluster_of(NEXT, NEXT, NEXT, compact_entries=8)
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+    behind = cluster.followers[0]
+    behind.kill()
+    cluster.do(range(30))
+    behind.lose_disk()
+    change(behind, FIRST)
+    assert "Upgrade this node" in stopped(behind)
+
+
+def test_a_node_of_the_next_release_is_fed_a_snapshot_with_the_rules_in_force():
+    cluster = cluster_of(NEXT, NEXT, NEXT, compact_entries=8)
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+    behind = cluster.followers[0]
+    behind.kill()
+    cluster.do(range(30))
+    behind.lose_disk()
+    behind.boot()
+    assert in_force(cluster) == {NEXT}
+
+
+def test_a_new_command_enters_the_log_once_its_version_is_in_force(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(versions, "SINCE", {c.Barrier: NEXT})
+    cluster = cluster_of(NEXT, NEXT, FIRST)
+    follower = next(member for member in cluster.followers if member.id != 3)
+    assert not versions.is_in_force(follower.replica.state, c.Barrier)
+    early = follower.propose(lambda call: c.Barrier(call=call), 1.0)
+    cluster.until(lambda: early.outcome)
+    assert isinstance(early.outcome, RaftError)
+    change(cluster.members[3], NEXT)
+    cluster.until(lambda: in_force(cluster) == {NEXT})
+    later = follower.propose(lambda call: c.Barrier(call=call))
+    cluster.until(lambda: later.outcome)
+    assert later.outcome == Passed()

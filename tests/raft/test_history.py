@@ -1,0 +1,402 @@
+"""Who held a lock, when, and why it ended: kept beside the state, the same on all nodes."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any, cast
+from unittest.mock import Mock
+
+import pytest
+
+from lockd.machine import commands as c
+from lockd.machine.commands import Mode, Want
+from lockd.machine.outcomes import Granted, Opened, What
+from lockd.machine.state import State
+from lockd.persistence.memory import MemoryStore
+from lockd.raft import journal
+from lockd.raft.history import pruning, query
+from lockd.raft.history.backfill import handed_on, inherit
+from lockd.raft.history.pruning import Bounds
+from lockd.raft.history.query import Ask, Page, Past, read
+from lockd.raft.history.recorder import History
+from lockd.raft.history.records import HEAD, Head, decode_time
+from lockd.raft.ports import Link
+from tests.raft.cluster import Cluster, Member
+
+EXCLUSIVE, SHARED = Mode.EXCLUSIVE, Mode.SHARED
+
+
+class Locks:
+    """Calls in a cluster, each answered before the next."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.asked = 0
+
+    def do(self, make: Callable[[c.Call], c.Command], through: Member | None = None) -> Any:
+        proposal = (through or self.cluster.leader).propose(make)
+        self.cluster.until(lambda: proposal.outcome is not None)
+        return proposal.outcome
+
+    def request(self, caller: str = "ann") -> c.Request:
+        self.asked += 1
+        return c.Request(c.Key(caller, c.FREE_ID + b"%d" % self.asked), b"asked", 10**9)
+
+    def take(self, *names: str, mode: Mode = EXCLUSIVE, **fields: Any) -> int:
+        wants = tuple(Want(name, mode) for name in names)
+        request = self.request()
+        granted = self.do(lambda call: c.Acquire(call=call, request=request, wants=wants, **fields))
+        assert isinstance(granted, Granted)
+        return granted.token
+
+    def free(self, token: int, **fields: Any) -> None:
+        request = self.request()
+        self.do(lambda call: c.Release(call=call, request=request, token=token, **fields))
+
+    def churn(self, name: str, times: int) -> list[int]:
+        tokens = []
+        for _ in range(times):
+            tokens.append(self.take(name))
+            self.free(tokens[-1])
+        return tokens
+
+
+def page(member: Member, name: str = "", **asked: Any) -> Page:
+    async def at_once(work: Callable[[], object]) -> object:
+        return work()
+
+    history, offload = member.replica.history, member.replica.history.offload
+    history.offload = at_once
+    try:
+        return asyncio.run(read(history, member.replica.state, Ask(name=name, **asked)))
+    finally:
+        history.offload = offload
+
+
+def history(member: Member, name: str = "", **asked: Any) -> list[Past]:
+    return page(member, name, **asked).rows
+
+
+def everywhere(cluster: Cluster, name: str = "", **asked: Any) -> list[Past]:
+    """What all nodes say, which must be the same."""
+    cluster.settle()
+    first, *others = [history(member, name, **asked) for member in cluster.alive]
+    assert all(other == first for other in others)
+    return first
+
+
+@pytest.fixture
+def locks() -> Locks:
+    return Locks(Cluster())
+
+
+def test_each_hold_has_a_row_that_says_why_it_ended(locks):
+    released = locks.take("a", owner="cron", reason="nightly")
+    locks.free(released)
+    broken = locks.take("a", owner="stuck")
+    locks.free(broken, force=True, reason="hangs", owner="ann@desk", credential="token 7")
+    expired = locks.take("a", ttl_ms=2_000)
+    locks.cluster.run(3.0)
+    held = locks.take("a", mode=SHARED, session=0)
+
+    rows = everywhere(locks.cluster, "a")
+
+    assert [(row.token, row.end, row.why) for row in rows] == [
+        (held, None, ""),
+        (expired, What.EXPIRED, ""),
+        (broken, What.BROKEN, "hangs"),
+        (released, What.RELEASED, ""),
+    ]
+    assert [row.wants for row in rows] == [(Want("a", SHARED),)] + [(Want("a", EXCLUSIVE),)] * 3
+    assert (rows[3].owner, rows[3].identity, rows[3].reason) == ("cron", "ann", "nightly")
+    assert (rows[2].by, rows[2].by_identity, rows[2].by_credential) == ("ann@desk", "ann", "token 7")
+    assert 2_000 <= rows[1].ended_ms - rows[1].began_ms < 3_000
+
+
+def test_a_row_can_be_read_before_the_next_tick(locks, monkeypatch):
+    locks.churn("a", 1)
+    leader = locks.cluster.leader
+    monkeypatch.setattr(leader.replica, "_look_around", lambda _now: None)
+    tokens = locks.churn("b", 2)
+    assert leader.replica.history.noted
+    assert [row.token for row in history(leader, "b")] == tokens[::-1]
+
+
+def test_it_says_how_long_a_hold_had_to_wait_also_while_it_lasts(locks):
+    first = locks.take("a")
+    request = locks.request()
+    wants = (Want("a", EXCLUSIVE),)
+    waiting = locks.cluster.leader.propose(
+        lambda call: c.Acquire(call=call, request=request, wants=wants, wait_ms=60_000), timeout_s=60.0
+    )
+    locks.cluster.run(5.0)
+    locks.free(first)
+    locks.cluster.until(lambda: waiting.outcome is not None)
+
+    (held, _) = everywhere(locks.cluster, "a")
+    assert 4_000 < held.waited_ms < 6_000
+    locks.free(held.token)
+    (ended, before) = everywhere(locks.cluster, "a")
+    assert (ended.token, ended.waited_ms, before.waited_ms) == (held.token, held.waited_ms, 0)
+
+
+def test_a_wait_in_vain_has_a_row_too(locks):
+    locks.take("a")
+    request = locks.request()
+    waiting = locks.cluster.leader.propose(
+        lambda call: c.Acquire(call=call, request=request, wants=(Want("a", SHARED),), wait_ms=1_000, owner="late")
+    )
+    locks.cluster.until(lambda: waiting.outcome is not None)
+    _, row = everywhere(locks.cluster, "a")
+    assert (row.token, row.end, row.why, row.owner) == (0, What.LEFT, "timed out", "late")
+    assert row.ended_ms - row.began_ms >= 1_000
+
+
+def test_a_set_has_a_row_under_each_of_its_names(locks):
+    token = locks.take("b", "a", "c")
+    for name in "abc":
+        assert [row.token for row in everywhere(locks.cluster, name)] == [token]
+    locks.free(token)
+    rows = [everywhere(locks.cluster, name)[0] for name in "abc"]
+    assert {(row.token, row.end, row.wants) for row in rows} == {
+        (token, What.RELEASED, tuple(Want(name, EXCLUSIVE) for name in "bac"))
+    }
+
+
+def test_what_ends_with_its_session_says_so(locks):
+    request = locks.request()
+    opened = locks.do(lambda call: c.OpenSession(call=call, request=request, ttl_ms=60_000))
+    assert isinstance(opened, Opened)
+    locks.take("a", session=opened.session)
+    locks.do(lambda call: c.CloseSession(call=call, caller="ann", session=opened.session))
+    (row,) = everywhere(locks.cluster, "a")
+    assert (row.end, row.why, row.session) == (What.RELEASED, "session ended", opened.session)
+
+
+def test_pages_together_have_every_row_once(locks, monkeypatch):
+    for name in ("a", "a/b", "b", "é"):
+        locks.churn(name, 3)
+    held = [locks.take("a", mode=SHARED), locks.take("a", mode=SHARED), locks.take("a/c"), locks.take("é")]
+    locks.cluster.settle()
+    leader = locks.cluster.leader
+    whole = history(leader)
+    assert [row.place.name for row in whole] == ["a"] * 5 + ["a/b"] * 3 + ["a/c"] + ["b"] * 3 + ["é"] * 4
+    assert [row.token for row in whole if row.end is None] == [held[1], held[0], held[2], held[3]]
+
+    for limit, looked_at in ((1, 5000), (2, 5000), (5, 5000), (100, 1), (100, 3)):
+        monkeypatch.setattr(query, "LOOKED_AT_MAX", looked_at)
+        rows, after = [], None
+        while True:
+            found = page(leader, limit=limit, after=after)
+            rows += found.rows
+            assert after is None or found.next is None or found.next > after
+            if (after := found.next) is None:
+                break
+        assert rows == whole
+    monkeypatch.undo()
+    assert history(leader, prefix="a/") == whole[5:9]
+    assert history(leader, "a") == whole[:5]
+
+
+def test_it_can_be_asked_who_held_a_lock_at_some_time(locks):
+    def wall_ms() -> int:
+        return int(1000 * locks.cluster.settings.wall())
+
+    times = []
+    for _ in range(3):
+        token = locks.take("a")
+        locks.cluster.run(10.0)
+        times.append((token, wall_ms()))
+        locks.cluster.run(10.0)
+        locks.free(token)
+        locks.cluster.run(10.0)
+        times.append((0, wall_ms()))
+        locks.cluster.run(10.0)
+    for token, then_ms in times:
+        rows = everywhere(locks.cluster, "a", from_wall_ms=then_ms, until_wall_ms=then_ms)
+        assert [row.token for row in rows] == ([token] if token else [])
+
+
+def test_a_restart_loses_nothing(locks):
+    tokens = locks.churn("a", 4)
+    before = everywhere(locks.cluster, "a")
+    for member in locks.cluster.alive:
+        member.kill()
+    for member in locks.cluster.members.values():
+        member.boot()
+    locks.cluster.leader  # noqa: B018  # waits for one
+    assert everywhere(locks.cluster, "a") == before
+    assert [row.token for row in before] == tokens[::-1]
+
+
+def test_a_node_that_got_a_snapshot_gets_the_history_from_a_peer():
+    cluster = Cluster(compact_entries=10)
+    locks = Locks(cluster)
+    locks.churn("a", 20)
+    behind = cluster.followers[0]
+    behind.kill()
+    locks.churn("a", 20)
+    behind.lose_disk()
+    behind.boot()
+    cluster.settle()
+    cluster.until(lambda: behind.replica.history.head.begin == 1)
+    assert len(everywhere(cluster, "a")) == 40
+    assert page(behind, "a").complete_since_ms == 0
+
+
+def test_it_is_complete_from_the_last_state_that_came_as_a_whole():
+    """Also if that came while what a peer has was on its way."""
+
+    async def offload(work: Callable[[], object]) -> object:
+        return work()
+
+    def state(revision: int) -> State:
+        state = State()
+        state.set_scalars(revision=revision)
+        return state
+
+    theirs = History(MemoryStore({HEAD: Head(5, 1, 0).encoded()}), state(5), offload)
+    mine = History(MemoryStore(), state(3), offload)
+
+    class Peer:
+        async def fetch(self, *_: object) -> AsyncIterator[bytes]:
+            async for part in handed_on(theirs):
+                yield part
+            mine.begin_again(state(9))
+
+    async def take() -> None:
+        async for _ in inherit(mine, cast(Link, Peer()), 2):
+            pass
+
+    asyncio.run(take())
+    assert mine.head.begin == 10
+
+
+def test_where_another_lockd_was_at_work_meanwhile_it_says_from_when_it_is_complete(monkeypatch: pytest.MonkeyPatch):
+    """One that keeps no history leaves its records as they are."""
+    monkeypatch.setattr(journal, "ENTRIES_MAX", 1)
+    cluster = Cluster(1)
+    locks = Locks(cluster)
+    locks.churn("a", 3)
+    (member,) = cluster.alive
+    cluster.run(1.0)
+    kept = {key: data for key, data in member.disk.records.items() if key.startswith(b"p/")}
+    locks.churn("a", 3)
+    cluster.run(1.0)
+    member.kill()
+    member.disk.records = {key: data for key, data in member.disk.records.items() if not key.startswith(b"p/")} | kept
+    member.boot()
+    locks.churn("a", 1)
+    found = page(member, "a")
+    assert len(found.rows) == 4
+    assert found.rows[1].ended_ms <= found.complete_since_ms <= found.rows[0].ended_ms
+
+
+# -- what is forgotten
+
+
+def small(**bounds: int) -> Locks:
+    cluster = Cluster(boot=False)
+    cluster.settings = type(cluster.settings)(
+        timing=cluster.settings.timing, wall=cluster.settings.wall, history=Bounds(**bounds)
+    )
+    for member in cluster.members.values():
+        member.boot()
+    return Locks(cluster)
+
+
+def test_a_busy_lock_does_not_push_out_a_quiet_one():
+    locks = small(window=40, recent=1, a_name=2, rows=30)
+    quiet = locks.churn("quiet", 1)
+    busy = locks.churn("busy", 200)
+    locks.cluster.run(1.0)
+    assert [row.token for row in everywhere(locks.cluster, "quiet")] == quiet
+    rows = [row.token for row in everywhere(locks.cluster, "busy")]
+    assert rows[:20] == busy[::-1][:20]
+    assert 20 + 10 < len(rows) < 40 + 2 * 10
+    found = page(locks.cluster.leader, "busy")
+    oldest_whole = next(row for row in found.rows if row.token == busy[-20])
+    assert 0 < found.complete_since_ms <= oldest_whole.ended_ms
+
+
+def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
+    locks = small(window=40, recent=1, a_name=2, rows=30)
+    for number in range(200):
+        locks.churn(f"lock{number}", 1)
+    locks.cluster.run(1.0)
+    assert 20 <= len(everywhere(locks.cluster)) <= 30 + 40
+    for member in locks.cluster.alive:
+        assert sum(key.startswith(b"p/") for key in member.disk.records) < 3 * 70
+
+
+@pytest.mark.parametrize("bounds", [{"a_name": 1}, {"a_name": 100, "rows": 1}], ids=["thinned", "forgotten"])
+def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds):
+    monkeypatch.setattr(pruning, "AT_ONCE", 20)
+    locks, names = small(window=40, recent=1, **bounds), [f"lock{number}" for number in range(10)]
+    for _ in range(70):
+        locks.free(locks.take(*names))
+    locks.cluster.run(2.0)
+    dropped = [
+        sum(key.startswith(b"p/r") and row is None for key, row in batch.items())
+        for batch in locks.cluster.leader.disk.batches
+    ]
+    assert sum(dropped) > 300
+    assert max(dropped) < 20 + len(names)
+
+
+def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
+    monkeypatch.setattr(pruning, "AT_ONCE", 20)
+    locks, names = small(window=40, recent=1, a_name=100), [f"lock{number}" for number in range(10)]
+    history, decode, steps = locks.cluster.leader.replica.history, Mock(wraps=decode_time), []
+    monkeypatch.setattr(pruning, "decode_time", decode)
+
+    def counted(work):
+        decode.reset_mock()
+        result = work()
+        steps.append(decode.call_count * len(names))
+        return result
+
+    offload = history.offload
+    history.offload = lambda work: offload(lambda: counted(work))
+    for _ in range(70):
+        locks.free(locks.take(*names))
+    locks.cluster.run(2.0)
+    assert sum(steps) > 300
+    assert max(steps) == 20
+
+
+def test_what_is_old_goes(locks, monkeypatch):
+    monkeypatch.setattr(pruning, "KEPT_MS", 60_000)
+    monkeypatch.setattr(query, "KEPT_MS", 60_000)
+    monkeypatch.setattr(pruning, "DAY_MS", 10_000)
+    locks.churn("a", 2)
+    locks.cluster.run(100.0)
+    kept = locks.churn("a", 1)
+    locks.cluster.run(1.0)
+    assert [row.token for row in everywhere(locks.cluster, "a")] == kept
+    locks.churn("b", 1)
+    for member in locks.cluster.alive:
+        assert sum(key.startswith(b"p/ra\0") for key in member.disk.records) == 1
+
+
+def test_sets_are_thinned_whole():
+    locks = small(window=40, recent=0, a_name=1, rows=30)
+    for _ in range(30):
+        locks.free(locks.take("x", "y"))
+    seldom = locks.take("y", "x", "z")
+    locks.free(seldom)
+    for _ in range(60):
+        locks.free(locks.take("x", "y"))
+    locks.cluster.run(1.0)
+    assert [row.token for row in everywhere(locks.cluster, "z")] == [seldom]
+    assert seldom in [row.token for row in everywhere(locks.cluster, "x")]
+
+
+def test_a_damaged_head_is_not_taken_for_another():
+    cluster = Cluster(1)
+    Locks(cluster).churn("a", 1)
+    (member,) = cluster.alive
+    cluster.run(1.0)
+    member.kill()
+    member.disk.records[b"p/h"] = b"cut"
+    with pytest.raises(Exception, match="the history's head is damaged"):
+        History(member.disk, member.replica.state, member._offload)

@@ -1,0 +1,241 @@
+"""A cluster has one ID, and a node on the data directory of another cluster changes nothing in it."""
+
+import pytest
+from structlog.testing import capture_logs
+
+from lockd.machine.outcomes import Granted
+from lockd.machine.versions import IDENTITY
+from lockd.raft.errors import NoLeader
+from lockd.raft.peer_messages import Content, Envelope, PeerStatus
+from lockd.raft.safeguards.problems import Kind
+from tests.raft.cluster import Cluster, Member
+
+BEFORE = IDENTITY - 1
+"""The machine version of the last release without cluster IDs."""
+
+
+def started(size: int = 3, *, seed: int = 1, version: int = IDENTITY, locks: int = 3, **options: int) -> Cluster:
+    cluster = Cluster(size, seed=seed, boot=False, **options)
+    for member in cluster.members.values():
+        member.machine_version = version
+        member.boot()
+    cluster.do(range(locks))
+    cluster.settle()
+    return cluster
+
+
+def older_cluster(size: int = 3, **options: int) -> Cluster:
+    """Return a cluster with a longer log and a higher term than a new one, so that its nodes would win elections."""
+    cluster = started(size, seed=7, locks=40, **options)
+    for number in range(100, 104):
+        leader = cluster.leader
+        leader.kill()
+        leader.boot()
+        cluster.do(range(number, number + 1))
+    cluster.settle()
+    return cluster
+
+
+def attach(member: Member, records: dict[bytes, bytes]) -> None:
+    """Restart a node on a copy of another data directory."""
+    member.kill()
+    member.lose_disk()
+    member.disk.records = dict(records)
+    member.boot()
+
+
+def upgrade(cluster: Cluster) -> None:
+    """Restart each node with today's machine version, and wait for the cluster's ID."""
+    for member in cluster.members.values():
+        member.machine_version = IDENTITY
+        attach(member, member.disk.records)
+    cluster.until(lambda: all(ids(cluster)))
+    cluster.run(1.5)
+
+
+def ids(cluster: Cluster) -> set[str]:
+    return {member.replica.cluster_id for member in cluster.alive}
+
+
+def problems(member: Member) -> list[tuple[Kind, int]]:
+    return [(problem.kind, problem.node) for problem in member.replica.monitor.problems]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_new_cluster_has_its_own_id_by_its_first_lock(size: int):
+    (one,), (other,) = ids(started(size, locks=1)), ids(started(size, seed=2, locks=1))
+    assert len(one) == len(other) == 16
+    assert one != other
+
+
+def test_the_id_survives_restarts_and_comes_with_a_snapshot():
+    cluster = started(locks=30, compact_entries=8)
+    before = ids(cluster)
+    for member in cluster.members.values():
+        member.kill()
+    cluster.members[2].lose_disk()
+    for member in cluster.members.values():
+        member.boot()
+    cluster.do(range(30, 33))
+    cluster.until(lambda: cluster.members[2].replica.journal.joined)
+    assert ids(cluster) == before
+
+
+def test_a_cluster_gets_its_id_when_its_last_node_is_upgraded():
+    cluster = started(version=BEFORE)
+    for member in cluster.members.values():
+        assert ids(cluster) == {""}
+        member.kill()
+        member.machine_version = IDENTITY
+        member.boot()
+        cluster.do(range(10 * member.id, 10 * member.id + 3))
+        cluster.run(1.0)
+    (cluster_id,) = ids(cluster)
+    assert cluster_id
+    assert not any(map(problems, cluster.alive))
+
+
+def test_a_node_that_has_the_id_only_in_its_log_can_be_elected():
+    """The leader dies after it has applied the ID and before its followers hear that the entry is committed."""
+    cluster = Cluster()
+    cluster.until(lambda: any(member.replica.state.scalars.cluster_since for member in cluster.alive))
+    leader = next(member for member in cluster.alive if member.replica.cluster_id)
+    expected = {leader.replica.cluster_id}
+    cluster.isolate(leader)
+    cluster.do(range(2), through=next(member for member in cluster.alive if member is not leader))
+    cluster.heal()
+    cluster.settle()
+    assert ids(cluster) == expected
+
+
+@pytest.mark.parametrize("options", [{}, {"compact_entries": 8}, {"version": BEFORE}], ids=["log", "snapshot", "no ID"])
+def test_a_foreign_node_is_not_elected_even_if_it_starts_first(options: dict[str, int]):
+    old, cluster = older_cluster(**options), started()
+    one, two, three = cluster.members.values()
+    (ours,), state = ids(cluster), list(one.replica.state.holds)
+    term = one.replica.engine.term
+    one.kill()
+    two.kill()
+    attach(three, old.members[3].disk.records)
+    two.boot()
+    cluster.run(5.0)
+    assert not any(member.replica.engine.is_leader for member in cluster.alive)
+    assert two.replica.engine.term == term
+    with capture_logs() as logs:
+        one.boot()
+        cluster.do(range(3, 4), through=one)
+        cluster.run(2.0)
+    assert list(two.replica.state.holds) == [*state, 4]
+    assert list(three.replica.journal) == list(old.members[3].disk.journal)
+    assert problems(one) == problems(two) == problems(three) == [(Kind.FOREIGN_NODE, 3)]
+    (own,) = [line["event"] for line in logs if "does not belong" in line["event"]]
+    assert ours in own
+    assert (old.leader.replica.cluster_id or "had no ID") in own
+    assert "empty" not in one.replica.monitor.problems[0].message
+    assert len(cluster.alive) == 3
+
+
+def test_an_id_that_was_never_committed_does_not_keep_its_node_out():
+    cluster, first = Cluster(), list[Member]()
+
+    def cut_off_the_first_with_an_id(source: int, _target: int, envelope: Envelope) -> Content:
+        if envelope.origin.cluster_id and not first:
+            first.append(cluster.members[source])
+            cluster.isolate(first[0])
+        return envelope.content
+
+    cluster.taps.append(cut_off_the_first_with_an_id)
+    cluster.until(lambda: first)
+    cluster.run(3.0)
+    cluster.do(range(3))
+    cluster.run(1.0)
+    cluster.leader.kill()
+    cluster.heal()
+    cluster.do(range(3, 5), through=first[0])
+
+
+def test_a_short_log_from_before_cluster_ids_is_foreign_in_an_upgraded_cluster():
+    """The foreign log ends before the entry with the ID, and its terms match, so Raft would take it for a prefix."""
+    old, cluster = started(seed=7, version=BEFORE, locks=2), started(version=BEFORE, locks=20)
+    upgrade(cluster)
+    stranger = cluster.followers[0]
+    attach(stranger, old.members[stranger.id].disk.records)
+    for _ in range(2):
+        cluster.run(2.0)
+        assert [problems(member) for member in cluster.alive] == [[(Kind.FOREIGN_NODE, stranger.id)]] * 3
+        assert stranger.replica.journal.last == old.leader.replica.journal.last
+        attach(stranger, stranger.disk.records)
+
+
+def test_nodes_of_two_clusters_exchange_nothing_but_status_messages():
+    old, cluster = older_cluster(), started()
+    stranger = cluster.followers[0]
+    attach(stranger, old.members[stranger.id].disk.records)
+    cluster.run(0.5)
+    crossed: list[Envelope] = []
+
+    def tap(source: int, target: int, envelope: Envelope) -> Content:
+        if stranger.id in (source, target):
+            crossed.append(envelope)
+        return envelope.content
+
+    cluster.taps.append(tap)
+    cluster.do(range(3, 6))
+    cluster.run(3.0)
+    assert {(type(envelope.content), envelope.term) for envelope in crossed} == {(PeerStatus, 0)}
+
+
+@pytest.mark.parametrize("version", [BEFORE, IDENTITY])
+def test_the_directory_of_a_single_node_does_not_grant_locks_beside_the_cluster(version: int):
+    """Such a directory is left by a package that starts a node as soon as it is installed."""
+    alone, cluster = started(1, seed=7, version=version, locks=0), started()
+    alone.do(range(50, 51))
+    stranger = cluster.members[1]
+    attach(stranger, alone.leader.disk.records)
+    early = cluster.acquire(0, through=stranger)
+    cluster.until(lambda: early.outcome)
+    assert isinstance(early.outcome, NoLeader)
+    assert not stranger.replica.reaches_leader
+    assert problems(stranger) == [(Kind.FOREIGN_NODE, 1)]
+
+
+def test_a_single_node_that_was_killed_before_it_stored_its_id_as_committed_follows_nobody():
+    alone, cluster = started(1, seed=7, locks=0), started()
+    alone.until(lambda: alone.leader.replica.cluster_id)
+    stored = alone.leader.disk.journal
+    assert stored.commit < alone.leader.replica.state.scalars.cluster_since
+    stranger = cluster.members[1]
+    attach(stranger, alone.leader.disk.records)
+    cluster.do(range(3, 5), through=cluster.members[2])
+    cluster.run(3.0)
+    assert not stranger.replica.state.holds
+    assert stranger.replica.monitor.is_quarantined
+
+
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_the_node_takes_part_again_with_its_own_directory_or_an_empty_one(is_emptied: bool):
+    old, cluster = older_cluster(version=BEFORE), started()
+    member = cluster.followers[0]
+    member.kill()
+    own = dict(member.disk.records)
+    attach(member, old.members[member.id].disk.records)
+    cluster.until(lambda: problems(cluster.leader))
+    attach(member, {} if is_emptied else own)
+    proposal = cluster.acquire(9, through=member)
+    cluster.until(lambda: proposal.outcome and member.replica.journal.joined)
+    cluster.run(1.5)
+    assert isinstance(proposal.outcome, Granted)
+    assert not any(map(problems, cluster.alive))
+    assert len(cluster.alive) == 3
+
+
+def test_an_empty_node_between_two_clusters_joins_neither():
+    old, cluster = older_cluster(), started()
+    one, two, three = cluster.members.values()
+    term = one.replica.engine.term
+    attach(three, old.members[3].disk.records)
+    attach(two, {})
+    cluster.run(20.0)
+    assert not two.replica.journal.joined
+    assert (one.replica.engine.term, two.replica.engine.term) == (term, 0)
+    assert len(cluster.alive) == 3

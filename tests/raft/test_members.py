@@ -1,0 +1,379 @@
+"""Who counts: by the log once it says so, and until then by cluster.yml and by who counted before."""
+
+from collections.abc import Callable
+from contextlib import nullcontext
+
+import pytest
+
+from lockd.machine import commands as c
+from lockd.machine.outcomes import Granted, MemberChanged
+from lockd.machine.tables import GONE, LEARNS
+from lockd.raft.errors import Fatal, Removed
+from lockd.raft.journal import _JOINED, _MEMBERS
+from lockd.raft.membership.members import REPLACED_AFTER_S
+from lockd.raft.peer_messages import Content, Envelope
+from lockd.raft.settings import Timing
+from tests.raft.cluster import Cluster, Member
+from tests.raft.rig import HandClock, Ours, vote
+from tests.simulation.mutants_of_members import a_number_is_enough
+
+
+def ask(cluster: Cluster, part: int, node: int, through: Member | None = None) -> str:
+    """Asks until the answer is no passing one. Returns why it was refused."""
+    while True:
+        proposal = (through or cluster.leader).propose(lambda call: c.ChangeMember(call=call, part=part, node=node))
+        cluster.until(lambda done=proposal: done.outcome is not None)  # type: ignore[misc]
+        assert isinstance(proposal.outcome, MemberChanged)
+        if not proposal.outcome.is_passing:
+            return proposal.outcome.refused
+        cluster.run(0.05)
+
+
+def voters(cluster: Cluster) -> list[int]:
+    return sorted(cluster.leader.replica.members.roster.voters)
+
+
+def waiting(cluster: Cluster) -> list[int]:
+    return cluster.leader.replica.members.waiting
+
+
+def is_removed(member: Member) -> bool:
+    return isinstance(member.failure, Removed)
+
+
+def start(cluster: Cluster, *nodes: int) -> None:
+    """New nodes. Their cluster.yml names all that there are."""
+    for node in nodes:
+        cluster.members[node] = Member(cluster, node)
+    for node in nodes:
+        cluster.members[node].boot()
+
+
+def restart(member: Member) -> None:
+    """With a cluster.yml that names all that there are."""
+    member.kill()
+    member.boot()
+
+
+def grown(size: int = 3) -> Cluster:
+    """A cluster of this size, whose log names its members."""
+    cluster = Cluster(1)
+    cluster.do(range(3))
+    start(cluster, *range(2, size + 1))
+    restart(cluster.members[1])
+    cluster.until(lambda: waiting(cluster) == list(range(2, size + 1)))
+    for node in range(2, size + 1):
+        assert ask(cluster, LEARNS, node) == ""
+    cluster.until(lambda: voters(cluster) == list(range(1, size + 1)) and not cluster.leader.replica.members.is_due)
+    return cluster
+
+
+def standing_by(cluster: Cluster) -> Member:
+    """A fourth node, which was let in and knows it."""
+    start(cluster, 4)
+    cluster.until(lambda: waiting(cluster) == [4])
+    assert ask(cluster, LEARNS, 4) == ""
+    new = cluster.members[4]
+    cluster.until(lambda: 4 in new.replica.members.roster.learners)
+    return new
+
+
+# -- in
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_one_node_becomes_several_with_all_that_it_held(size: int):
+    cluster = grown(size)
+    cluster.members[1].kill()
+    cluster.do(range(10, 13))
+    assert {f"lock{number}" for number in (0, 1, 2, 10, 11, 12)} == set(
+        cluster.leader.replica.state.names_after("", "")
+    )
+
+
+def test_the_old_node_alone_counts_until_the_new_ones_are_let_in():
+    cluster = Cluster(1)
+    cluster.do(range(3))
+    start(cluster, 2, 3)
+    restart(cluster.members[1])
+    cluster.do(range(3, 5))
+    cluster.until(lambda: waiting(cluster) == [2, 3])
+    assert voters(cluster) == [1]
+    assert not cluster.members[2].replica.journal.joined
+
+
+def test_an_even_number_is_passed_and_not_kept():
+    cluster = grown()
+    start(cluster, 4)
+    cluster.until(lambda: waiting(cluster) == [4])
+    assert ask(cluster, LEARNS, 4) == ""
+    cluster.run(2.0)
+    assert voters(cluster) == [1, 2, 3]
+    assert sorted(cluster.leader.replica.members.roster.learners) == [4]
+    assert ask(cluster, GONE, 2) == ""
+    cluster.until(lambda: voters(cluster) == [1, 3, 4])
+
+
+def test_who_has_learned_votes_from_any_entry_on(monkeypatch: pytest.MonkeyPatch):
+    """Beside a busy leader a learner has all that is applied only at some entries, which need not follow a tick."""
+    cluster = grown()
+    standing_by(cluster)
+    leader = cluster.leader
+    monkeypatch.setattr(leader.replica, "_look_around", lambda _now: None)
+    assert ask(cluster, GONE, next(node for node in (1, 2, 3) if node != leader.id)) == ""
+    cluster.until(lambda: 4 in leader.replica.members.roster.voters, within=2.0)
+
+
+def test_only_who_waits_is_let_in():
+    cluster = grown()
+    assert "does not wait" in ask(cluster, LEARNS, 9)
+    assert "answers on its disk" in ask(cluster, LEARNS, cluster.followers[0].id)
+    assert voters(cluster) == [1, 2, 3]
+
+
+def test_any_node_takes_the_change():
+    cluster = grown()
+    follower, other = cluster.followers
+    assert ask(cluster, GONE, other.id, through=follower) == ""
+    assert other.id not in voters(cluster)
+
+
+def test_who_was_let_in_and_crashes_before_it_has_noted_that_goes_on():
+    cluster = grown()
+    new = standing_by(cluster)
+    new.kill()
+    assert _JOINED not in new.disk.records
+    cluster.do(range(20, 23))
+    new.boot()
+    cluster.until(lambda: new.replica.journal.applied == cluster.leader.replica.journal.applied)
+
+
+def test_who_looks_for_members_and_is_let_in_meanwhile_does_not_rejoin_by_its_number():
+    cluster = grown()
+    member = cluster.followers[0]
+    cluster.settle()
+    before = member.replica.members.roster
+    member.process.start(member.replica.entering._catch_up(highest_term=0))
+    cluster.run(1.0)
+    assert member.replica.members.roster == before
+
+
+# -- out
+
+
+def test_who_is_removed_stops_and_so_does_each_later_start():
+    cluster = grown()
+    gone = cluster.followers[0]
+    assert ask(cluster, GONE, gone.id) == ""
+    cluster.until(lambda: is_removed(gone))
+    gone.failure = None
+    gone.boot()
+    cluster.until(lambda: is_removed(gone))
+    cluster.do(range(20, 23))
+
+
+def test_a_node_that_stands_by_hears_of_its_removal():
+    cluster = grown()
+    standby = standing_by(cluster)
+    standby.kill()
+    assert ask(cluster, GONE, 4) == ""
+    standby.boot()
+    cluster.until(lambda: is_removed(standby))
+
+
+def test_a_leader_hands_over_before_it_is_removed():
+    cluster = grown()
+    leader = cluster.leader
+    assert ask(cluster, GONE, leader.id) == ""
+    cluster.until(lambda: is_removed(leader))
+    assert leader.id not in voters(cluster)
+    cluster.do(range(20, 23))
+
+
+def test_back_to_one():
+    cluster = grown()
+    for node in (2, 3):
+        assert ask(cluster, GONE, node) == ""
+        cluster.until(lambda node=node: is_removed(cluster.members[node]))  # type: ignore[misc]
+    restart(cluster.members[1])
+    cluster.do(range(20, 23))
+    assert "is the last one" in ask(cluster, GONE, 1)
+
+
+def test_no_majority_is_voted_away():
+    cluster = grown()
+    follower, other = cluster.followers
+    follower.kill()
+    cluster.run(1.0)
+    assert "of the 2 that would remain" in ask(cluster, GONE, other.id)
+    assert voters(cluster) == [1, 2, 3]
+
+
+# -- lost
+
+
+def test_a_host_that_is_gone_for_good_is_removed_and_another_one_takes_its_place():
+    cluster = grown()
+    lost = cluster.followers[0]
+    lost.kill()
+    cluster.run(1.0)
+    assert ask(cluster, GONE, lost.id) == ""
+    start(cluster, 4)
+    cluster.until(lambda: waiting(cluster) == [4])
+    assert ask(cluster, LEARNS, 4) == ""
+    cluster.until(lambda: 4 in voters(cluster))
+    cluster.do(range(20, 23))
+
+
+def test_a_lost_disk_is_replaced_while_another_member_is_down():
+    cluster = grown(5)
+    lost, down, *_ = cluster.followers
+    for member in (lost, down):
+        member.kill()
+    lost.lose_disk()
+    lost.boot()
+    cluster.run(REPLACED_AFTER_S / 2)
+    assert not lost.replica.journal.joined
+    cluster.until(lambda: lost.replica.journal.joined)
+    cluster.until(lambda: voters(cluster) == [1, 2, 3, 4, 5])
+    assert cluster.leader.replica.members.roster.voters[lost.id] == lost.replica.members.disk
+
+
+# -- without a table
+
+
+def test_a_cluster_grows_by_its_file_as_long_as_most_of_it_has_stores():
+    cluster = Cluster(3)
+    cluster.do(range(3))
+    start(cluster, 4)
+    for node in (1, 2, 3):
+        restart(cluster.members[node])
+    cluster.until(lambda: cluster.members[4].replica.journal.joined)
+    assert voters(cluster) == [1, 2, 3, 4]
+    assert not cluster.leader.replica.members.roster.is_listed
+
+
+def test_a_lost_disk_rejoins_beside_a_node_that_waits():
+    """Node 4 is new as well, and no member: its empty store is no second loss."""
+    cluster = Cluster(3)
+    cluster.do(range(3))
+    lost, away = cluster.members[2], cluster.members[1]
+    start(cluster, 4)
+    for member in (lost, away):
+        member.kill()
+    lost.lose_disk()
+    names = cluster.members.pop(4)
+    lost.boot()
+    cluster.members[4] = names
+    cluster.joined(names)
+    cluster.run(12.0)
+    assert lost.failure is None
+    away.boot()
+    cluster.until(lambda: lost.replica.journal.joined)
+
+
+def test_a_store_of_an_earlier_release_does_not_know_that_it_was_alone():
+    cluster = Cluster(1)
+    cluster.do(range(3))
+    cluster.members[1].kill()
+    del cluster.members[1].disk.records[_MEMBERS]
+    start(cluster, 2, 3)
+    cluster.members[1].boot()
+    cluster.until(lambda: cluster.members[2].failure)
+    assert isinstance(cluster.members[2].failure, Fatal)
+    assert "lockd member add" in str(cluster.members[2].failure)
+
+
+# -- disks, not numbers
+
+
+@pytest.mark.parametrize("rule", ["a disk", "a number"])
+def test_a_new_disk_under_an_old_number_acknowledges_nothing_for_a_deposed_leader(rule: str):
+    """Where the number is enough, a lock is granted that the others know nothing of."""
+    with a_number_is_enough() if rule == "a number" else nullcontext():
+        assert is_granted_by_a_deposed_leader() == (rule == "a number")
+
+
+def is_granted_by_a_deposed_leader() -> bool:
+    cluster = grown()
+    old = cluster.leader
+    old.replica.engine._raft.conf.leaderFallbackTimeout = 60.0  # it believes in itself
+    cluster.isolate(old)
+    cluster.until(lambda: cluster.leader is not old)
+    new = cluster.leader
+    cluster.do(range(20, 22), through=new)
+    forgetful = next(member for member in cluster.alive if member not in (old, new))
+    forgetful.kill()
+    forgetful.lose_disk()
+    cluster.isolate(new)
+    cluster.cut -= {(old.id, forgetful.id), (forgetful.id, old.id)}
+    forgetful.boot()
+    proposal = cluster.acquire(30, through=old)
+    cluster.run(5.0)
+    return isinstance(proposal.outcome, Granted)
+
+
+class GoesOn(HandClock):
+    """As a real clock: each look at it comes later than the one before."""
+
+    def monotonic(self) -> float:
+        self.go(1e-6)
+        return self.now
+
+
+def test_who_is_no_voter_does_not_stand_however_long_there_is_no_leader():
+    learner = Ours(GoesOn())
+    learner.engine.may_stand = False
+    for _ in range(5):
+        learner._clock.go(2 * Timing().election_max)
+        learner.engine.tick()
+    assert (learner.engine.role, learner.engine.term) == ("follower", 0)
+    learner.engine.may_stand = True
+    learner.engine.tick()
+    assert learner.engine.role == "candidate"
+
+
+# -- lost disks
+
+
+@pytest.mark.parametrize("make", [Cluster, grown])
+def test_what_a_lost_disk_had_acknowledged_counts_no_more(make: Callable[[], Cluster]):
+    cluster = make()
+    leader, (lost, cut_off) = cluster.leader, cluster.followers
+    cluster.isolate(cut_off)
+    leader.disk.held = True
+    end = leader.replica.journal.last
+    proposal = cluster.acquire(50, leader)
+    cluster.until(lambda: lost.disk.journal.last > end)
+    lost.kill()
+    lost.lose_disk()
+    lost.boot()
+    cluster.run(0.2)
+    leader.disk.held = False
+    cluster.run(0.2)
+    assert proposal.outcome is None, "only the leader's disk has it"
+    cluster.heal()
+    cluster.until(lambda: isinstance(proposal.outcome, Granted))
+
+
+@pytest.mark.parametrize("is_itself", [True, False], ids=["its own", "another node's"])
+def test_a_candidate_that_hears_of_a_removal_does_not_win_by_the_removed_vote(is_itself: bool):
+    cluster = grown(5)
+    leader, (candidate, first, second, _) = cluster.leader, cluster.followers
+    engine, journal = candidate.replica.engine, candidate.replica.journal
+    removed = candidate if is_itself else first
+
+    def cut_off_once_it_has_the_entry(_source: int, _target: int, envelope: Envelope) -> Content:
+        if removed.id not in leader.replica.members.roster.voters:
+            cluster.isolate(candidate)
+        return envelope.content
+
+    cluster.taps.append(cut_off_once_it_has_the_entry)
+    assert ask(cluster, GONE, removed.id) == ""
+    cluster.until(lambda: engine.role == "candidate")
+    assert removed.id in candidate.replica.members.roster.voters
+    engine.deliver(first.id, engine.term, vote(engine.term))
+    engine.hear_committed(journal.last, journal.term_of(journal.last))
+    cluster.until(lambda: removed.id not in candidate.replica.members.roster.voters)
+    engine.deliver(second.id, engine.term, vote(engine.term))
+    assert not engine.is_leader, "it has the votes of two of the four that remain"

@@ -1,0 +1,122 @@
+"""A node whose store went back in time is found by any peer that saw its later writes."""
+
+import pytest
+
+from lockd.machine.versions import IDENTITY
+from lockd.raft.errors import RolledBack
+from lockd.raft.peer_messages import Envelope, Origin, PeerStatus, encode
+from lockd.raft.safeguards.problems import Kind
+from lockd.raft.safeguards.rollback import RollbackDetector
+from tests.raft.cluster import Cluster, Member
+from tests.raft.test_identity import BEFORE, attach, problems, started, upgrade
+from tests.raft.test_members import grown
+
+
+def is_told(member: Member) -> bool:
+    return isinstance(member.failure, RolledBack)
+
+
+@pytest.mark.parametrize("make", [started, grown])
+@pytest.mark.parametrize("locks", [1, 20])
+def test_the_node_is_told_and_rejoins_with_an_empty_store(make, locks: int):
+    cluster: Cluster = make()
+    member = cluster.followers[0]
+    cluster.run(0.5)
+    snapshot = dict(member.disk.records)
+    cluster.do(range(10, 10 + locks))
+    cluster.run(0.1)
+    attach(member, snapshot)
+    cluster.until(lambda: is_told(member))
+    assert problems(cluster.leader) == [(Kind.ROLLED_BACK, member.id)]
+    attach(member, {})
+    cluster.until(lambda: member.replica.journal.joined)
+    cluster.settle()
+    assert member.replica.state.holds == cluster.leader.replica.state.holds
+    assert problems(cluster.leader) == []
+
+
+def test_it_does_not_help_a_lagging_node_to_win_while_a_peer_can_tell():
+    """The grant is on two disks, and one of them goes back. That node and the third would be a majority without it."""
+    cluster = started()
+    leader, (witness, lagging) = cluster.leader, cluster.followers
+    lagging.kill()
+    snapshot = dict(witness.disk.records)
+    cluster.do(range(3, 4))
+    witness.kill()
+    leader.process.pause(0.9)
+    attach(witness, snapshot)
+    lagging.boot()
+    cluster.until(lambda: is_told(witness))
+    cluster.do(range(4, 5))
+    assert len(cluster.leader.replica.state.holds) == 5
+
+
+def test_a_disk_that_was_replaced_by_an_empty_one_cannot_come_back():
+    cluster = started()
+    member = cluster.followers[0]
+    member.kill()
+    first = dict(member.disk.records)
+    attach(member, {})
+    cluster.until(lambda: member.replica.journal.joined)
+    cluster.do(range(3, 5))
+    attach(member, first)
+    cluster.until(lambda: is_told(member))
+
+
+def test_a_node_that_was_started_empty_by_mistake_and_never_joined_may_return_to_its_disk():
+    cluster = started()
+    member, away = cluster.followers
+    member.kill()
+    away.kill()
+    own = dict(member.disk.records)
+    attach(member, {})
+    cluster.run(2.0)
+    attach(member, own)
+    cluster.do(range(3, 5), through=member)
+
+
+def test_crashes_and_a_copy_of_the_stopped_node_are_no_rollback():
+    cluster = started()
+    for number in range(10, 40):
+        member = cluster.members[1 + number % 3]
+        cluster.acquire(number)
+        cluster.run(0.0004 * (number - 10))
+        member.kill()
+        attach(member, member.disk.records)
+        cluster.run(0.3)
+    assert len(cluster.alive) == 3
+
+
+def test_a_process_that_was_resumed_from_a_memory_snapshot_stays_rolled_back():
+    detector = RollbackDetector()
+    verdicts = []
+    for writes in (10, 50, 20, 60):
+        detector.note(2, 7, Origin(life=1, writes=writes, writes_at_start=5), is_member=True)
+        verdicts.append(2 in detector.rolled_back)
+    assert verdicts == [False, False, True, True]
+
+
+def test_a_snapshot_from_before_the_upgrade_is_a_rollback_too():
+    cluster = started(version=BEFORE)
+    member = cluster.followers[0]
+    snapshot = dict(member.disk.records)
+    upgrade(cluster)
+    attach(member, snapshot)
+    cluster.until(lambda: is_told(member))
+
+
+def test_a_clone_that_a_peer_hears_first_does_not_discredit_the_original():
+    cluster = started()
+    original, peer = cluster.followers
+    journal = original.replica.journal
+    origin = original.replica.monitor.origin()._replace(life=777, writes_at_start=journal.writes)
+    cluster.do(range(3, 6))
+    peer.kill()
+    cluster.cut.add((original.id, peer.id))
+    peer.boot()
+    from_clone = Envelope(0, 1, PeerStatus(commit=journal.commit), IDENTITY, journal.disk, origin=origin)
+    peer.process.call(peer.replica.frame, original.id, 0, encode(from_clone))
+    cluster.run(0.05)
+    cluster.heal()
+    cluster.run(3.0)
+    assert len(cluster.alive) == 3

@@ -1,0 +1,143 @@
+"""Followers that answer late (fault 20 of docs/engine.md), and disks that take their time."""
+
+import itertools
+
+import pytest
+
+from lockd.machine.outcomes import Granted
+from lockd.persistence.memory import MemoryStore
+from lockd.raft.engine.filters import Message
+from lockd.raft.replica import TICK_S
+from lockd.raft.snapshot import stored_state
+from tests.raft.cluster import Cluster, Member
+from tests.raft.rig import HandClock, Ours, Plain, acknowledgement
+
+
+def indices(sent: list[tuple[int, Message]], to: int) -> list[int]:
+    return [index for peer, message in sent if peer == to for _, index, _ in message.get("entries", ())]
+
+
+@pytest.fixture
+def ahead(clock: HandClock) -> Ours:
+    """A leader that has sent the entries up to 6, and has heard nothing of them."""
+    ours = Ours(clock)
+    ours.wins(2)
+    for _ in range(4):
+        ours.engine.append(b"x")
+    assert indices(ours.sends(), 2) == [2, 3, 4, 5, 6]
+    return ours
+
+
+def test_20_the_plain_library_sends_again_what_is_on_its_way(clock: HandClock):
+    plain = Plain()
+    plain.wins(clock, 2)
+    for _ in range(4):
+        plain.command(b"x")
+        plain.ticks(clock)
+    assert indices(plain.sends(), 2) == [2, 3, 4, 5, 6]
+    plain.receives(2, acknowledgement(3))
+    plain.ticks(clock, 200)
+    assert indices(plain.sends(), 2) == [4, 5, 6]
+
+
+def test_20_ours_sends_each_entry_once(ahead: Ours):
+    for index in (2, 3, 4):
+        ahead.receives(2, acknowledgement(index))
+    ahead.ticks(200)
+    assert (indices(ahead.sends(), 2), ahead.commit) == ([], 4)
+
+
+def test_20_what_was_lost_is_sent_again_when_the_follower_asks(ahead: Ours):
+    ahead.receives(2, acknowledgement(3))
+    ahead.receives(2, {**acknowledgement(3), "success": False, "reset": True})
+    assert indices(ahead.sends(), 2) == [4, 5, 6]
+
+
+def stalled_leader(cluster: Cluster) -> Member:
+    """One that waits for a write of its state."""
+    leader = cluster.leader
+    cluster.settle()
+    leader.disk.held = leader.replica.history.is_pressing = True
+    return leader
+
+
+@pytest.mark.parametrize("seed", range(1, 4))
+def test_a_leader_keeps_its_lead_during_a_long_write_and_answers_after_it(seed: int):
+    cluster = Cluster(seed=seed)
+    leader = stalled_leader(cluster)
+    term, asked = leader.replica.engine.term, cluster.acquire(1, leader)
+    cluster.run(2.8)
+    early = asked.outcome
+    leader.disk.held = False
+    cluster.run(1.0)
+    assert (early, type(asked.outcome)) == (None, Granted)
+    assert (cluster.leader, leader.replica.engine.term) == (leader, term)
+
+
+def test_a_leader_whose_disk_hangs_is_replaced():
+    cluster = Cluster()
+    leader, followers = stalled_leader(cluster), cluster.followers
+    cluster.acquire(1, leader)
+    cluster.run(4.5)
+    assert any(follower.replica.engine.is_leader for follower in followers)
+
+
+def test_a_backup_that_is_asked_for_during_a_write_has_all_that_is_applied():
+    cluster = Cluster()
+    leader = cluster.leader
+    cluster.do(range(3))
+    leader.disk.held = True
+    cluster.acquire(3, leader)
+    cluster.run(0.05)
+    asked = []
+    leader.process.call(lambda: asked.append(leader.replica.compaction.whole()))
+    cluster.run(0.05)
+    leader.disk.held = False
+    cluster.until(asked[0].done)
+    backup = MemoryStore(dict(asked[0].result().view.scan(b"")))
+    assert len(stored_state(backup).holds) >= 3
+
+
+@pytest.mark.parametrize("step", ["installed", "apply"])
+@pytest.mark.parametrize("seed", range(1, 4))
+def test_a_follower_that_is_busy_inside_a_turn_deposes_no_leader(seed: int, step: str, monkeypatch: pytest.MonkeyPatch):
+    """Fault 19, where it is a snapshot or an entry that takes seconds."""
+    cluster = Cluster(seed=seed, compact_entries=10)
+    leader, follower = cluster.leader, cluster.followers[0]
+    cluster.settle()
+    follower.kill()
+    cluster.do(range(20), through=leader)
+    spent: list[float] = []
+    clock = follower.monotonic
+    monkeypatch.setattr(follower, "monotonic", lambda: clock() + sum(spent))
+    follower.boot()
+    quick = getattr(follower.replica.engine, step)
+
+    def slowly() -> None:
+        spent.append(2.0)
+        quick()
+
+    monkeypatch.setattr(follower.replica.engine, step, slowly)
+    term = leader.replica.engine.term
+    cluster.run(1.0)
+    cluster.do(range(20, 25), through=leader)
+    cluster.run(0.3)
+    assert spent
+    assert (cluster.leader, leader.replica.engine.term) == (leader, term)
+
+
+def test_a_follower_that_lags_stands_at_once_when_the_leader_is_known_dead(monkeypatch: pytest.MonkeyPatch):
+    cluster = Cluster()
+    leader, first = cluster.leader, min(cluster.followers, key=lambda member: member.id)
+    number = 0
+    while not first.replica.engine.has_backlog:
+        number += 1
+        cluster.do(range(number, number + 1), through=leader)
+    cluster.isolate(leader)
+    cluster.run(TICK_S / 8)
+    assert first.replica.engine.has_backlog
+    first.process.call(first.replica.link_refused, leader.id)
+    clock, readings = first.monotonic, itertools.count()
+    monkeypatch.setattr(first, "monotonic", lambda: clock() + 1e-9 * next(readings))  # as a real clock goes on
+    cluster.run(TICK_S / 4)
+    assert first.replica.engine.role == "candidate"

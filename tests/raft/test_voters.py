@@ -1,0 +1,113 @@
+"""A store remembers its voters, so that a stale cluster.yml cannot make a second quorum."""
+
+import pytest
+
+from lockd.machine.outcomes import Granted
+from lockd.machine.tables import GONE
+from lockd.raft.errors import RaftError, VotersDropped
+from tests.raft.cluster import Cluster, Member
+from tests.raft.test_identity import started
+from tests.raft.test_members import ask, grown
+
+
+def restart_with(member: Member, *file: int) -> None:
+    member.kill()
+    member.file = frozenset(file)
+    member.boot()
+
+
+def is_granted(member: Member, number: int) -> bool:
+    proposal = member.cluster.acquire(number, through=member)
+    member.cluster.until(lambda: proposal.outcome)
+    assert isinstance(proposal.outcome, Granted | RaftError)
+    return isinstance(proposal.outcome, Granted)
+
+
+@pytest.mark.parametrize(("size", "file"), [(2, [1]), (3, [1]), (3, [1, 4, 5]), (4, [1, 2]), (5, [1, 2])])
+def test_a_file_without_a_majority_of_the_voters_is_refused(size: int, file: list[int]):
+    cluster = started(size)
+    member = cluster.members[1]
+    restart_with(member, *file)
+    cluster.until(lambda: member.failure)
+    assert isinstance(member.failure, VotersDropped)
+    assert all(way in str(member.failure) for way in ("lockd member remove", "lockd backup", "lockd restore"))
+    restart_with(member)
+    assert is_granted(member, 9)
+
+
+def test_it_is_refused_also_if_the_log_lists_the_members():
+    cluster = grown()
+    cluster.settle()
+    restart_with(cluster.members[1], 1)
+    cluster.until(lambda: cluster.members[1].failure)
+    assert isinstance(cluster.members[1].failure, VotersDropped)
+
+
+def test_a_cluster_that_was_shrunk_by_commands_starts_with_the_small_file_after_a_crash():
+    cluster = grown()
+    last = cluster.leader
+    for other in cluster.followers:
+        assert ask(cluster, GONE, other.id) == ""
+        cluster.until(lambda gone=other: gone.failure)  # type: ignore[misc]
+    restart_with(last, last.id)
+    assert is_granted(last, 9)
+
+
+def test_two_of_five_nodes_with_the_file_of_three_are_no_quorum():
+    cluster = started(5)
+    one, two = cluster.members[1], cluster.members[2]
+    cluster.cut |= {pair for here in (1, 2) for pair in ((here, 3), (3, here))}
+    for member in (one, two):
+        restart_with(member, 1, 2, 3)
+    assert is_granted(cluster.members[4], 9)
+    assert not is_granted(one, 9)
+    assert "does not name nodes 4, 5" in one.replica.members.complaint
+
+
+def test_stale_files_on_two_nodes_do_not_drop_the_voters_one_by_one():
+    cluster = started(5)
+    one, two = cluster.members[1], cluster.members[2]
+    for file in ((1, 2, 3, 4), (1, 2, 3)):
+        for member in (one, two):
+            restart_with(member, *file)
+        cluster.run(3.0)
+    assert list(one.replica.members.roster.voters) == [1, 2, 3, 4, 5]
+
+
+def test_the_file_takes_out_one_voter_at_a_time_if_all_nodes_have_it():
+    cluster = started(5)
+    for gone in (5, 4):
+        cluster.members.pop(gone).kill()
+        for member in cluster.members.values():
+            restart_with(member)
+        cluster.run(3.0)
+    cluster.members[3].kill()
+    assert is_granted(cluster.members[1], 9)
+
+
+def test_a_stale_file_does_not_bring_back_a_voter_that_was_replaced():
+    """Node 3 was replaced by node 4 in the file and left running. It would elect a node with the old file."""
+    cluster = Cluster(4, boot=False)
+    one, two, three, four = cluster.members.values()
+    for member in (one, two, three):
+        restart_with(member, 1, 2, 3)
+    cluster.do(range(3))
+    for member in (one, two, four):
+        restart_with(member, 1, 2, 4)
+        cluster.run(3.0)
+    cluster.until(lambda: four.replica.journal.joined)
+    one.kill()
+    assert is_granted(four, 9)
+    cluster.cut |= {(1, 2), (2, 1)}
+    restart_with(one, 1, 2, 3)
+    assert not is_granted(one, 9)
+
+
+@pytest.mark.parametrize("wrong", [(1, 2, 4), (1, 2, 3, 4, 5)])
+def test_a_file_with_nodes_that_never_ran_leaves_no_trace(wrong: tuple[int, ...]):
+    cluster = started()
+    member = cluster.members[1]
+    restart_with(member, *wrong)
+    cluster.run(3.0)
+    restart_with(member)
+    assert list(member.replica.members.roster.voters) == [1, 2, 3]

@@ -1,0 +1,130 @@
+"""All that operators do to a cluster, in random order, while callers take locks: `make trial`.
+
+    python -m tests.soak.run --minutes 30 --seed 7
+
+No call may fail, no lock may be lost, and none may have two holders. A seed means the same operations in one order.
+"""
+
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from random import Random
+
+import click
+
+from tests.integration.checks import held_through, milliseconds
+from tests.promises.released import unpack_code
+from tests.soak.callers import Callers
+from tests.soak.hosts import Clock
+from tests.soak.mistakes import CarelessOperator
+from tests.soak.operating import RELEASE, UPGRADE, Operator
+
+
+class Trial:
+    """done: how often each operation was. longest_gap_s: in which nobody was granted a lock, and during what."""
+
+    def __init__(self, operator: Operator, callers: Callers, chance: Random) -> None:
+        self.operator, self.callers, self._chance = operator, callers, chance
+        self.done: Counter[str] = Counter()
+        self.longest_gap_s, self.longest_at = 0.0, ""
+        self._began = time.monotonic()
+        self._next: list[str] = []
+
+    @property
+    def took_s(self) -> float:
+        return time.monotonic() - self._began
+
+    def run(self, seconds: float = 0.0) -> None:
+        """Upgrade the cluster, and then go on for so long, and at least until each operation was done once."""
+        self.do(UPGRADE)
+        while self.took_s < seconds or self.done.keys() != self.operator.operations.keys():
+            self.do(self._choose())
+
+    def _choose(self) -> str:
+        """Each comes before any comes again, unless it has to wait for the right number of members."""
+        while not (able := [name for name in self._next if self.operator.can(name)]):
+            self._next += self._chance.sample([*self.operator.operations], len(self.operator.operations))
+        self._next.remove(able[0])
+        return able[0]
+
+    def do(self, name: str) -> None:
+        began = self.took_s
+        click.echo(f"{began // 60:3.0f}:{began % 60:04.1f}  {name}: ", nl=False)
+        what = self.operator.operations[name]()
+        self.operator.look()
+        turns, gap_s = self.callers.check()
+        self.done[name] += 1
+        if gap_s > self.longest_gap_s:
+            self.longest_gap_s, self.longest_at = gap_s, name
+        again = turns.unknown + turns.unavailable + turns.withdrawn
+        click.echo(
+            f"{what}; {self.took_s - began:.1f} s, {turns.calls} calls, {again} made again, "
+            f"the longest took {milliseconds(turns.longest_s)}; no lock for {milliseconds(gap_s)}"
+        )
+
+    def end(self) -> None:
+        """What the callers hold is held, and nothing else."""
+        self.callers.stop()
+        self.operator.check_quotas()
+        for id in self.operator.cluster.nodes:
+            assert held_through(self.operator.cluster, id) == self.callers.kept, f"node {id}"
+
+    def report(self) -> str:
+        total, locks, seconds = self.callers.total, self.callers.ledger.locks, self.took_s
+        again = total.unknown + total.unavailable + total.withdrawn
+        return "\n".join(
+            [
+                f"{sum(self.done.values())} operations in {seconds:.0f} s: "
+                + ", ".join(f"{count} {name}" for name, count in sorted(self.done.items())),
+                f"{locks} locks taken, renewed and released, {locks / seconds:.0f} a second; {total.refusals} refused",
+                f"{total.calls} calls, none failed, {again} made again; the longest took {total.longest_s:.1f} s",
+                f"the longest time without a new lock: {self.longest_gap_s:.1f} s ({self.longest_at})",
+                "no lock was lost, and none had two holders",
+            ]
+        )
+
+
+@contextmanager
+def made(folder: Path, seed: int, a_second: float, released: Path) -> Iterator[Trial]:
+    """released: the code of operating.RELEASE."""
+    chance = Random(seed)
+    operator = CarelessOperator(folder, chance, released)
+    with operator.cluster as cluster:
+        try:
+            operator.begin()
+            with Callers(cluster, operator.endpoints, a_second) as callers:
+                yield Trial(operator, callers, chance)
+        finally:
+            cluster.nodes = operator.nodes  # all of them are ended, and their logs shown
+
+
+@click.command()
+@click.option("--minutes", default=5.0, help="For how long. Default: 5.")
+@click.option("--seed", type=int, help="Which operations, in which order. Default: any.")
+@click.option("--rate", default=500.0, help="How many locks a second the callers are to take. Default: 500.")
+def main(minutes: float, seed: int | None, rate: float) -> None:
+    """Do to a cluster all that operators do, in random order, while callers take locks."""
+    if Clock.library() is None:
+        raise click.ClickException("this needs libfaketime: apt-get install libfaketime")
+    seed = Random().randrange(10_000) if seed is None else seed
+    os.environ["GRPC_VERBOSITY"] = "NONE"  # a node that was killed is no news here
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that no node goes on without us
+    folder = Path(tempfile.mkdtemp(prefix="lockd-trial-"))
+    click.echo(f"seed {seed}, logs in {folder}")
+    released = unpack_code(RELEASE, folder / RELEASE)
+    with made(folder / "cluster", seed, rate, released) as trial:
+        trial.run(60 * minutes)
+        trial.end()
+        click.echo(trial.report())
+    shutil.rmtree(folder)  # what has failed can be looked at
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,19 @@
+"""A small part of `make trial`: each operation once or more."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.soak.hosts import Clock
+from tests.soak.operating import RELEASE
+from tests.soak.run import made
+
+
+def test_no_lock_is_lost_whatever_operators_do(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
+    if Clock.library() is None:
+        pytest.skip("libfaketime is not installed")
+    with made(tmp_path, seed=1, a_second=100, released=code_of(RELEASE)) as trial:
+        trial.run()
+        trial.end()
+    assert trial.callers.ledger.locks
