@@ -25,7 +25,7 @@ FIRST = (
     "simulation/test_simulation",
     "workflows/databases/test_mysql_places",
     "bench/test_bench_runs",
-    "console/test_pages",
+    "gateway/console/test_pages",
 )
 """Files that take longest. One process runs a whole file, so the others would wait for one that was begun late."""
 

@@ -57,14 +57,14 @@ class Name(TextType):
             exits.fail(f"{_what(param, ctx)} is not valid UTF-8: {escaped(value)}. {self.bound}", exits.DATA)
         return value
 
-    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "known.Items":
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
         return candidates.names(ctx, param, incomplete)
 
 
 class Token(click.IntRange):
     """Of a hold."""
 
-    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "known.Items":
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
         return candidates.tokens(ctx, param, incomplete)
 
 

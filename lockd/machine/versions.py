@@ -1,8 +1,9 @@
 """What came with which version of the machine.
 
 A new command or rule takes effect once the version that brought it is in force: `state.scalars.version`. A leader
-raises that when all members know it (lockd/raft/version_gate.py). So a new rule begins with a look at the version in force, and
-a new command stands in SINCE. Whoever proposes such a command asks is_in_force() first, and says so if it is not.
+raises that when all members know it (lockd/raft/version_gate.py). So a new rule begins with a look at the version in
+force, and a new command stands in SINCE. Whoever proposes such a command asks is_in_force() first, and says
+so if it is not.
 """
 
 from collections.abc import Mapping

@@ -2,7 +2,7 @@
 
 Each write is one LevelDB batch, written synced. What LevelDB guarantees is less than a voter in Raft needs: a damaged
 write-ahead log opens with batches missing and without complaint. Three things close that, which
-opening.py looks at:
+open_store.py looks at:
 
 - `wal` reads the log files before LevelDB does and refuses damage in their middle.
 - Every batch carries a numbered record. At open the numbers must have no hole, which also catches a log or table file

@@ -70,7 +70,7 @@ class Leading:
         self.looks_around = False
         """Set at each tick: before the next entry it is asked whether a newer version, or a lost disk, is due."""
         self.wants_checkpoint = False
-        """Set at each tick: whether the next entry is to be a checkpoint (digests.py)."""
+        """Set at each tick: whether the next entry is to be a checkpoint (safeguards/digests.py)."""
         self.answered: set[int] = set()
         """Other nodes whose callers were answered by entries since tell_commit()."""
 

@@ -205,7 +205,7 @@ class Calls:
         node, OutcomeUnknown if it did and no answer came in time, or NodeStopping. What an entry says of calls that
         follow each other is told together: whoever leaves one of them meanwhile takes its grant back. credential: whose
         commands they are; empty for the node's own, and where nobody is asked. lane: with whom they take turns
-        (leading.py).
+        (leader.py).
         """
         numbers = list(map(_number_of, commands))
         errand = Errand(dict(zip(numbers, commands, strict=True)), hear, patience, credential, lane)

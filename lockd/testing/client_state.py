@@ -1,5 +1,5 @@
-"""What there is to know of a client's engine (lockd_client._core.engine) before time goes on: what it does that takes no
-time, and what comes next.
+"""What there is to know of a client's engine (lockd_client._core.engine) before time goes on: what it does that takes
+no time, and what comes next.
 
 What goes on in a client that reaches the node comes to its end in real time; one that is cut off waits for the hand.
 """

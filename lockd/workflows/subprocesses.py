@@ -1,4 +1,4 @@
-"""Running a command for a job, so that nothing of it outlives that job: keeper.py does the work."""
+"""Running a command for a job, so that nothing of it outlives that job: reaper.py does the work."""
 
 import json
 import os

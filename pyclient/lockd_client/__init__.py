@@ -10,7 +10,7 @@
 AsyncLockdClient has the same for asyncio.
 
 What is offered here is loaded when it is first asked for: the daemon imports `lockd_client.proto`, and needs neither
-the client nor what loading it sets up for processes that fork (transport.py).
+the client nor what loading it sets up for processes that fork (_sync/transport.py).
 """
 
 from importlib import import_module

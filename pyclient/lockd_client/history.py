@@ -1,4 +1,4 @@
-"""What a cluster remembers of its locks: who held one, when, and why that ended. A flow (holding.py)."""
+"""What a cluster remembers of its locks: who held one, when, and why that ended. A flow (_core/lock_state.py)."""
 
 import math
 import time

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.conventions.sources import ROOT, all_files, place, product_files, python_files, tree
 
 LONGEST_FILE = 800
-MAY_SLEEP = ROOT / "tests" / "eventually.py"
+MAY_SLEEP = ROOT / "tests" / "support" / "eventually.py"
 SIMULATION = ROOT / "tests" / "simulation"  # asyncio.sleep there moves simulated time
 
 

@@ -40,8 +40,8 @@ MODULES = (
 )
 """Those that the docs name."""
 
-SHARED = ("lockd_client._ensembl.http",)
-"""Internal modules whose classes are described in every public module that exports them."""
+SHARED = ("lockd_client._ensembl.http", "lockd_client.services")
+"""An internal module whose classes are described wherever they are exported, by its current and its 0.4 name."""
 
 MARK = "# module "
 """Begins the line before a module's text."""

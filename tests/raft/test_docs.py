@@ -8,7 +8,7 @@ import pytest
 import lockd.raft
 from tests.support.cluster import ROOT
 
-RAFT, TESTS = Path(lockd.raft.__file__).parent, ROOT / "tests" / "engine"
+RAFT, TESTS = Path(lockd.raft.__file__).parent, ROOT / "tests" / "raft"
 ROWS = re.findall(r"^\| (\d+) \|.*\| ([^|]+) \|$", (ROOT / "docs" / "engine.md").read_text(), re.MULTILINE)
 TESTED = {
     int(number) for path in TESTS.glob("test_*.py") for number in re.findall(r"def test_(\d\d)_", path.read_text())

@@ -1,4 +1,4 @@
-"""What lockd/raft/engine/adapter.py takes for granted about the installed PySyncObj. An upgrade is read against this."""
+"""Pins what lockd/raft/engine/adapter.py assumes about PySyncObj. Check these before you upgrade it."""
 
 import importlib.metadata
 import inspect

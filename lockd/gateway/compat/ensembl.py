@@ -1,4 +1,4 @@
-"""The REST of Ensembl's resource locks. What it does is what ResourceLocker does (lockd_client/_ensembl/resources.py)."""
+"""Serves the REST API of Ensembl's lock service, with the logic of `lockd_client._ensembl.resources`."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

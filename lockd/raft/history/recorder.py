@@ -2,7 +2,7 @@
 
 An entry's rows are written in the batch that has its effects on the state. They follow from the log alone, so that all
 nodes have the same ones. Nothing is decided by them: they are no part of the state, and snapshots do without them. A
-node that lacks older rows asks its peers (inheriting.py). pruning.py says what is forgotten.
+node that lacks older rows asks its peers (backfill.py). pruning.py says what is forgotten.
 """
 
 import asyncio

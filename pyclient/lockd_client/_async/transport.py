@@ -1,4 +1,4 @@
-"""Where the asyncio client meets gRPC: channels, streams, tasks. It drives an engine (engine.py).
+"""Where the asyncio client meets gRPC: channels, streams, tasks. It drives an engine (_core/engine.py).
 
 Everything happens on the loop of the first call. One task reads and one writes each stream. Renewals, deadlines and
 whatever nobody waits for are done by a timer of the loop: whoever cancels all tasks, as asyncio.run() does at its end,

@@ -1,4 +1,4 @@
-"""Why a lock is not free: who holds it, and what its holders wait for themselves. A flow (holding.py)."""
+"""Why a lock is not free: who holds it, and what its holders wait for themselves. A flow (_core/lock_state.py)."""
 
 from collections import deque
 
