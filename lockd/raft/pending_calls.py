@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from lockd.clock import Clock
 from lockd.machine import commands as c
-from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Release, Withdraw, made
+from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNode, Release, Withdraw
 from lockd.machine.constants import NAMES_PER_PAGE, QUOTAS_MAX, SET_MAX, WAIT_GRACE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
 from lockd.raft.codec import pack
@@ -193,7 +193,7 @@ class Calls:
     def new_call(self) -> Call:
         """Given out before its command is made, which bears it."""
         self._number += 1
-        return made(Call, (self.node, self.life, self._number))
+        return Call(self.node, self.life, self._number)
 
     def submit_all(
         self, commands: Sequence[Command], patience: Patience, hear: Hear, credential: str = "", lane: str = ""

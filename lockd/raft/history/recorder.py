@@ -8,7 +8,7 @@ node that lacks older rows asks its peers (backfill.py). pruning.py says what is
 import asyncio
 import struct
 
-from lockd.machine.outcomes import GRANTED, Applied
+from lockd.machine.outcomes import Applied, What
 from lockd.machine.state import State
 from lockd.machine.tables import Scalars
 from lockd.raft.errors import JournalCorrupt
@@ -97,7 +97,7 @@ class History:
         if is_hour or abs(apart_ms) > WALL_APART_MS or scalars.epoch != before.epoch:
             fresh[number_key(WALL, clock_ms)] = encode_number(wall_ms)
         for event in applied.events:
-            if event.what is GRANTED and event.since_ms < clock_ms:
+            if event.what is What.GRANTED and event.since_ms < clock_ms:
                 fresh[number_key(WAITS, event.token)] = encode_number(event.since_ms)
         if applied.ended:
             keys = put_rows(applied.ended, fresh)
