@@ -27,7 +27,6 @@ from bench.figures import Series, load, machine, milliseconds, table  # noqa: E4
 from lockd_client import AsyncLockdClient, LockdClient  # noqa: E402
 from tests.support.cluster import Cluster, free_port  # noqa: E402
 
-TASKS = 16
 TTL_S = 30.0
 CALL_S = 10.0
 WARM_UP = 50
@@ -47,8 +46,8 @@ def one_by_one(client: LockdClient, calls: int) -> list[float]:
     return times
 
 
-def by_tasks(endpoint: str, calls: int) -> list[float]:
-    """The same from TASKS tasks of one client at once."""
+def by_tasks(endpoint: str, tasks: int, calls: int) -> list[float]:
+    """Returns the seconds of each pair when this many tasks share one client."""
 
     async def pairs(client: AsyncLockdClient) -> list[float]:
         times = []
@@ -61,7 +60,7 @@ def by_tasks(endpoint: str, calls: int) -> list[float]:
 
     async def run() -> list[float]:
         async with AsyncLockdClient(endpoints=[endpoint], timeout=CALL_S) as client:
-            return [each for one in await asyncio.gather(*(pairs(client) for _ in range(TASKS))) for each in one]
+            return [each for one in await asyncio.gather(*(pairs(client) for _ in range(tasks))) for each in one]
 
     return asyncio.run(run())
 
@@ -107,7 +106,7 @@ def of_checkout(folder: Path) -> Callable[[int], list[str]]:
     return lambda _: ["env", "-C", str(folder), f"PYTHONPATH={folder}:{folder / 'pyclient'}"]
 
 
-def measured(folder: Path, checkouts: list[Path], rounds: int, calls: int) -> dict[str, dict[str, Row]]:
+def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls: int) -> dict[str, dict[str, Row]]:
     """By kind of client, and then by row."""
     clusters = {ON: WithHttp(folder / "on"), OFF: Cluster(folder / "off")}
     for number, checkout in enumerate(checkouts):
@@ -116,7 +115,7 @@ def measured(folder: Path, checkouts: list[Path], rounds: int, calls: int) -> di
         for cluster in clusters.values():
             stack.enter_context(cluster).start()
             cluster.wait_until_whole()
-        found = {kind: {row: Row.new(row) for row in clusters} for kind in ("one thread", f"{TASKS} tasks")}
+        found = {kind: {row: Row.new(row) for row in clusters} for kind in ("one thread", f"{tasks} tasks")}
         clients = {row: stack.enter_context(each.client()) for row, each in clusters.items()}
         for client in clients.values():
             one_by_one(client, WARM_UP)
@@ -125,7 +124,7 @@ def measured(folder: Path, checkouts: list[Path], rounds: int, calls: int) -> di
                 cluster = clusters[row]
                 endpoint = cluster.nodes[cluster.wait_until_whole()].endpoint
                 found["one thread"][row].measure(cluster, partial(one_by_one, clients[row], calls))
-                found[f"{TASKS} tasks"][row].measure(cluster, partial(by_tasks, endpoint, calls))
+                found[f"{tasks} tasks"][row].measure(cluster, partial(by_tasks, endpoint, tasks, calls))
         return found
 
 
@@ -133,17 +132,18 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--rounds", type=int, default=30, help="default: 30")
     parser.add_argument("--calls", type=int, default=40, help="Lock and Unlock so often in each round; default: 40")
+    parser.add_argument("--tasks", type=int, default=16, help="concurrent tasks of the asyncio client; default: 16")
     parser.add_argument("--checkout", type=Path, action="append", default=[], help="another one to measure beside this")
     parser.add_argument("--folder", type=Path, help="where the state lies; default: a temporary folder's place")
     arguments = parser.parse_args()
-    if arguments.rounds < 1 or arguments.calls < 1:
-        parser.error("rounds and calls are at least 1")
+    if min(arguments.rounds, arguments.tasks, arguments.calls) < 1:
+        parser.error("rounds, tasks and calls are at least 1")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # leaves every `with`, as Ctrl-C does
     before = load()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)
         print(f"{machine(folder)}\n{arguments.rounds} rounds of {arguments.calls}; before: {before}\n", flush=True)
-        found = measured(folder, arguments.checkout, arguments.rounds, arguments.calls)
+        found = measured(folder, arguments.checkout, arguments.rounds, arguments.tasks, arguments.calls)
     head = ["Lock and Unlock", "ms a pair", f"× {OFF}", "CPU of the nodes, ms a pair", f"× {OFF}"]
     rows = [[f"{kind}: {title}", *row.cells(all[OFF])] for kind, all in found.items() for title, row in all.items()]
     print(table(head, rows))
