@@ -22,7 +22,7 @@ def test_nothing_of_a_release_is_broken(commit: str, interface: str):
     told = "\n".join(f"  {each}" for each in broken)
     assert not broken, (
         f"What was written for release {commit} no longer works:\n{told}\n"
-        "Keep the old way beside the new one. docs/compatibility.md says what to do where the release was wrong."
+        "Keep the old way beside the new one. If the release had a bug, see tests/promises/README.md."
     )
     assert not idle, f"corrections.txt has lines that nothing needs: {idle}"
 
