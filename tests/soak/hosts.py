@@ -4,7 +4,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.support.cluster import Node, free_port
-from tests.support.proxy import Way
+from tests.support.proxy import Proxy
 
 FAKETIME = "/usr/lib/*/faketime/libfaketimeMT.so.1"
 """Of Debian's package libfaketime."""
@@ -44,17 +44,17 @@ class Detour:
 
     def __init__(self, node: Node) -> None:
         """The node does not run."""
-        self._ways, self.options = list[Way](), list[str]()
+        self._ways, self.options = list[Proxy](), list[str]()
         self._end = ExitStack()
         for option, port in (("--listen", node.port), ("--peer-listen", node.peer_port)):
             behind = free_port()
-            self._ways.append(self._end.enter_context(Way(behind, port=port)))
+            self._ways.append(self._end.enter_context(Proxy(behind, port=port)))
             self.options += [option, f"{node.host}:{behind}"]
 
     def delay(self, seconds: float) -> None:
         """In each direction."""
         for way in self._ways:
-            way.delay_s = seconds
+            way.delay(seconds)
 
     def end(self) -> None:
         self._end.close()

@@ -18,7 +18,7 @@ from tests.soak.callers import KEPT, SHARED
 from tests.soak.operating import MOST, WITHIN_S, Operator, nodes
 from tests.support.cluster import Cluster, Node, free_port
 from tests.support.eventually import eventually
-from tests.support.proxy import Way
+from tests.support.proxy import Proxy
 
 EXIT_CONFIG = 78
 
@@ -142,17 +142,17 @@ class CarelessOperator(Operator):
             assert not client.try_lock(f"{KEPT}0", ttl=60).acquired
 
     @contextmanager
-    def _detoured(self, id: int, *, inbound: bool) -> Iterator[list[Way]]:
+    def _detoured(self, id: int, *, inbound: bool) -> Iterator[list[Proxy]]:
         """Restart the node so that its peer connections in one direction go through proxies, and undo that later."""
         node = self.nodes[id]
         assert self.cluster.stop(id) == [0]
         with ExitStack() as stack:
             if inbound:
                 behind = free_port()
-                ways = [stack.enter_context(Way(behind, port=node.peer_port))]
+                ways = [stack.enter_context(Proxy(behind, port=node.peer_port))]
                 options = ["--peer-listen", f"{node.host}:{behind}"]
             else:
-                to = {peer: stack.enter_context(Way(self.nodes[peer].peer_port)) for peer in self.cluster.others(id)}
+                to = {peer: stack.enter_context(Proxy(self.nodes[peer].peer_port)) for peer in self.cluster.others(id)}
                 peers = {peer: replace(self.nodes[peer], peer_port=way.port) for peer, way in to.items()}
                 ways, options = [*to.values()], ["--cluster", str(self._write_other_file({**peers, id: node}))]
             self._start_again(id, options=options)

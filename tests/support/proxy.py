@@ -1,42 +1,45 @@
-"""A way to a node that can be made to go silent or slow.
-
-Connections go silent as by a NAT that has forgotten them, or a VPN that was dialled anew: neither end is told, and
-those that are made later work.
-"""
+"""A TCP proxy that injects network faults between a client and a server on loopback."""
 
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from typing import Self
 
+HOST = "127.0.0.1"
+CHUNK_BYTES = 65536
 
-class _Pair:
-    def __init__(self, *ends: socket.socket) -> None:
-        self.ends = ends
-        self.is_silent = False
 
-    def close(self) -> None:
-        for end in self.ends:
-            end.close()
+@dataclass(eq=False)
+class _Connection:
+    client: socket.socket
+    server: socket.socket
+    is_silent: bool = False
+    loses_reply: bool = False
 
-    def shut(self) -> None:
-        for end in self.ends:
-            with suppress(OSError):  # the other end was first
+    def shut_down(self) -> None:
+        for end in (self.client, self.server):
+            with suppress(OSError):  # The other end may have closed it already.
                 end.shutdown(socket.SHUT_RDWR)
 
 
-class Way:
-    """A TCP proxy on loopback. connections: how many it has passed on. delay_s: how long data takes, at least."""
+class Proxy:
+    """Forwards TCP connections to `to_port` until the `with` block ends.
+
+    The proxy listens on `port`, or on any free port. If nothing listens on `to_port`, it closes each new connection.
+    """
 
     def __init__(self, to_port: int, *, port: int = 0) -> None:
-        """port: its own; any that is free unless given."""
-        self.delay_s = 0.0
-        self._to_port, self._is_blocked = to_port, False
-        self._is_over = threading.Event()
-        self._listener = socket.create_server(("127.0.0.1", port))
+        self.lost_replies = 0
+        self._to_port = to_port
+        self._delay_s = 0.0
+        self._is_blocked = self._is_refusing = False
+        self._loses_reply_to: Callable[[bytes], bool] | None = None
+        self._closed = threading.Event()
+        self._listener = socket.create_server((HOST, port))
         self.port: int = self._listener.getsockname()[1]
-        self._pairs: list[_Pair] = []
+        self._connections: list[_Connection] = []
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
 
@@ -44,66 +47,101 @@ class Way:
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._is_over.set()
+        self._closed.set()
         self._listener.shutdown(socket.SHUT_RDWR)
         self._threads[0].join()
         self._listener.close()
-        for pair in self._pairs:
-            pair.shut()
+        for connection in self._connections:
+            connection.shut_down()
         for thread in self._threads[1:]:
             thread.join()
-        for pair in self._pairs:
-            pair.close()
+        for connection in self._connections:
+            connection.client.close()
+            connection.server.close()
 
     @property
     def connections(self) -> int:
-        return len(self._pairs)
+        """The number of connections that the proxy has forwarded so far, including closed ones."""
+        return len(self._connections)
+
+    def delay(self, seconds: float) -> None:
+        """Delays all data by at least this long in each direction."""
+        self._delay_s = seconds
 
     def silence(self) -> None:
-        """Nothing passes any more by the connections that there are now."""
-        for pair in self._pairs:
-            pair.is_silent = True
+        """Drops all further data on the existing connections without closing them. New connections still work.
+
+        This is what happens when a NAT forgets a connection or a VPN reconnects.
+        """
+        for connection in self._connections:
+            connection.is_silent = True
 
     @contextmanager
     def blocked(self) -> Iterator[None]:
-        """Drop all data, on new connections too, as a firewall does. At the end those connections are closed."""
+        """Drops all data, on new connections too, as a firewall does. Closes those connections when the block ends."""
         self._is_blocked = True
         self.silence()
         try:
             yield
         finally:
             self._is_blocked = False
-            for pair in self._pairs:
-                if pair.is_silent:
-                    pair.shut()
+            for connection in self._connections:
+                if connection.is_silent:
+                    connection.shut_down()
+
+    def lose_reply(self, matches: Callable[[bytes], bool]) -> None:
+        """Delivers the next request that `matches` accepts, then closes its connection instead of sending the reply."""
+        self._loses_reply_to = matches
+
+    def refuse(self) -> None:
+        """Closes all connections, and every new one until `resume()` is called, as if the server were down."""
+        self._is_refusing = True
+        for connection in self._connections:
+            connection.shut_down()
+
+    def resume(self) -> None:
+        """Forwards new connections again after `refuse()`."""
+        self._is_refusing = False
 
     def _accept(self) -> None:
         while True:
             try:
-                here, _ = self._listener.accept()
+                client, _ = self._listener.accept()
             except OSError:
                 return
             try:
-                there = socket.create_connection(("127.0.0.1", self._to_port))
+                if self._is_refusing:
+                    raise ConnectionRefusedError
+                server = socket.create_connection((HOST, self._to_port))
             except OSError:
-                here.close()
+                client.close()
                 continue
-            pair = _Pair(here, there)
-            self._pairs.append(pair)
-            pair.is_silent |= self._is_blocked
-            for ends in ((here, there), (there, here)):
-                thread = threading.Thread(target=self._pass, args=(pair, *ends), daemon=True)
+            connection = _Connection(client, server)
+            self._connections.append(connection)
+            # The test may have called blocked() or refuse() while this connection was not yet in the list.
+            connection.is_silent |= self._is_blocked
+            if self._is_refusing:
+                connection.shut_down()
+            for ends in ((client, server), (server, client)):
+                thread = threading.Thread(target=self._forward, args=(connection, *ends), daemon=True)
                 self._threads.append(thread)
                 thread.start()
 
-    def _pass(self, pair: _Pair, source: socket.socket, sink: socket.socket) -> None:
-        try:
-            while data := source.recv(65536):
-                if self.delay_s:
-                    self._is_over.wait(self.delay_s)
-                if not pair.is_silent:
+    def _forward(self, connection: _Connection, source: socket.socket, sink: socket.socket) -> None:
+        with suppress(OSError):  # One end has gone.
+            while data := source.recv(CHUNK_BYTES):
+                if source is connection.server:
+                    if connection.loses_reply:
+                        break
+                elif (matches := self._loses_reply_to) and matches(data):
+                    self._loses_reply_to, connection.loses_reply = None, True
+                    self.lost_replies += 1
+                if self._delay_s:
+                    self._closed.wait(self._delay_s)
+                if not connection.is_silent:
                     sink.sendall(data)
-        except OSError:
-            pass  # one end is gone
-        if not pair.is_silent:
-            pair.shut()
+        if not connection.is_silent:
+            connection.shut_down()
+
+
+Way = Proxy
