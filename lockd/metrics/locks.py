@@ -5,7 +5,7 @@ Every node counts what happens in the whole cluster. A node that was away and go
 
 from collections.abc import Sequence
 
-from lockd.machine.outcomes import GRANTED, Event, What
+from lockd.machine.outcomes import Event, What
 from lockd.metrics.histogram import Distribution
 from lockd.metrics.labels import Templates
 
@@ -35,7 +35,7 @@ class Locks:
                     kind = event.what, known.get(name) or self._templates.of(name), event.clock_ms - event.since_ms
                     alike[kind] = alike.get(kind, 0) + 1
         for (what, template, took_ms), count in alike.items():
-            times = self.waits if what is GRANTED else self.holds
+            times = self.waits if what is What.GRANTED else self.holds
             if template not in times:
                 times[template] = Distribution(SECONDS)
             times[template].put(took_ms / 1000, count)
