@@ -25,8 +25,7 @@ from lockd.metrics.calls import Calls
 from lockd.metrics.disk import Disk
 from lockd.metrics.health import Health as Checkup
 from lockd.metrics.locks import Locks
-from lockd.metrics.monitor import Monitor
-from lockd.metrics.prometheus import Sources
+from lockd.metrics.prometheus import Monitor, Sources
 from lockd.metrics.writes import Writes
 from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica

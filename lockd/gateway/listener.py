@@ -1,12 +1,12 @@
 """Where a process serves HTTP: its port, its certificates, its start and its end."""
 
+import socket
 import ssl
 from typing import Any, Protocol
 
 import structlog
 from starlette.types import ASGIApp
 
-from lockd.gateway.sockets import bound
 from lockd.gateway.web_server import Listener
 from lockd.private_files import load_chain
 
@@ -82,7 +82,7 @@ class Door:
         if place is None:
             return
         try:
-            socket = bound(*place)
+            sock = _bind(*place)
         except OSError as error:
             if not self._is_optional:
                 raise
@@ -93,9 +93,9 @@ class Door:
             )
             return
         tls = self._certificates.context if self._certificates else None
-        self._listener = Listener(self._app, socket, tls, self._connections_max)
+        self._listener = Listener(self._app, sock, tls, self._connections_max)
         self._listener.start()
-        self.port = socket.getsockname()[1]
+        self.port = sock.getsockname()[1]
 
     def renew(self, material: Pem) -> None:
         """Raises what SSLContext does, and then everything stays as it is."""
@@ -108,3 +108,19 @@ class Door:
     async def close(self) -> None:
         if self._listener:
             await self._listener.stop()
+
+
+def _bind(host: str, port: int) -> socket.socket:
+    """At the first address of host. Raises OSError."""
+    family, _, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+    found = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6 and host == "::":
+            found.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        found.bind(place)
+        found.setblocking(False)
+    except OSError:
+        found.close()
+        raise
+    return found

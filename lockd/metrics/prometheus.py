@@ -4,12 +4,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from prometheus_client import GCCollector, ProcessCollector
 from prometheus_client.core import CounterMetricFamily as Counter
 from prometheus_client.core import GaugeMetricFamily as Gauge
 from prometheus_client.core import HistogramMetricFamily as Histogram
 from prometheus_client.core import InfoMetricFamily as Info
 from prometheus_client.core import Metric
-from prometheus_client.registry import Collector
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector, CollectorRegistry
 
 from lockd import __version__
 from lockd.access.audit import Refusals
@@ -67,6 +69,25 @@ class Sources:
     expires: Callable[[], datetime | None]
     """When the node's certificate does; None: it has none."""
     disk: Disk = field(default_factory=lambda: Disk(None))
+
+
+class Monitor:
+    """health: of the same node."""
+
+    def __init__(self, sources: Sources) -> None:
+        self._sources, self.health = sources, sources.health
+
+    def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
+        """The metrics as this caller may see them, and their media type. accepted: the media types that the caller
+        takes. Raises Refused.
+        """
+        self._sources.authority.check_known(credential)
+        registry = CollectorRegistry(auto_describe=False)
+        registry.register(Families(self._sources, credential))
+        ProcessCollector(registry=registry)
+        GCCollector(registry=registry)
+        encode, media_type = choose_encoder(accepted)
+        return encode(registry), media_type
 
 
 class Families(Collector):

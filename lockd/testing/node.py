@@ -14,8 +14,7 @@ from msgspec.structs import replace
 from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon.node import Node
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.testing.loop import HandLoop
-from lockd.testing.manual_clock import Hand
+from lockd.testing.manual_clock import Hand, HandLoop
 from lockd.testing.proxy import HOST, Way
 
 T = TypeVar("T")

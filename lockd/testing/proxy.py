@@ -7,7 +7,7 @@ is healed. A node breaks a connection whose other end has vanished; here it does
 import asyncio
 
 from lockd.server.listener import KEEPALIVE
-from lockd.testing.loop import HandLoop
+from lockd.testing.manual_clock import HandLoop
 
 HOST = "127.0.0.1"
 VANISHED_S = sum(dict(KEEPALIVE)[f"grpc.keepalive_{part}_ms"] for part in ("time", "timeout")) / 1000
