@@ -1,62 +1,72 @@
-"""Tables of what HTTP offers of a protocol: which call answers which method and path."""
+"""The routes of the HTTP API, which map an HTTP method and a path to a gRPC method."""
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 
 class Route(NamedTuple):
-    """field: of the request, whose value is the rest of the path, behind the slash. Any text may stand there. Where it
-    is written as `process/id`, two fields stand there.
-    """
+    """Exposes one gRPC method over HTTP, and holds the facts about it that the OpenAPI document needs."""
 
     verb: str
     path: str
     service: str
     call: str
     field: str = ""
+    """The request field whose value follows `path` after a slash. `process/id` names two such fields."""
     then: str = ""
-    """What follows the field in the path."""
+    """The part of the path that follows the field, such as `/retry`."""
+    errors: tuple[int, ...] = ()
+    """The error statuses of this route, in addition to those that any request can get."""
+    example: dict[str, Any] | None = None
+    """An example body for a POST. Swagger UI starts from it, because most requests need only a few fields."""
 
     @property
     def template(self) -> str:
-        """The path as OpenAPI writes it."""
-        given = "/".join(f"{{{field}}}" for field in self.fields)
-        return f"{self.path}/{given}{self.then}" if given else self.path
+        """The path in OpenAPI's notation, such as `/v1/locks/{name}`."""
+        placeholders = "/".join(f"{{{field}}}" for field in self.fields)
+        return f"{self.path}/{placeholders}{self.then}" if placeholders else self.path
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """Of the request, that the path gives."""
+        """The names of the request fields that are taken from the path."""
         return tuple(self.field.split("/")) if self.field else ()
 
 
+_LOCK = {"name": "nightly-report", "ttlMs": 60_000, "owner": "me", "reason": "tried in a browser"}
+_CANCEL = {"request": {"id": "bXktZmlyc3QtcmVxdWVzdA==", "notAfterMs": "240000"}}
+_QUOTA = {"prefix": "ci/", "holds": 500, "waiters": 200}
+_TOKEN = {"name": "ci", "role": "LOCK", "prefixes": ["ci/"], "secretSha256": f"{'A' * 43}="}
+
 ROUTES = (
-    Route("POST", "/v1/lock", "LockService", "Lock"),
-    Route("POST", "/v1/unlock", "LockService", "Unlock"),
-    Route("POST", "/v1/cancel", "LockService", "Cancel"),
-    Route("POST", "/v1/renew", "LockService", "Renew"),
+    Route("POST", "/v1/lock", "LockService", "Lock", errors=(409, 410), example=_LOCK),
+    Route("POST", "/v1/unlock", "LockService", "Unlock", errors=(409,), example={"token": "17"}),
+    Route("POST", "/v1/cancel", "LockService", "Cancel", errors=(409,), example=_CANCEL),
+    Route("POST", "/v1/renew", "LockService", "Renew", errors=(409,), example={"token": "17", "ttlMs": 60_000}),
     Route("GET", "/v1/is-locked", "LockService", "IsLocked"),
     Route("GET", "/v1/check-token", "LockService", "CheckToken"),
     Route("GET", "/v1/locks", "LockService", "List"),
     Route("GET", "/v1/locks", "LockService", "Get", "name"),
     Route("GET", "/v1/awaited", "LockService", "ListAwaited"),
     Route("GET", "/v1/history", "LockService", "History"),
-    Route("GET", "/v1/watch", "LockService", "Watch"),
-    Route("POST", "/v1/sessions", "LockService", "OpenSession"),
+    Route("GET", "/v1/watch", "LockService", "Watch", errors=(410,)),
+    Route(
+        "POST", "/v1/sessions", "LockService", "OpenSession", errors=(409,), example={"ttlMs": 60_000, "owner": "me"}
+    ),
     Route("GET", "/v1/sessions", "LockService", "ListSessions"),
-    Route("POST", "/v1/sessions", "LockService", "KeepAlive", "session_id", "/keep-alive"),
-    Route("DELETE", "/v1/sessions", "LockService", "CloseSession", "session_id"),
+    Route("POST", "/v1/sessions", "LockService", "KeepAlive", "session_id", "/keep-alive", errors=(410,), example={}),
+    Route("DELETE", "/v1/sessions", "LockService", "CloseSession", "session_id", errors=(410,)),
     Route("GET", "/v1/status", "ClusterService", "Status"),
-    Route("POST", "/v1/transfer", "ClusterService", "Transfer"),
-    Route("POST", "/v1/members", "ClusterService", "ChangeMember"),
-    Route("POST", "/v1/registry", "RegistryService", "Register"),
+    Route("POST", "/v1/transfer", "ClusterService", "Transfer", errors=(409,), example={"toNode": 2}),
+    Route("POST", "/v1/members", "ClusterService", "ChangeMember", example={"nodeId": 4, "change": "LET_IN"}),
+    Route("POST", "/v1/registry", "RegistryService", "Register", example={"kind": "CLIENT", "name": "me"}),
     Route("GET", "/v1/registry", "RegistryService", "ListRegistered"),
     Route("DELETE", "/v1/registry", "RegistryService", "Unregister", "id"),
-    Route("POST", "/v1/quotas", "QuotaService", "SetQuota"),
+    Route("POST", "/v1/quotas", "QuotaService", "SetQuota", errors=(409,), example=_QUOTA),
     Route("GET", "/v1/quotas", "QuotaService", "ListQuotas"),
-    Route("DELETE", "/v1/quotas", "QuotaService", "RemoveQuota"),
-    Route("POST", "/v1/tokens", "AccessService", "CreateToken"),
+    Route("DELETE", "/v1/quotas", "QuotaService", "RemoveQuota", errors=(409,)),
+    Route("POST", "/v1/tokens", "AccessService", "CreateToken", errors=(409,), example=_TOKEN),
     Route("GET", "/v1/tokens", "AccessService", "ListTokens"),
     Route("DELETE", "/v1/tokens", "AccessService", "RevokeToken", "token_id"),
 )
-"""Of lockd.v1. LockService.Stream is left to gRPC: over HTTP each call is a request of its own. So is Backup, a long
-file in parts: `lockd backup` puts it together.
+"""The routes of lockd.v1. Two methods are left to gRPC: Stream, because each HTTP call is a request of its own, and
+Backup, whose chunks `lockd backup` assembles into a file.
 """

@@ -8,6 +8,7 @@ import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from dataclasses import field as _field
 from pathlib import Path
 from typing import Any
 
@@ -50,9 +51,9 @@ class Api:
     protocol: FileDescriptor
     routes: tuple[Route, ...]
     older: Older
-    also: Mapping[str, tuple[int, ...]]
+    also: Mapping[str, tuple[int, ...]] = _field(default_factory=dict)
     """Statuses of errors that not all calls have, by call."""
-    examples: Mapping[str, Part]
+    examples: Mapping[str, Part] = _field(default_factory=dict)
     """Bodies to begin with, by call: most fields are for few."""
 
 
@@ -112,9 +113,9 @@ def _operation(api: Api, route: Route, schemas: "_Schemas") -> Part:
         "parameters": [_parameter(field, "path", schemas) for field in given],
         "responses": {"200": _answer(method, schemas)},
     }
-    statuses = {*ALWAYS, *api.also.get(route.call, ())}
+    statuses = {*ALWAYS, *route.errors, *api.also.get(route.call, ())}
     if route.verb == "POST":
-        example = api.examples[route.call]
+        example = api.examples.get(route.call, route.example)
         found["requestBody"] = body(schemas.asked(method.input_type), is_required=False, example=example)
         statuses.add(415)
     else:
