@@ -23,7 +23,9 @@ from lockd.config import Auth, Config, ConfigError, NodeAddress, address
 from lockd.daemon.reload import Renewal, judged
 from lockd.daemon.services import Edges
 from lockd.daemon.systemd import Supervisor
+from lockd.fd_limit import connection_limits
 from lockd.gateway.listener import Door
+from lockd.listeners import CannotListen, Listeners
 from lockd.metrics.leaderless import Leaderless
 from lockd.persistence.errors import StoreCorrupt, StoreError
 from lockd.persistence.leveldb import LevelStore
@@ -91,14 +93,10 @@ def serve(config: Config, reload: Callable[[], Config]) -> int:
     except CertificateError as error:
         log.error(str(error))
         return EXIT_CONFIG
-    except _CannotListen as error:
+    except CannotListen as error:
         log.error(str(error))
         return EXIT_UNAVAILABLE
     return EXIT_OK
-
-
-class _CannotListen(Exception):
-    """A port is taken, or its address is not this machine's."""
 
 
 async def _serve(config: Config, reload: Callable[[], Config]) -> None:
@@ -173,34 +171,41 @@ class Node:
             judge=self._authority.judge,
         )
         self._tls = _server_tls(config, self._renewal.material)
-        self._edges = Edges(
-            config,
-            self.replica,
-            self._authority,
-            self._is_node,
-            self._renewal.expires,
-            options,
-            self._tls.guests if self._tls else None,
-        )
+        guests = self._tls.guests if self._tls else None
+        self._edges = Edges(config, self.replica, self._authority, self._is_node, self._renewal.expires, guests)
         self._supervisor = Supervisor(os.environ, self._edges.checkup.live, self._edges.checkup.ready)
         self._moving: asyncio.Task[None] | None = None
-        self._http = Door(
+        connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
+        http = Door(
             self._edges.web,
             config.http,
             self._renewal.material,
-            connections_max=self._edges.connection_limits.http,
+            connections_max=connections.http,
             asks_clients=config.tls is not None and config.tls.client_certificates == "required",
             is_optional=config.http_is_default,
         )
-        self.port = 0
+        self.listeners = Listeners(
+            self._edges.http_context.services,
+            self._edges.grpc_context,
+            http,
+            self._tls,
+            connections_max=connections.grpc,
+            watchers_max=config.limits.watchers_max,
+            options=options,
+        )
         self._revoked = 0
         """Tokens of the log, when it was looked at last."""
         self._stop = asyncio.Event()
 
     @property
+    def port(self) -> int:
+        """The gRPC port, or 0 until the node listens."""
+        return self.listeners.grpc_port
+
+    @property
     def http_port(self) -> int:
-        """As port."""
-        return self._http.port
+        """The HTTP port, or 0 while the node does not serve HTTP."""
+        return self.listeners.http.port
 
     @property
     def is_stopped(self) -> bool:
@@ -220,11 +225,7 @@ class Node:
 
     async def run(self) -> None:
         """Until stop(), or until the replica fails."""
-        try:
-            await self._listen()
-        except _CannotListen:
-            await self._edges.server.stop(grace=None)  # gRPC's server, once started, complains if it is dropped
-            raise
+        await self._listen()
         replica = asyncio.ensure_future(self.replica.run())
         watch = asyncio.ensure_future(self._watch())
         stop = asyncio.ensure_future(self._stop.wait())
@@ -239,7 +240,7 @@ class Node:
             stop.cancel()
             if self._moving:
                 self._moving.cancel()
-            await asyncio.gather(self._http.close(), self._edges.server.stop(grace=1.0 if not replica.done() else None))
+            await self.listeners.stop(grace=None if replica.done() else 1.0)
             self.replica.stop()
             try:
                 await replica
@@ -251,35 +252,20 @@ class Node:
 
     async def _listen(self) -> None:
         config = self._config
-        clients = address(config.listen_host, config.listen_port)
-        try:
-            if self._tls:
-                port = self._edges.server.add_secure_port(clients, self._tls.credentials)
-            else:
-                port = self._edges.server.add_insecure_port(clients)
-        except RuntimeError:
-            port = 0
-        if not port:
-            raise _CannotListen(f"cannot listen for clients on {clients}: the port is taken or not this machine's")
-        await self._edges.server.start()
-        self.port = port
+        await self.listeners.start(config.listen_host, config.listen_port)
         if self._tls:
-            self._tls.guests.port = port
+            self._tls.guests.port = self.port
         if self._has_peers:
             try:
                 await self._link.start(self.replica)
             except OSError as error:
-                raise _CannotListen(error.strerror or str(error)) from error
-        try:
-            self._http.open()
-        except OSError as error:
-            place = address(*config.http) if config.http else ""
-            raise _CannotListen(f"cannot listen for HTTP on {place}: {error.strerror or error}") from error
+                await self.listeners.stop(grace=None)  # A gRPC server complains if it is dropped while it runs.
+                raise CannotListen(error.strerror or str(error)) from error
         log.info(
             "serving",
             node=config.me.id,
-            clients=clients,
-            http=address(config.http[0], self._http.port) if config.http and self._http.port else None,
+            clients=address(config.listen_host, config.listen_port),
+            http=address(config.http[0], self.http_port) if config.http and self.http_port else None,
             peers=address(*config.peer_place) if self._has_peers else None,
             data_dir=str(config.data_dir) if config.data_dir else None,
             tls=config.tls is not None,
@@ -338,10 +324,8 @@ class Node:
     def _renew_certificates(self, material: Material) -> None:
         """Raises CertificateError, and then everything stays as it is."""
         security = self._security(material)
-        assert self._tls is not None
         assert security is not None
-        self._tls.renew(material.cert, material.key, material.ca)
-        self._http.renew(material)
+        self.listeners.renew(material)
         self._link.renew(security)
         if self._moving:
             self._moving.cancel()
@@ -367,7 +351,7 @@ class Node:
             replica = self.replica
             if serving != replica.reaches_leader:
                 serving = not serving
-                self._edges.health.tell(serving=serving)
+                self.listeners.health.tell(serving=serving)
             self._end_unknown_callers()
             self._supervisor.look(loop.time())
             if loop.time() >= look_at:
@@ -414,6 +398,7 @@ class Node:
         log.info("stopping")
         self._supervisor.stopping()
         self._edges.end()
+        self.listeners.health.tell(serving=False)
         deadline = asyncio.get_running_loop().time() + DRAIN_S
         while asyncio.get_running_loop().time() < deadline:
             self.replica.hand_over()

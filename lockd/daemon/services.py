@@ -2,7 +2,6 @@
 
 import socket
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from datetime import datetime
 
 from google.protobuf.descriptor import ServiceDescriptor
@@ -16,7 +15,6 @@ from lockd.access.limits.per_caller import Room, Unsent
 from lockd.access.read_barrier import Freshness
 from lockd.access.watch_hub import Feed
 from lockd.config import Config, NodeAddress, address
-from lockd.fd_limit import connection_limits
 from lockd.gateway.application import application
 from lockd.gateway.calls import Edge as HttpEdge
 from lockd.machine.outcomes import Event
@@ -31,9 +29,7 @@ from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
 from lockd.server.callers import Callers
 from lockd.server.client_certs import Guests
-from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
-from lockd.server.listener import ServerOptions, server
-from lockd.server.rpc import Edge, generic_handler
+from lockd.server.rpc import Edge
 from lockd.server.services.backup import Backups
 from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
 from lockd.server.services.history import Histories
@@ -62,11 +58,10 @@ class Edges:
         authority: Authority,
         is_node: Callable[[frozenset[str]], bool],
         expires: Callable[[], datetime | None],
-        options: ServerOptions,
         guests: Guests | None,
     ) -> None:
         """is_node: whether a certificate with these names is a member's. expires: when this node's own one does; None
-        where it has none. options: of gRPC, for clients' connections. guests: None without TLS.
+        where it has none. guests: None without TLS.
         """
         limits = config.limits
         self.admission = Admission(replica, limits, authority)
@@ -129,13 +124,11 @@ class Edges:
                 disk=self.disk,
             )
         )
+        self.http_context = HttpEdge(services, authentication, refusals, room, limits.message_bytes, calls, monitor)
         self.web = application(
-            HttpEdge(services, authentication, refusals, room, limits.message_bytes, calls, monitor),
-            _host_names(config),
-            config.http_origins,
-            asks_for_tokens=config.auth is not None,
+            self.http_context, _host_names(config), config.http_origins, asks_for_tokens=config.auth is not None
         )
-        edge = Edge(
+        self.grpc_context = Edge(
             Callers(authentication, guests),
             refusals,
             lambda: cluster.leader_address,
@@ -143,21 +136,6 @@ class Edges:
             room,
             calls,
             lambda: replica.cluster_id,
-        )
-        names = tuple(descriptor.full_name for descriptor in services)
-        self.health = Health(names, limits.watchers_max)
-        standard: dict[ServiceDescriptor, tuple[object, ...]] = {
-            HEALTH: (self.health,),
-            REFLECTION: (Reflection((*names, HEALTH.full_name, REFLECTION.full_name), limits.watchers_max),),
-        }
-        open_edge = replace(edge, callers=Callers(None))
-        self.connection_limits = connection_limits(limits.connections_max, serves_http=config.http is not None)
-        self.server = server(limits.message_bytes, self.connection_limits.grpc, options)
-        self.server.add_generic_rpc_handlers(
-            (
-                *(generic_handler(descriptor, parts, edge) for descriptor, parts in services.items()),
-                *(generic_handler(descriptor, parts, open_edge) for descriptor, parts in standard.items()),
-            )
         )
 
     def _publish(self, events: Sequence[Event], revision: int) -> None:
@@ -194,7 +172,6 @@ class Edges:
         self.admission.is_stopping = True
         self.streams.end()
         self.feed.end()
-        self.health.tell(serving=False)
 
 
 def _host_names(config: Config) -> set[str]:

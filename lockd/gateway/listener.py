@@ -69,7 +69,7 @@ class Door:
         """place: host and port; None: nowhere. material: without it there is no TLS. asks_clients: as Certificates'.
         is_optional: nobody chose that port, and where it is taken the process does without.
         """
-        self._app, self._place, self._is_optional = app, place, is_optional
+        self._app, self.address, self._is_optional = app, place, is_optional
         self._connections_max = connections_max
         self._certificates = Certificates(material, asks_clients=asks_clients) if material else None
         self._ca = material.ca if material else b""
@@ -78,7 +78,7 @@ class Door:
 
     def open(self) -> None:
         """Raises OSError where the port is taken, unless it is optional."""
-        place = self._place
+        place = self.address
         if place is None:
             return
         try:
