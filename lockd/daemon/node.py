@@ -21,7 +21,7 @@ from lockd.access.authorization import Authority
 from lockd.clock import Clock, SystemClock
 from lockd.config import Auth, Config, ConfigError, NodeAddress, address
 from lockd.daemon.reload import Renewal, judged
-from lockd.daemon.services import Edges
+from lockd.daemon.services import Services
 from lockd.daemon.systemd import Supervisor
 from lockd.fd_limit import connection_limits
 from lockd.gateway.listener import Door
@@ -172,12 +172,12 @@ class Node:
         )
         self._tls = _server_tls(config, self._renewal.material)
         guests = self._tls.guests if self._tls else None
-        self._edges = Edges(config, self.replica, self._authority, self._is_node, self._renewal.expires, guests)
-        self._supervisor = Supervisor(os.environ, self._edges.checkup.live, self._edges.checkup.ready)
+        self.services = Services(config, self.replica, self._authority, self._is_node, self._renewal.expires, guests)
+        self._supervisor = Supervisor(os.environ, self.services.health.live, self.services.health.ready)
         self._moving: asyncio.Task[None] | None = None
         connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
         http = Door(
-            self._edges.web,
+            self.services.web,
             config.http,
             self._renewal.material,
             connections_max=connections.http,
@@ -185,8 +185,8 @@ class Node:
             is_optional=config.http_is_default,
         )
         self.listeners = Listeners(
-            self._edges.http_context.services,
-            self._edges.grpc_context,
+            self.services.http_context.services,
+            self.services.grpc_context,
             http,
             self._tls,
             connections_max=connections.grpc,
@@ -303,7 +303,7 @@ class Node:
         except ConfigError as error:
             log.error("cluster.yml is not taken", reason=str(error))
             return
-        self._edges.allow_origins(config)
+        self.services.allow_origins(config)
         self._renewal.reload(config)
         if self._has_peers and config.nodes != self._nodes:
             self._meet(config.nodes)
@@ -313,13 +313,13 @@ class Node:
         """Other nodes, or other addresses, in cluster.yml."""
         self._nodes = nodes
         self._link.meet({node.id: (node.host, node.peer_port) for node in nodes})
-        self._edges.meet(nodes)
+        self.services.meet(nodes)
         self.replica.members.read(frozenset(node.id for node in nodes))
         log.info("nodes read again", nodes=[node.id for node in nodes])
 
     def _declare(self, auth: Auth) -> None:
         self._authority.declare(auth)
-        self._edges.end_unknown()
+        self.services.end_unknown()
 
     def _renew_certificates(self, material: Material) -> None:
         """Raises CertificateError, and then everything stays as it is."""
@@ -338,7 +338,7 @@ class Node:
         async def pace() -> None:
             await asyncio.sleep(WATCH_S if next(told) % MOVED_AT_ONCE == 0 else 0)
 
-        await self._edges.move(pace)
+        await self.services.move(pace)
 
     async def _watch(self) -> None:
         """Keeps health true, and tells the log who leads."""
@@ -357,7 +357,7 @@ class Node:
             if loop.time() >= look_at:
                 look_at = loop.time() + LOOK_S
                 self._renewal.look()
-                self._edges.disk.look()
+                self.services.disk.look()
                 leaderless.look(loop.time(), votes=replica.journal.joined)
                 if self._tls:
                     self._tls.guests.look()
@@ -390,14 +390,14 @@ class Node:
         revoked = state.scalars.last_credential - len(state.credentials)
         if revoked != self._revoked:
             self._revoked = revoked
-            self._edges.end_unknown()
+            self.services.end_unknown()
 
     # -- stop
 
     async def _drain(self) -> None:
         log.info("stopping")
         self._supervisor.stopping()
-        self._edges.end()
+        self.services.end()
         self.listeners.health.tell(serving=False)
         deadline = asyncio.get_running_loop().time() + DRAIN_S
         while asyncio.get_running_loop().time() < deadline:
@@ -405,7 +405,7 @@ class Node:
             self.replica.calls.send_away()
             self.replica.calls.withdrawals.flush()
             leads = self.replica.engine.is_leader and self.replica.connected
-            if not leads and not self.replica.calls.in_work and self._edges.admission.unrepeatable.is_quiet:
+            if not leads and not self.replica.calls.in_work and self.services.admission.unrepeatable.is_quiet:
                 return
             await asyncio.sleep(0.01)
 

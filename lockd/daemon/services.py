@@ -48,7 +48,7 @@ _LOCKD = lockd_pb2.DESCRIPTOR.services_by_name
 _LOCKAPI = lockapi_pb2.DESCRIPTOR.services_by_name
 
 
-class Edges:
+class Services:
     """server: gRPC's, without a port. web: the ASGI application."""
 
     def __init__(
@@ -108,7 +108,7 @@ class Edges:
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }
         authentication = Authentication(authority, Freshness(replica.calls.pass_barrier).catch_up, is_node)
-        self.checkup = Checkup(self.admission, expires)
+        self.health = Checkup(self.admission, expires)
         monitor = Monitor(
             Sources(
                 replica=replica,
@@ -117,7 +117,7 @@ class Edges:
                 locks=self._locks,
                 refusals=refusals,
                 authority=authority,
-                health=self.checkup,
+                health=self.health,
                 open={"Stream": self.streams.count, "Watch": self.watches.count},
                 state_bytes_max=limits.state_bytes_max,
                 expires=expires,

@@ -152,7 +152,7 @@ class NodeThread:
 
     def _peers(self) -> Iterator[str]:
         """host:port of the clients whose streams are open."""
-        return (stream.caller.peer.rpartition("ipv4:")[2] for stream in self._node._edges.streams._open)
+        return (stream.caller.peer.rpartition("ipv4:")[2] for stream in self._node.services.streams._open)
 
     # ---- the thread
 

@@ -41,7 +41,7 @@ def test_a_node_without_a_leader_lives_and_is_not_ready():
 def test_a_node_that_stops_is_not_ready():
     async def go() -> None:
         async with whole() as (node, _):
-            health = node._edges.checkup
+            health = node.services.health
             assert all_hold(health.ready())
             node.stop()
             await async_eventually(lambda: health.ready()["running"], WITHIN_S)
@@ -53,7 +53,7 @@ def test_a_node_that_stops_is_not_ready():
 def test_an_expired_certificate_is_named():
     async def go() -> None:
         async with whole() as (node, _):
-            health: Any = node._edges.checkup
+            health: Any = node.services.health
             for days, is_ready in ((1, True), (-1, False)):
                 health._expires = lambda days=days: datetime.now(UTC) + timedelta(days=days)
                 assert all_hold(health.ready()) == is_ready
