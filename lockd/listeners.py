@@ -61,7 +61,8 @@ class Listeners:
         except RuntimeError:
             self.grpc_port = 0
         if not self.grpc_port:
-            raise CannotListen(f"cannot listen for clients on {target}: the port is in use or the address is not local")
+            reason = "the port is already in use, or the address does not belong to this machine"
+            raise CannotListen(f"cannot listen for clients on {target}: {reason}")
         await self.grpc.start()
         try:
             self.http.open()
