@@ -358,14 +358,14 @@ class Node:
                 look_at = loop.time() + LOOK_S
                 self._renewal.look()
                 self.services.disk.look()
-                leaderless.look(loop.time(), votes=replica.journal.joined)
+                leaderless.look(loop.time(), votes=replica.has_joined)
                 if self._tls:
                     self._tls.guests.look()
             leader = replica.engine.leader if serving else None
             if leader != told:
                 told = leader
                 log.info("leader", node=leader, term=replica.engine.term)
-            if not replica.journal.joined and loop.time() >= remind_at:
+            if not replica.has_joined and loop.time() >= remind_at:
                 remind_at = loop.time() + JOIN_REMINDER_S
                 store = "comes from a backup" if replica.journal.restored else "is new"
                 if replica.entering.waits and replica.journal.last > 1:
@@ -404,7 +404,7 @@ class Node:
             self.replica.hand_over()
             self.replica.calls.send_away()
             self.replica.calls.withdrawals.flush()
-            leads = self.replica.engine.is_leader and self.replica.connected
+            leads = self.replica.is_leader and self.replica.connected
             if not leads and not self.replica.calls.in_work and self.services.admission.unrepeatable.is_quiet:
                 return
             await asyncio.sleep(0.01)

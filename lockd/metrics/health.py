@@ -28,7 +28,7 @@ class Health:
         return {
             "running": "the node is stopping" if self._admission.is_stopping else "",
             "disk": self._disk(SLOW_S),
-            "store": "" if self._admission.replica.journal.joined else "it is new, and the other nodes are asked first",
+            "store": "" if self._admission.replica.has_joined else "it is new, and the other nodes are asked first",
             "leader": self._leader(),
             "certificate": f"it expired at {expires:%Y-%m-%d %H:%M} UTC" if expires and is_expired else "",
         }
@@ -45,7 +45,7 @@ class Health:
             return "this node knows of no leader that it can reach"
         members = len(replica.others) + 1
         reached = len(replica.connected) + 1
-        if replica.engine.is_leader and 2 * reached <= members:
+        if replica.is_leader and 2 * reached <= members:
             return f"this node leads and reaches {reached} of {members} nodes, which is no majority"
         return ""
 

@@ -200,7 +200,7 @@ class Families(Collector):
 
     def _raft(self) -> Iterator[Metric]:
         replica, writes = self._sources.replica, self._sources.writes
-        own = replica.engine.role if replica.journal.joined else "joining"
+        own = replica.role
         role = Gauge("lockd_raft_role", "1 for the role that this node has.", labels=["role"])
         for each in ROLES:
             role.add_metric([each], int(each == own))
@@ -220,8 +220,8 @@ class Families(Collector):
         )
         for peer in sorted(replica.others):
             connected.add_metric([str(peer)], int(peer in replica.connected))
-            if replica.engine.is_leader:
-                lag.add_metric([str(peer)], replica.journal.last - replica.engine.match_index(peer))
+            if replica.is_leader:
+                lag.add_metric([str(peer)], replica.lag(peer))
         yield connected
         yield lag
 
