@@ -1,20 +1,16 @@
 """What peers send each other, and how it gets on the wire: a handful of fixed shapes, never a pickle."""
 
-from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 from msgspec import Struct
 
-from lockd.machine.versions import IDENTITY
 from lockd.proto import peers_pb2 as pb
 from lockd.raft.engine.filters import Message
 from lockd.raft.errors import CodecError
-from lockd.raft.journal import NO_OP, Journal
-from lockd.raft.ports import Link
-from lockd.raft.version_gate import Gate
+from lockd.raft.journal import NO_OP
 
 NUMBER_MAX = 2**62
 """Of a term, an index or a sequence. They are counted on from, and stored in 64 bits."""
@@ -122,55 +118,6 @@ class Envelope(Struct, frozen=True):
     wanted_version: int = 0
     """Of the machine, that somebody waits for at the sender. 0: none."""
     origin: Origin = Origin()
-
-
-class Outbox:
-    """What this node has to say to its peers, kept back until the write that covers it."""
-
-    def __init__(
-        self,
-        link: Link,
-        connected: set[int],
-        gate: Gate,
-        journal: Journal,
-        origin: Callable[[], Origin],
-        ignored: set[int],
-    ) -> None:
-        """connected: the peers that frames can reach, as the replica knows them at any time. gate: knows this node's
-        machine version. journal: knows its disk. ignored: the peers that get nothing but a PeerStatus.
-        """
-        self._link, self._connected, self._gate = link, connected, gate
-        self._journal, self._origin, self._ignored = journal, origin, ignored
-        self.entries: list[tuple[int, int, Content]] = []
-        """A leader's, and its heartbeats."""
-        self.kept: list[tuple[int, int, Content]] = []
-        self._sequences: defaultdict[int, int] = defaultdict(int)
-
-    def put(self, peer: int, term: int, content: Content) -> None:
-        """term: ours, at the moment to which the content belongs."""
-        is_append = type(content) is dict and content["type"] == "append_entries"
-        (self.entries if is_append else self.kept).append((peer, term, content))
-
-    def send_entries(self) -> None:
-        """A leader's entries leave while it writes them itself (Ongaro, Consensus, 10.2.1).
-
-        Its own copy counts in a later tick, and its term and vote were on disk before it asked for votes.
-        """
-        entries, self.entries = self.entries, []
-        self._send(entries)
-
-    def send(self) -> None:
-        kept, self.entries, self.kept = [*self.entries, *self.kept], [], []
-        self._send(kept)
-
-    def _send(self, messages: list[tuple[int, int, Content]]) -> None:
-        wanted, disk, origin = self._gate.wanted, self._journal.disk, self._origin()
-        knows = self._gate.knows if self._journal.is_id_ready else min(self._gate.knows, IDENTITY - 1)
-        for peer, term, content in messages:
-            if peer in self._connected and (peer not in self._ignored or type(content) is PeerStatus):
-                self._sequences[peer] += 1
-                envelope = Envelope(term, self._sequences[peer], content, knows, disk, wanted, origin)
-                self._link.send(peer, encode(envelope))
 
 
 def encode(envelope: Envelope) -> bytes:

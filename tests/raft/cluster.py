@@ -15,9 +15,9 @@ from lockd.persistence.memory import MemoryShelf, MemoryView
 from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError, RaftError
 from lockd.raft.journal import Journal, OpenBatch
-from lockd.raft.leader import Judge, allow
 from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.ports import LinkEvents
+from lockd.raft.proposal_queue import Judge, allow
 from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
 from tests.simulation.world import Process, World

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lockd.raft.engine import adapter
+from lockd.raft.engine import patches
 from tests.raft.cluster import worlds
 from tests.raft.rig import HandClock, running
 
@@ -10,7 +10,7 @@ from tests.raft.rig import HandClock, running
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> HandClock:
     hand = HandClock()
-    monkeypatch.setitem(adapter._plain, "monotonicTime", hand.monotonic)
+    monkeypatch.setitem(patches._plain, "monotonicTime", hand.monotonic)
     return hand
 
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from lockd.raft.peer_messages import Content, Envelope
-from lockd.raft.replica import TICK_S
+from lockd.raft.ticker import TICK_S
 from tests.raft.cluster import HOP_S, WRITE_S, Cluster
 
 HANDFUL = 4 * (HOP_S + WRITE_S)

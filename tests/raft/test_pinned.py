@@ -19,7 +19,7 @@ import pytest
 from pysyncobj import SyncObj
 from pysyncobj.transport import Transport
 
-from lockd.raft.engine import adapter
+from lockd.raft.engine import adapter, patches
 from lockd.raft.settings import Timing
 from tests.raft.rig import HandClock, Ours, Plain, append, entries
 
@@ -73,7 +73,7 @@ def test_a_replaced_method_takes_what_the_librarys_takes(name: str):
     assert list(inspect.signature(ours).parameters) == list(inspect.signature(theirs).parameters)
 
 
-@pytest.mark.parametrize("name", adapter._PATCHED)
+@pytest.mark.parametrize("name", patches._PATCHED)
 def test_the_library_reads_the_module_global(name: str):
     source = inspect.getsource(library)
     assert re.search(rf"^(import|from) .*\b{name}$|^    from .* import {name}$", source, re.MULTILINE)
@@ -81,7 +81,7 @@ def test_the_library_reads_the_module_global(name: str):
 
 
 def test_with_no_engine_seated_the_library_is_as_it_was(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setitem(adapter._plain, "monotonicTime", lambda: 7.0)
+    monkeypatch.setitem(patches._plain, "monotonicTime", lambda: 7.0)
     assert library.monotonicTime() == 7.0
     random.seed(5)
     expected = random.random()
@@ -91,9 +91,9 @@ def test_with_no_engine_seated_the_library_is_as_it_was(monkeypatch: pytest.Monk
     poller = library.createPoller("auto")
     assert isinstance(poller, pysyncobj.poller.Poller)
     notifier = library.PipeNotifier(poller)
-    assert isinstance(notifier, adapter._plain["PipeNotifier"])
+    assert isinstance(notifier, patches._plain["PipeNotifier"])
     assert library.pickle.loads(library.pickle.dumps((0, b"x"))) == (0, b"x")
-    assert adapter._plain["pickle"] is pysyncobj.pickle
+    assert patches._plain["pickle"] is pysyncobj.pickle
 
 
 def test_engines_and_plain_nodes_do_not_mix(clock: HandClock):
@@ -107,7 +107,7 @@ def test_engines_and_plain_nodes_do_not_mix(clock: HandClock):
     assert plain.private("raftState") == 1  # its clock alone was moved
     assert (ours.engine.role, other.engine.role) == ("follower", "follower")
     assert (ours.end, other.end) == (4, 1)
-    assert adapter._seated == []
+    assert patches._seated == []
 
 
 def test_nobody_is_seated_after_a_failure(clock: HandClock):
@@ -115,7 +115,7 @@ def test_nobody_is_seated_after_a_failure(clock: HandClock):
     ours.receives(2, append(1, 1, 0, entries(2, 2, 1), commit=2))
     with pytest.raises(ZeroDivisionError):
         ours.ticks()
-    assert adapter._seated == []
+    assert patches._seated == []
 
 
 TRACE = """

@@ -7,9 +7,9 @@ from lockd.machine.constants import RECORD_KEEP_MS
 from lockd.machine.outcomes import HeldByOther, Refusal
 from lockd.machine.state import State
 from lockd.raft import codec
-from lockd.raft.leader import PRESENT_TAKES, Commands
-from lockd.raft.leader import proposed as from_follower
-from lockd.raft.pending_calls import BYTES_MAX, FIRST, NODES, WEIGHT_MAX, Proposal, together, weight
+from lockd.raft.proposal_queue import PRESENT_TAKES, Commands
+from lockd.raft.proposal_queue import proposed as from_follower
+from lockd.raft.proposals import BYTES_MAX, FIRST, NODES, WEIGHT_MAX, Proposal, together, weight
 from tests.raft.cluster import Cluster
 
 

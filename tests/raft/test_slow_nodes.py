@@ -7,8 +7,8 @@ import pytest
 from lockd.machine.outcomes import Granted
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.engine.filters import Message
-from lockd.raft.replica import TICK_S
 from lockd.raft.snapshot import stored_state
+from lockd.raft.ticker import TICK_S
 from tests.raft.cluster import Cluster, Member
 from tests.raft.rig import HandClock, Ours, Plain, acknowledgement
 

@@ -19,7 +19,8 @@ from lockd.machine.state import State
 from lockd.raft.engine.adapter import _SENT, REGULAR, Engine
 from lockd.raft.engine.filters import Ballot, Inbox, Message, Shaped
 from lockd.raft.journal import LOG, Journal
-from lockd.raft.leader import Leading, Reign
+from lockd.raft.leader import Leading
+from lockd.raft.leader_term import Reign
 from lockd.raft.membership.catch_up import CatchingUp
 from lockd.raft.membership.join import Entering
 from lockd.raft.peer_messages import Content, Manifest, Propose

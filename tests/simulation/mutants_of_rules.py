@@ -15,7 +15,7 @@ from lockd.machine.outcomes import Applied, Granted, Lost, Outcome
 from lockd.machine.state import State
 from lockd.machine.tables import Record, Waiter
 from lockd.machine.transaction import Turn
-from lockd.raft.leader import Reign
+from lockd.raft.leader_term import Reign
 from lockd.raft.replica import Replica
 from tests.simulation.client import SimClient
 

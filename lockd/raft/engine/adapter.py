@@ -5,15 +5,10 @@ taken from it: its sockets, clock, dice, pickles, files and snapshots (docs/engi
 replacement stands against). It is ticked from outside, and what it sends gathers in an outbox.
 """
 
-import logging
 import math
 import random
-import socket
-from _socket import inet_ntop
 from collections.abc import Callable, Iterable
-from typing import Any
 
-import pysyncobj.syncobj as library
 from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
@@ -22,6 +17,7 @@ from structlog import get_logger
 from lockd.clock import Clock
 from lockd.raft.engine import filters
 from lockd.raft.engine.filters import Ballot, Message
+from lockd.raft.engine.patches import Seat
 from lockd.raft.engine.prevote import PreVote
 from lockd.raft.errors import Fatal
 from lockd.raft.journal import NO_OP, Journal
@@ -49,9 +45,6 @@ _FOLLOWER, _LEADER = 0, 2
 """PySyncObj's numbers for these states."""
 
 _SENT = {"append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now"}
-
-logging.getLogger("pysyncobj").setLevel(logging.ERROR)
-socket.inet_ntop = inet_ntop  # the library puts a function in its place that works on Windows alone
 
 
 class _Peer(int, Node):  # type: ignore[misc]  # pysyncobj has no types
@@ -477,66 +470,3 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:  # noqa: N802, N803 - PySyncObj's names
         """Fault 5: snapshots are installed by the replica, whole and verified."""
-
-
-# -- whose clock, dice and journal the library uses
-#
-# It takes these, and its poller, from names in its module. They are replaced by stand-ins that ask whose turn it is, so
-# that many engines with clocks of their own can live in one process. With nobody seated the library is as it was.
-
-_seated: list["Seat"] = []
-_PATCHED = ("monotonicTime", "random", "createJournal", "createPoller", "PipeNotifier", "pickle")
-_plain: dict[str, Any] = {name: getattr(library, name) for name in _PATCHED}
-
-
-class Seat:
-    """A context in which the library works for one engine."""
-
-    __slots__ = ("clock", "journal", "rng")
-
-    def __init__(self, clock: Clock, rng: random.Random, journal: Journal) -> None:
-        self.clock, self.rng, self.journal = clock, rng, journal
-
-    def __enter__(self) -> None:
-        _seated.append(self)
-        library.monotonicTime = self.clock.monotonic
-
-    def __exit__(self, *_: object) -> None:
-        _seated.pop()
-        library.monotonicTime = _seated[-1].clock.monotonic if _seated else _monotonic
-
-
-class _Dice:
-    def __getattr__(self, name: str) -> Any:
-        return getattr(_seated[-1].rng if _seated else _plain["random"], name)
-
-
-class _NoPickle:
-    """Fault 1: nothing of ours is ever pickled, so a call is a fault."""
-
-    def __getattr__(self, name: str) -> Any:
-        if _seated:
-            raise Fatal(f"PySyncObj reached for pickle.{name}")
-        return getattr(_plain["pickle"], name)
-
-
-class _Silent:
-    """Stands in for the poller and its notifier: the replica knows what happens, nothing is polled."""
-
-    def poll(self, timeout: float) -> None:
-        pass
-
-    def notify(self) -> None:
-        pass
-
-
-def _monotonic() -> float:  # while no engine is seated
-    return float(_plain["monotonicTime"]())
-
-
-library.monotonicTime = _monotonic
-library.random = _Dice()
-library.createJournal = lambda file: _seated[-1].journal if _seated else _plain["createJournal"](file)
-library.createPoller = lambda kind: _Silent() if _seated else _plain["createPoller"](kind)
-library.PipeNotifier = lambda poller: _Silent() if _seated else _plain["PipeNotifier"](poller)
-library.pickle = _NoPickle()

@@ -1,0 +1,77 @@
+"""Replaces the globals through which PySyncObj reaches its clock, random numbers, journal, poller and pickle.
+
+Each replacement delegates to the engine that is running at the moment, so one process can hold many engines with their
+own clocks. Outside an engine's context the library behaves as it did before. Importing this module applies the patches.
+"""
+
+import logging
+import random
+import socket
+from _socket import inet_ntop
+from typing import Any
+
+import pysyncobj.syncobj as library
+
+from lockd.clock import Clock
+from lockd.raft.errors import Fatal
+from lockd.raft.journal import Journal
+
+logging.getLogger("pysyncobj").setLevel(logging.ERROR)
+socket.inet_ntop = inet_ntop  # the library puts a function in its place that works on Windows alone
+
+_seated: list["Seat"] = []
+_PATCHED = ("monotonicTime", "random", "createJournal", "createPoller", "PipeNotifier", "pickle")
+_plain: dict[str, Any] = {name: getattr(library, name) for name in _PATCHED}
+
+
+class Seat:
+    """A context in which the library works for one engine."""
+
+    __slots__ = ("clock", "journal", "rng")
+
+    def __init__(self, clock: Clock, rng: random.Random, journal: Journal) -> None:
+        self.clock, self.rng, self.journal = clock, rng, journal
+
+    def __enter__(self) -> None:
+        _seated.append(self)
+        library.monotonicTime = self.clock.monotonic
+
+    def __exit__(self, *_: object) -> None:
+        _seated.pop()
+        library.monotonicTime = _seated[-1].clock.monotonic if _seated else _monotonic
+
+
+class _Dice:
+    def __getattr__(self, name: str) -> Any:
+        return getattr(_seated[-1].rng if _seated else _plain["random"], name)
+
+
+class _NoPickle:
+    """Fault 1: nothing of ours is ever pickled, so a call is a fault."""
+
+    def __getattr__(self, name: str) -> Any:
+        if _seated:
+            raise Fatal(f"PySyncObj reached for pickle.{name}")
+        return getattr(_plain["pickle"], name)
+
+
+class _Silent:
+    """Stands in for the poller and its notifier: the replica knows what happens, nothing is polled."""
+
+    def poll(self, timeout: float) -> None:
+        pass
+
+    def notify(self) -> None:
+        pass
+
+
+def _monotonic() -> float:  # while no engine is seated
+    return float(_plain["monotonicTime"]())
+
+
+library.monotonicTime = _monotonic
+library.random = _Dice()
+library.createJournal = lambda file: _seated[-1].journal if _seated else _plain["createJournal"](file)
+library.createPoller = lambda kind: _Silent() if _seated else _plain["createPoller"](kind)
+library.PipeNotifier = lambda poller: _Silent() if _seated else _plain["PipeNotifier"](poller)
+library.pickle = _NoPickle()

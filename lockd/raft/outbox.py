@@ -1,0 +1,59 @@
+"""Holds back a node's outgoing messages until the write that they depend on is on disk."""
+
+from collections import defaultdict
+from collections.abc import Callable
+
+from lockd.machine.versions import IDENTITY
+from lockd.raft.journal import Journal
+from lockd.raft.peer_messages import Content, Envelope, Origin, PeerStatus, encode
+from lockd.raft.ports import Link
+from lockd.raft.version_gate import Gate
+
+
+class Outbox:
+    """What this node has to say to its peers, kept back until the write that covers it."""
+
+    def __init__(
+        self,
+        link: Link,
+        connected: set[int],
+        gate: Gate,
+        journal: Journal,
+        origin: Callable[[], Origin],
+        ignored: set[int],
+    ) -> None:
+        """connected: the peers that frames can reach, as the replica knows them at any time. gate: knows this node's
+        machine version. journal: knows its disk. ignored: the peers that get nothing but a PeerStatus.
+        """
+        self._link, self._connected, self._gate = link, connected, gate
+        self._journal, self._origin, self._ignored = journal, origin, ignored
+        self.entries: list[tuple[int, int, Content]] = []
+        """A leader's, and its heartbeats."""
+        self.kept: list[tuple[int, int, Content]] = []
+        self._sequences: defaultdict[int, int] = defaultdict(int)
+
+    def put(self, peer: int, term: int, content: Content) -> None:
+        """term: ours, at the moment to which the content belongs."""
+        is_append = type(content) is dict and content["type"] == "append_entries"
+        (self.entries if is_append else self.kept).append((peer, term, content))
+
+    def send_entries(self) -> None:
+        """A leader's entries leave while it writes them itself (Ongaro, Consensus, 10.2.1).
+
+        Its own copy counts in a later tick, and its term and vote were on disk before it asked for votes.
+        """
+        entries, self.entries = self.entries, []
+        self._send(entries)
+
+    def send(self) -> None:
+        kept, self.entries, self.kept = [*self.entries, *self.kept], [], []
+        self._send(kept)
+
+    def _send(self, messages: list[tuple[int, int, Content]]) -> None:
+        wanted, disk, origin = self._gate.wanted, self._journal.disk, self._origin()
+        knows = self._gate.knows if self._journal.is_id_ready else min(self._gate.knows, IDENTITY - 1)
+        for peer, term, content in messages:
+            if peer in self._connected and (peer not in self._ignored or type(content) is PeerStatus):
+                self._sequences[peer] += 1
+                envelope = Envelope(term, self._sequences[peer], content, knows, disk, wanted, origin)
+                self._link.send(peer, encode(envelope))
