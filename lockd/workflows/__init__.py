@@ -1,1 +1,9 @@
-"""Services that do long work under locks, as clients of lockd: databases handed over, and what follows events."""
+"""Ensembl's handover and event services, which run long jobs under lockd's locks as ordinary clients.
+
+handover/, event/    the two workflows
+steps                the interface between a workflow and the job engine; start reading here
+jobs/                the job engine: the job database, and the workers that run the steps
+reports/             delivers job reports to the log, RabbitMQ and email
+serving/             the gRPC and HTTP APIs, the web pages, and the service's entry point
+databases/           checks, copies and swaps the databases that are handed over
+"""

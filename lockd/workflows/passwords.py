@@ -49,7 +49,7 @@ def hidden(value: Any) -> Any:
 
 
 def has_password(value: Any) -> bool:
-    """Returns True if hidden() would mask something in a string or in JSON-like data."""
+    """Returns True if mask_passwords() would mask something in a string or in JSON-like data."""
     return bool(hidden(value) != value)
 
 

@@ -1,13 +1,15 @@
-"""The process that runs a command for a job, and ends with it all that the command has started.
+"""A helper process that runs a job's command, and makes sure that neither it nor its descendants outlive the job.
 
-The service starts this file as a program and writes to its standard input: first one line of JSON with `command`,
-`environment` and `input`, then a byte now and again for as long as the command may run. The command ends when the input
-ends, as when the service is killed, and when no byte has come for `silence` seconds, as when it is paused and another
-has its lock. The result is one line of JSON: `status` and the ends of `stdout` and `stderr`; `error` in place of
-`status` where the command could not be started.
+The service runs this file as a program. It writes one line of JSON with `command`, `environment`, `input` and `silence`
+to standard input, followed by a keepalive byte at regular intervals. The command is terminated when the input ends, as
+it does when the service is killed. It is also terminated after `silence` seconds without a keepalive, because the
+service may be paused and may have lost its lock.
 
-On Linux this process becomes the parent of whatever loses its own, so that nothing that was started is lost sight of.
-It uses the standard library alone, since it has to start quickly.
+The result is one line of JSON with `status` and the tails of `stdout` and `stderr`, or with `error` if the command
+could not be started.
+
+On Linux this process is a subreaper: it adopts orphaned descendants, so none can escape. It uses only the standard
+library, because it has to start quickly.
 """
 
 import ctypes
@@ -21,8 +23,8 @@ import time
 from contextlib import suppress
 from typing import IO, Any
 
-OUTPUT_MAX = 64 * 1024  # bytes of each stream that are kept: the last ones
-GRACE_S = 5.0  # between the signal that asks to end and the one that ends
+OUTPUT_MAX = 64 * 1024  # how many bytes are kept from the end of each output stream
+GRACE_S = 5.0  # the time between SIGTERM and SIGKILL
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -31,7 +33,8 @@ _IS_LINUX = sys.platform == "linux"
 
 def main() -> None:
     request = json.loads(sys.stdin.buffer.readline())
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # sent to the whole group; the input tells us to end
+    # These signals go to the whole process group. Only the end of the input stops this process.
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     if _IS_LINUX:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
@@ -42,7 +45,7 @@ def main() -> None:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
-            preexec_fn=_prepare,  # this process has one thread
+            preexec_fn=_prepare,  # safe, because this process has only one thread
         )
     except OSError as error:
         result: dict[str, Any] = {"error": error.strerror or str(error)}
@@ -59,14 +62,14 @@ def _prepare() -> None:
 
 
 def _keep(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> dict[str, Any]:
-    """Until the command has ended, or has to."""
+    """Feeds the command and collects its output until it exits or the keepalives stop. Returns the result."""
     assert process.stdin
     assert process.stdout
     assert process.stderr
     wakes, woken = os.pipe()
     os.set_blocking(woken, False)
     signal.set_wakeup_fd(woken)
-    signal.signal(signal.SIGCHLD, lambda *_: None)  # select() returns then
+    signal.signal(signal.SIGCHLD, lambda *_: None)  # makes select() return when a child exits
     kept: dict[IO[bytes], bytes] = {process.stdout: b"", process.stderr: b""}
     heard = time.monotonic()
     with selectors.DefaultSelector() as selector:
@@ -90,7 +93,7 @@ def _keep(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> d
                 if not data:
                     selector.unregister(key.fileobj)
     _end_all(process)
-    for stream in kept:  # what is left in the pipe; nobody writes to it any more
+    for stream in kept:  # drain the pipes, now that their writers are gone
         os.set_blocking(stream.fileno(), False)
         while data := _read(stream):
             kept[stream] = (kept[stream] + data)[-OUTPUT_MAX:]
@@ -99,24 +102,24 @@ def _keep(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> d
 
 
 def _written(stream: IO[bytes], data: bytes) -> bytes:
-    """What is still to be written."""
+    """Writes as much as the pipe accepts without blocking, and returns the remaining data."""
     try:
         return data[os.write(stream.fileno(), data) :] if data else b""
     except BlockingIOError:
         return data
-    except BrokenPipeError:  # the command does not want it
+    except BrokenPipeError:  # the command has closed its input
         return b""
 
 
 def _read(stream: IO[bytes]) -> bytes:
     try:
         return os.read(stream.fileno(), OUTPUT_MAX)
-    except BlockingIOError:  # somebody who is no child of ours has it open
+    except BlockingIOError:  # a process that is not our descendant still has the pipe open
         return b""
 
 
 def _end_all(process: "subprocess.Popen[bytes]") -> None:
-    """The command, where it still runs, and all that it has started."""
+    """Terminates the command and all its descendants, with SIGTERM first and SIGKILL after GRACE_S seconds."""
     asked: set[int] = set()
     deadline = time.monotonic() + GRACE_S
     while process.poll() is None or _has_children():
@@ -130,7 +133,7 @@ def _end_all(process: "subprocess.Popen[bytes]") -> None:
 
 
 def _has_children() -> bool:
-    """Those that have ended are let go. The command itself was waited for before."""
+    """Reaps the children that have exited, and returns whether any remain. The command must be reaped already."""
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass

@@ -1,7 +1,8 @@
-"""Settings of the workflow services: options over environment over a YAML file, under one name each.
+"""Reads the settings that both workflow services share.
 
-A name in lower case is that of an option and of a line in the file. In capitals it is the environment's: staging_uri
-and STAGING_URI. gather() collects what is there. The dataclass of each part checks its own values.
+Command-line options override environment variables, which override the YAML file. A setting has the same name in all
+three, in upper case in the environment: staging_uri and STAGING_URI. gather() collects the raw values, and each
+component's dataclass validates its own.
 """
 
 import difflib
@@ -37,14 +38,14 @@ NAMES: Final[Mapping[str, str]] = {
     "lockd_key": "its key",
     "lockd_token_file": "file with the token that this service shows to lockd",
 }
-"""The settings that both services have, each with its help."""
+"""Maps the name of each setting that both services have to its help text."""
 
-_PASSWORD = re.compile(r"://(?!USER:PASSWORD@)[^/\s]*:[^/\s]*@")  # also in a comment, but not the help's placeholder
+_PASSWORD = re.compile(r"://(?!USER:PASSWORD@)[^/\s]*:[^/\s]*@")  # matches comments too, but not the help's placeholder
 _FAILOVER = re.compile(r";(?=\w+://)")  # Kombu takes several brokers, separated by semicolons
 
 
 class BadSetting(ValueError):
-    """`at_once is 0; it is 1 to 10000`. Values that may hold a password are not quoted."""
+    """A setting is invalid. The message names it, but never quotes a value that may contain a password."""
 
 
 def gather(
@@ -54,9 +55,10 @@ def gather(
     environ: Mapping[str, str],
     file: Path | None = None,
 ) -> dict[str, Any]:
-    """What is given, by name; a value that is empty counts as not given. Raises BadSetting.
+    """Collects the settings from the file, the environment and the options. Empty values count as unset.
 
-    names: all that may stand in the file. Scalars of the file and of the environment are text.
+    `names` lists the valid settings. Scalars from the file and the environment are returned as strings. Raises
+    BadSetting if the file cannot be used.
     """
     found = {} if file is None else _read(file, names)
     found |= {name: environ[name.upper()] for name in names if environ.get(name.upper())}
@@ -65,7 +67,7 @@ def gather(
 
 
 def count(values: Mapping[str, Any], name: str, default: int, least: int, most: int) -> int:
-    """Raises BadSetting."""
+    """Returns an integer setting. Raises BadSetting unless it is between `least` and `most`."""
     given = values.get(name, default)
     value = whole(given)
     if value is None or not least <= value <= most:
@@ -74,7 +76,7 @@ def count(values: Mapping[str, Any], name: str, default: int, least: int, most: 
 
 
 def seconds(values: Mapping[str, Any], name: str, default: float, least: float, most: float) -> float:
-    """Raises BadSetting."""
+    """Returns a setting in seconds. Raises BadSetting unless it is between `least` and `most`."""
     given = values.get(name, default)
     value = number(given)
     if value is None or not least <= value <= most:
@@ -83,7 +85,7 @@ def seconds(values: Mapping[str, Any], name: str, default: float, least: float, 
 
 
 def yes_or_no(values: Mapping[str, Any], name: str, default: bool) -> bool:
-    """Raises BadSetting."""
+    """Returns a boolean setting, which may also be written as 0 or 1. Raises BadSetting for any other value."""
     given = values.get(name, default)
     value = bool(int(given)) if given in ("0", "1") else truth(given)
     if value is None:
@@ -92,7 +94,7 @@ def yes_or_no(values: Mapping[str, Any], name: str, default: bool) -> bool:
 
 
 def text(values: Mapping[str, Any], name: str, default: str = "") -> str:
-    """Raises BadSetting."""
+    """Returns a string setting without surrounding whitespace. Raises BadSetting if it is a list or a mapping."""
     value = values.get(name, default)
     if not isinstance(value, str | Path):
         raise BadSetting(f"{name} is a list or a mapping; it is a text")
@@ -100,7 +102,7 @@ def text(values: Mapping[str, Any], name: str, default: str = "") -> str:
 
 
 def state_folder(environ: Mapping[str, str], service: str) -> Path:
-    """Where a service keeps what it has to remember, beside the data of `lockd serve`. Raises BadSetting."""
+    """Returns a service's default data directory, next to that of `lockd serve`. Raises BadSetting without a home."""
     data = environ.get("XDG_DATA_HOME", "")
     if Path(data).is_absolute():
         return Path(data) / "lockd" / service
@@ -112,7 +114,7 @@ def state_folder(environ: Mapping[str, str], service: str) -> Path:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lockd:
-    """Where lockd is, and who we are there. What is not given here is taken as every LockdClient takes it."""
+    """The addresses and credentials for connecting to lockd. Fields that are None get LockdClient's defaults."""
 
     endpoints: tuple[str, ...] | None = None
     cacert: str | None = None
@@ -121,16 +123,16 @@ class Lockd:
     token_file: str | None = None
 
     def given(self) -> dict[str, Any]:
-        """As arguments of LockdClient and of AsyncLockdClient."""
+        """Returns the fields that are set, as keyword arguments for LockdClient or AsyncLockdClient."""
         return {name: value for name in self.__slots__ if (value := getattr(self, name)) is not None}
 
     def client(self) -> LockdClient:
-        """Raises InvalidArgument."""
+        """Creates a client with these settings. Raises InvalidArgument if they are invalid."""
         return LockdClient(**self.given())
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "Lockd":
-        """Raises BadSetting."""
+        """Reads the lockd_* settings. Raises BadSetting."""
         listed = values.get("lockd_endpoints", "")
         endpoints = listed.split(",") if isinstance(listed, str) else listed
         files = {name: text(values, f"lockd_{name}") or None for name in ("cacert", "cert", "key", "token_file")}
@@ -139,7 +141,7 @@ class Lockd:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Smtp:
-    """How the connection to the mail server is secured and authenticated.
+    """The TLS and login settings for the mail server.
 
     An empty `security` means opportunistic STARTTLS (RFC 7435): encrypt if the server offers it, and verify nothing.
     """
@@ -169,7 +171,10 @@ class Smtp:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Common:
-    """What both services are told. jobs_uri and broker_uri may hold passwords. at_once: 0 leaves it to the workflow."""
+    """The settings that both services share. An `at_once` of 0 selects the workflow's own limit.
+
+    The URIs may contain passwords, so repr() leaves them out.
+    """
 
     jobs_uri: str = field(repr=False)
     broker_uri: str = field(default="", repr=False)
@@ -184,7 +189,10 @@ class Common:
 
     @classmethod
     def of(cls, values: Mapping[str, Any], folder: Path) -> "Common":
-        """folder: for the state, where jobs_uri names no other place. Raises BadSetting."""
+        """Reads and validates the settings.
+
+        `folder` holds the job database unless jobs_uri is set. Raises BadSetting.
+        """
         return cls(
             jobs_uri=text(values, "jobs_uri") or f"sqlite:///{folder.absolute()}/jobs.db",
             broker_uri=";".join(map(encoded, _FAILOVER.split(text(values, "broker_uri")))),

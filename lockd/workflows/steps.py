@@ -1,7 +1,7 @@
-"""What a workflow is made of: steps, what each is given, and how it may end.
+"""Defines the interface between the job engine and a workflow: its steps, their context and their exceptions.
 
-A step may be begun again at any time: after a crash, by another worker, or after trouble that passed. So it first looks
-what an earlier attempt has done (Run.recall), and what it does twice has the effect of once.
+A step may be restarted at any time: after a crash, on another worker, or after a transient error. It must therefore be
+idempotent, and use Run.recall() to find out what an earlier attempt has done.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -10,95 +10,109 @@ from typing import Any, NamedTuple, Protocol
 
 
 class Failed(Exception):
-    """The job cannot succeed. The text is shown to people, so it has no passwords."""
+    """The job cannot succeed. The message is shown to users, so it must not contain passwords."""
 
 
 class TryAgain(Exception):
-    """Trouble that may pass, such as a server that does not answer. The step is done again after a while, until the
-    job's limit for an outage is met. OSError, and the errors of connections of the libraries in use, count as the same.
+    """A step met a transient error, such as an unreachable server, and should be retried.
+
+    The engine retries it with backoff for up to `outage_max` seconds. OSError and the connection errors of SQLAlchemy
+    and lockd_client have the same effect.
     """
 
 
 class Stopped(Exception):
-    """This worker may not go on with the job: it stops, a lock was lost, or the job was cancelled or deleted.
+    """This worker must stop running the job: it is shutting down, a lock was lost, or the job was cancelled or deleted.
 
     Steps must not catch this exception.
     """
 
 
 class Run(Protocol):
-    """One job in the hands of one worker."""
+    """The context that a step receives: the job's input, its stored values, its reports and its locks."""
 
     @property
     def job_id(self) -> str: ...
 
     @property
     def spec(self) -> Mapping[str, Any]:
-        """What was submitted."""
+        """The job's input, as it was submitted."""
         ...
 
     def recall(self, key: str, default: Any = None) -> Any:
-        """What a step, or an earlier attempt at one, has remembered."""
+        """Returns a value that this or an earlier step stored with remember(), even in an earlier attempt."""
         ...
 
     def remember(self, **values: Any) -> None:
-        """Keeps values, which JSON can hold, with the job. They are on disk when this returns. Raises Stopped."""
+        """Stores JSON-serializable values with the job. They are durable when this returns. Raises Stopped."""
         ...
 
     def report(self, message: str, level: str = "INFO") -> None:
-        """Tells people: with the job, in the log, and wherever else reports go. level: INFO, WARN or ERROR."""
+        """Adds a report to the job, logs it, and queues it for delivery. `level` is INFO, WARN or ERROR."""
         ...
 
     def status(self, message: str) -> None:
-        """Replaces the job's message without adding a report. Use it for news that is outdated within seconds."""
+        """Replaces the job's message without adding a report. Use it for a status that changes every few seconds."""
         ...
 
     def progress(self, complete: int, total: int) -> None:
-        """To be called before the report that says so."""
+        """Stores how many parts of the job are complete. Call it before the report that announces the progress."""
         ...
 
     def lock(self, *, exclusive: Collection[str] = (), shared: Collection[str] = ()) -> None:
-        """Takes all of these locks at once, or waits and shows for whom. They are held until unlock(), or the job's
-        end. After a crash a step takes again what it needs. Locks that this run holds already are not taken again. One
-        that it holds as shared and needs exclusive is freed first, and others may have it in between.
+        """Acquires all of these locks at once. While it waits, the job shows which owners it is waiting for.
 
-        Raises Stopped, and Failed where the wait would never end, since others wait for what this run holds.
+        The locks are held until unlock() or the end of the job. They do not survive a crash, so each step must request
+        all the locks that it needs; those that the run already holds are kept. A shared lock that is now needed
+        exclusively is released first, so another owner may hold it in between.
+
+        Raises Stopped, or Failed if waiting would cause a deadlock.
         """
         ...
 
     def unlock(self, *names: str) -> None:
-        """Locks that were taken together are freed together, with the last of them. Raises Stopped."""
+        """Releases locks. A group that was acquired together stays held until its last name is released.
+
+        Raises Stopped if a lock had already been lost.
+        """
         ...
 
     def check(self) -> None:
-        """To be called before each act that cannot be undone. Raises Stopped where this worker may not go on."""
+        """Raises Stopped if this worker must stop running the job. Call it before every irreversible action."""
         ...
 
     def pause(self, seconds: float) -> None:
-        """Waits, after something has got on: trouble that follows is a new one. Raises Stopped as soon as this worker
-        may not go on.
+        """Sleeps between two polls, and raises Stopped as soon as this worker must stop running the job.
+
+        A pause counts as progress, so the next transient error starts a new `outage_max` timeout.
         """
         ...
 
 
 class Step(NamedTuple):
+    """One step of a workflow. Its name is stored with running jobs, so it must never change."""
+
     name: str
     act: Callable[[Run], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Workflow:
-    """kind: of its jobs, and the name of their queue. owner: of a job's locks, by its id, such as handover:TOKEN.
-    at_once: how many of its jobs a process works on at a time; those that wait for locks do not count.
+    """The steps that every job of one kind goes through.
+
+    `kind` is also the name of the broker queue. `at_once` limits how many of these jobs one process runs at a time, not
+    counting those that are waiting for locks.
     """
 
     kind: str
     steps: tuple[Step, ...]
     failed: Callable[[Run, str], None] | None = None
-    """Undoes what a job has begun that cannot succeed, or was cancelled or deleted; the text says why. Its locks are
-    still held. It is begun again as a step is: after a crash, and after trouble that passes.
+    """Undoes the unfinished work of a job that has failed, or was cancelled or deleted, and receives the reason.
+
+    The job's locks are still held. Like a step, it is restarted after a crash or a transient error.
     """
     at_once: int = 4
 
     def owner(self, job_id: str) -> str:
+        """Returns the owner that a job's locks show, such as handover:ID."""
         return f"{self.kind}:{job_id}"

@@ -1,4 +1,4 @@
-"""Running a command for a job, so that nothing of it outlives that job: reaper.py does the work."""
+"""Runs a command for a job under reaper.py, which makes sure that the command does not outlive the job."""
 
 import json
 import os
@@ -14,14 +14,18 @@ from typing import Any, Final
 from lockd.workflows import reaper
 from lockd.workflows.steps import Failed
 
-SILENCE_S: Final = 6.0  # a command whose service is silent for that long ends; less than the ttl of the job's locks
+# A command is terminated after this long without a keepalive. It must be less than the TTL of the job's locks.
+SILENCE_S: Final = 6.0
 _LOOK_FIRST_S: Final = 0.05
 _LOOK_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """status: 0 to 255, or what a signal ended, below 0: -9 by SIGKILL. The texts are the last 64 KiB of each."""
+    """The exit status of a command, and the last 64 KiB of each of its output streams.
+
+    A negative status is the signal that ended the command, such as -9 for SIGKILL.
+    """
 
     status: int
     stdout: str
@@ -29,10 +33,9 @@ class Ended:
 
 
 def run(command: Sequence[str], input: str, environment: Mapping[str, str], pause: Callable[[float], object]) -> Ended:
-    """environment: in addition to this process's. pause: waits for so many seconds; what it raises ends the command
-    first, and then this.
+    """Runs a command to completion, with `environment` added to this process's own. Raises Failed if it cannot start.
 
-    Raises Failed where the command cannot be started.
+    `pause` is called to sleep between polls. If it raises, the command is terminated and the exception propagates.
     """
     request = {"command": list(command), "environment": dict(environment), "input": input, "silence": SILENCE_S}
     with tempfile.TemporaryFile() as result:
@@ -55,7 +58,7 @@ def run(command: Sequence[str], input: str, environment: Mapping[str, str], paus
 
 def _tell(process: "subprocess.Popen[bytes]", data: bytes) -> None:
     assert process.stdin
-    with suppress(BrokenPipeError):  # it has ended
+    with suppress(BrokenPipeError):  # the reaper has exited
         process.stdin.write(data)
         process.stdin.flush()
 
@@ -68,7 +71,7 @@ def _end(process: "subprocess.Popen[bytes]") -> None:
         process.wait(reaper.GRACE_S * 2)
     except subprocess.TimeoutExpired:
         process.kill()
-    if process.wait():  # its command may still be there
+    if process.wait():  # the reaper died, so its command may still be running
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
 

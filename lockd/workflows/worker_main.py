@@ -1,4 +1,4 @@
-"""Who works off a service's jobs: threads of the service itself, or, with a broker, workers elsewhere."""
+"""Runs a service's jobs, either in threads of the service itself or in separate worker processes."""
 
 import signal
 import threading
@@ -19,7 +19,10 @@ log = structlog.get_logger("lockd.workflows")
 
 
 def workers_of_service(jobs: Jobs, workflow: Workflow, common: Common, reports: Reports) -> "Workers | Announcer":
-    """Not started yet. Both have start(), stop(timeout), is_alive and trouble."""
+    """Returns the component that gets a service's jobs run: a BrokerNotifier if there is a broker, or else a pool.
+
+    It has not been started. Both types have start(), stop(timeout), `is_alive` and `problem`.
+    """
     if common.broker_uri:
         from lockd.workflows.jobs.broker import Announcer
 
@@ -28,9 +31,9 @@ def workers_of_service(jobs: Jobs, workflow: Workflow, common: Common, reports: 
 
 
 def work_until_stopped(jobs: Jobs, workflow: Workflow, common: Common) -> None:
-    """A worker beside the service, until SIGTERM or Ctrl-C. For the main thread.
+    """Runs a separate worker until SIGTERM or Ctrl-C. Call it in the main thread.
 
-    Without a broker it looks for jobs in the database by itself.
+    Without a broker, the worker polls the job database.
     """
     if common.jobs_uri.startswith("sqlite"):
         log.warning(

@@ -1,8 +1,12 @@
-"""What is done to the databases that are handed over. Begin with Address.of(uri).
+"""Operations on the MySQL, MariaDB and SQLite databases that are handed over. Start with Address.of(uri).
 
-address         where a database is
-connections     what is asked of it, and how it is dropped
-placing         how it is copied, and how the copy takes its target's place
+address           parses database URIs
+connections       connects to, queries and drops databases
+preflight         checks that a copy can be made
+swap              copies a database and swaps the copy in for its target
+mysql/, sqlite/   implement copying and swapping for each engine
+datachecks        runs lockd's own datachecks
+metadata          records what was handed over
 """
 
 from lockd.workflows.databases.address import Address, BadAddress

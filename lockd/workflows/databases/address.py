@@ -1,9 +1,7 @@
-"""Where a database is: an address made from a URI, which is safe to show.
+"""Parses database URIs into addresses that can be printed without their passwords. Nothing here contacts a server.
 
-    mysql://USER:PASSWORD@HOST:PORT/DATABASE    MySQL or MariaDB; mariadb:// and mysql+pymysql:// are the same
-    sqlite:////srv/data/DATABASE.db             a file; its name without ending is the database's
-
-Nothing here asks a server.
+mysql://USER:PASSWORD@HOST:PORT/DATABASE    MySQL or MariaDB; mariadb:// and mysql+pymysql:// are synonyms
+sqlite:////srv/data/DATABASE.db             a SQLite file; the database's name is the file name without extension
 """
 
 import os
@@ -40,14 +38,14 @@ _FORMS = "mysql://USER:PASSWORD@HOST:PORT/DATABASE or sqlite:////PATH/OF/FILE"
 
 
 class BadAddress(Failed, ValueError):
-    """A URI that names no database. The text never repeats it, since there may be a password in it."""
+    """A database URI is invalid. The message never quotes the URI, because it may contain a password."""
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """One database, or, with an empty name, the place where databases are: a server or a folder.
+    """The address of one database or, if `name` is empty, of a location that holds databases: a server or a folder.
 
-    str() and repr() show no password. Two addresses are of one database if their `resource` is the same.
+    str() and repr() show no password. Two addresses name the same database if their `resource` is equal.
     """
 
     engine: Engine
@@ -58,15 +56,12 @@ class Address:
     host: str = ""
     port: int = 0
     path: str = ""
-    """Of a SQLite file or folder: absolute."""
+    """The absolute path of a SQLite file or folder."""
     options: tuple[tuple[str, str], ...] = ()
 
     @classmethod
     def of(cls, uri: str, what: str = "uri") -> Self:
-        """The address of a database. what: the name of the field, for the error.
-
-        Raises BadAddress.
-        """
+        """Parses a URI that must name a database. Raises BadAddress, in which `what` names the field or setting."""
         address = cls.parse(uri, what)
         if not address.name:
             raise BadAddress(f"{what} names no database; it has the form {_FORMS}")
@@ -76,10 +71,7 @@ class Address:
 
     @classmethod
     def of_place(cls, uri: str, what: str = "uri") -> Self:
-        """The address of a server, or of a folder with SQLite files: see with_name().
-
-        Raises BadAddress.
-        """
+        """Parses the URI of a server or of a folder of SQLite files, for use with with_name(). Raises BadAddress."""
         address = cls.parse(uri, what)
         if address.engine == "sqlite":
             return replace(address, name="")
@@ -88,9 +80,9 @@ class Address:
         return address
 
     def with_name(self, name: str, like: "Address | None" = None) -> Self:
-        """Another database in the same place. like: a SQLite file gets the ending of this one; else of this address.
+        """Returns the address of another database on the same server or in the same folder. Raises BadAddress.
 
-        Raises BadAddress.
+        A SQLite file gets the extension of `like`, or else that of this address.
         """
         if self.engine == "mysql":
             return replace(self, name=_checked_name(name, "the address"))
@@ -102,14 +94,14 @@ class Address:
 
     @property
     def place(self) -> Self:
-        """The server, or the folder."""
+        """The address of the server or folder that contains this database."""
         if self.engine == "mysql" or not self.name:
             return replace(self, name="")
         return replace(self, name="", path=str(Path(self.path).parent))
 
     @property
     def uri(self) -> str:
-        """With the password: for a connection, and for nobody's eyes."""
+        """The URI including the password. Use it only to connect, and never log or display it."""
         if self.engine == "sqlite":
             return self.shown
         user = quote(self.user, safe="")
@@ -120,7 +112,7 @@ class Address:
 
     @property
     def shown(self) -> str:
-        """Without the password."""
+        """The URI without the password, which is safe to log and display."""
         if self.engine == "sqlite":
             return f"sqlite:///{self.path}"
         user = quote(self.user, safe="") + "@" if self.user else ""
@@ -128,22 +120,22 @@ class Address:
 
     @property
     def resource(self) -> str:
-        """The name of its lock: one for all spellings of one database.
+        """The name of the database's lock, which is the same for all spellings of its URI.
 
-        The name or number of a server's host is taken as it is written; all of a machine's for itself are one. A file
-        is named by the path that symbolic links lead to.
+        Host names are not resolved, but all loopback addresses count as localhost. Symbolic links in a path are
+        followed.
         """
         if self.engine == "sqlite":
             return f"sqlite:///{os.path.realpath(self.path)}"
         host = "localhost" if _LOOPBACK.fullmatch(self.host) else self.host
-        return f"mysql://{_server(host, self.port)}/{self.name.lower()}"  # servers differ in whether case counts
+        return f"mysql://{_server(host, self.port)}/{self.name.lower()}"  # only some servers are case-sensitive
 
     def __str__(self) -> str:
         return self.shown
 
     @classmethod
     def parse(cls, uri: str, what: str = "uri") -> Self:
-        """Parses the URI of a database or a place without accessing the file system. Raises BadAddress."""
+        """Parses the URI of a database or a location without accessing the file system. Raises BadAddress."""
         if not isinstance(uri, str) or not uri.strip():
             raise BadAddress(f"{what} is missing; it has the form {_FORMS}")
         uri = uri.strip()

@@ -1,4 +1,4 @@
-"""The file that says what is expected of a database, in YAML: a list of datachecks.
+"""Reads and validates the YAML file that defines lockd's own datachecks. For example:
 
     - name: GenesHaveTranscripts
       groups: [core, corelike]
@@ -39,12 +39,15 @@ _FIELDS = ("name", "groups", "expects", "seconds", *_WAYS, *_BOUNDS)
 
 
 class BadDatachecks(Failed, ValueError):
-    """The message names the file, the datacheck and the field."""
+    """The datacheck file is invalid. The message names the file, the datacheck and the field."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Datacheck:
-    """One of no_rows, value and command is given. groups: empty: it is done for all. folder: where the file is."""
+    """One datacheck, which has exactly one of `no_rows`, `value` and `command`.
+
+    It applies to all databases if `groups` is empty. `folder` is the directory of the file that defines it.
+    """
 
     name: str
     expects: str
@@ -64,7 +67,7 @@ class Datacheck:
 
 
 def read(path: str | Path) -> tuple[Datacheck, ...]:
-    """Raises BadDatachecks."""
+    """Returns the datachecks in a file. Raises BadDatachecks if the file is unreadable or invalid."""
     path = Path(path)
     try:
         found = load(files.text(path.read_bytes()))
@@ -83,7 +86,7 @@ def read(path: str | Path) -> tuple[Datacheck, ...]:
 
 
 class _Reader:
-    """Of one datacheck."""
+    """Validates one entry of the datacheck file and converts it to a Datacheck."""
 
     def __init__(self, path: Path, place: int, given: Any) -> None:
         self._path = path

@@ -1,4 +1,4 @@
-"""Datachecks: what is expected of a database before it is handed over. They change nothing in it."""
+"""Runs lockd's own datachecks, which test a database before it is handed over and never change it."""
 
 import os
 import time
@@ -18,22 +18,20 @@ from lockd_client._config.strict_yaml import number
 
 __all__ = ["BadDatachecks", "Datacheck", "problems", "read"]
 
-SHOWN = 3  # rows, in a message
-COUNTED = 1000  # more are not counted
-TEXT_MAX = 300  # characters of a value, or of what a command says
-LOOK_EVERY = 10_000  # steps of SQLite between two looks at the time
-TOOK_TOO_LONG = (1969, 3024, "interrupted")  # as MariaDB, MySQL and SQLite say it
+SHOWN = 3  # the most rows that a message quotes
+COUNTED = 1000  # the most rows that are counted
+TEXT_MAX = 300  # characters of a value or of a command's output
+LOOK_EVERY = 10_000  # SQLite instructions between two checks of the timeout
+TOOK_TOO_LONG = (1969, 3024, "interrupted")  # the timeout errors of MariaDB, MySQL and SQLite
 
 
 def problems(
     address: Address, checks: Collection[Datacheck], groups: Collection[str], check: Callable[[], None] = lambda: None
 ) -> list[str]:
-    """What is not as expected, in words for who made the database. Empty: all is well.
+    """Runs the datachecks that apply to `groups`, and returns a description of each one that fails.
 
-    groups: which datachecks are done, besides those that are for all. check: is called before each of them, and while a
-    command runs; what it raises ends this.
-
-    Raises TryAgain, and Failed where the database cannot be read at all.
+    `check` is called before each datacheck and while a command runs, and may raise to stop the work. Raises TryAgain,
+    or Failed if the database cannot be read at all.
     """
     found = []
     for datacheck in checks:
@@ -46,12 +44,12 @@ def problems(
 
 
 def _problem(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
-    """Empty: there is none."""
+    """Runs one datacheck and describes its failure. Returns an empty string if it passes."""
     if datacheck.command:
         return _of_command(address, datacheck, check)
     with connected(address) as connection:
         _bound(connection, datacheck.seconds)
-        connection.execution_options(no_parameters=True)  # a % is a %
+        connection.execution_options(no_parameters=True)  # a % in the query is not a placeholder
         try:
             if datacheck.no_rows:
                 return _of_rows(connection, datacheck.no_rows)
@@ -105,14 +103,17 @@ def _fits(value: object, datacheck: Datacheck) -> bool:
 
 
 def _is_same(value: object, wanted: str) -> bool:
-    """1.0 is 1, but the text 01 is not."""
+    """Compares a query's value with `equals`. The number 1.0 equals "1", but the string "01" does not."""
     if _text(value) == wanted:
         return True
     return not isinstance(value, str | bytes) and _amount(value) is not None and _amount(value) == number(wanted)
 
 
 def _amount(value: Any) -> float | None:
-    """MySQL gives decimals for sums, and people keep numbers in text."""
+    """Converts a value to a float, or returns None.
+
+    MySQL returns sums as decimals, and tables store numbers as text.
+    """
     try:
         return float(value)
     except (TypeError, ValueError):
@@ -120,7 +121,7 @@ def _amount(value: Any) -> float | None:
 
 
 def _of_command(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
-    """It ends with 0 if all is as expected. Otherwise what it writes says why."""
+    """Runs a datacheck's command. Returns "" if it exits with 0, and otherwise its output as the reason."""
     end = time.monotonic() + datacheck.seconds
 
     def pause(seconds: float) -> None:
@@ -146,7 +147,7 @@ def _of_command(address: Address, datacheck: Datacheck, check: Callable[[], None
 
 
 def _bound(connection: Connection, seconds: float) -> None:
-    """How long a query may take; and on MySQL that it only reads, which is so of SQLite's connection anyway."""
+    """Sets the query timeout of a connection, and makes it read-only on MySQL. On SQLite it already is."""
     dialect: Any = connection.dialect
     if dialect.name == "sqlite":
         end = time.monotonic() + seconds
@@ -159,7 +160,7 @@ def _bound(connection: Connection, seconds: float) -> None:
 
 
 def _of_error(error: DBAPIError, datacheck: Datacheck) -> str:
-    """Such as a table that is missing."""
+    """Describes why a datacheck's query failed, for example because of a timeout or a missing table."""
     arguments: Sequence[Any] = error.orig.args if error.orig else ()
     if arguments and arguments[0] in TOOK_TOO_LONG:
         return f"the query did not come to an end within {datacheck.seconds:g} s"

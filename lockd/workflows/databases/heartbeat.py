@@ -1,4 +1,4 @@
-"""Periodic callbacks during long work."""
+"""Lets long-running work check for cancellation and report its progress at regular intervals."""
 
 import time
 from collections.abc import Callable

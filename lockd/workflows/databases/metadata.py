@@ -1,7 +1,7 @@
-"""A table of what was handed over: when, from where, of which release, species and assembly. It tells what is new.
+"""Records each handed-over database with its release, species and assembly, and works out what is new in it.
 
-The store is a database of its own, SQLite or MySQL, with two tables: `lockd_loads` has a row for each handover, and
-`lockd_genomes` one for each species in it. People may read them; the service writes them.
+The store is a separate SQLite or MySQL database with two tables: `lockd_loads` has a row for each handover, and
+`lockd_genomes` has one for each species in it. Users may read them, but only the service writes to them.
 """
 
 import os
@@ -38,7 +38,7 @@ _WIDE: Any = {"mysql_charset": "utf8mb4", "mysql_engine": "InnoDB"}
 _LOADS = Table(
     "lockd_loads",
     _TABLES,
-    Column("load_id", Integer, primary_key=True),  # in the order of time
+    Column("load_id", Integer, primary_key=True),  # increases with each handover
     Column("token", String(190), nullable=False, unique=True),
     Column("loaded", DateTime, nullable=False),  # UTC
     Column("place", String(500), nullable=False),
@@ -50,7 +50,7 @@ _LOADS = Table(
     Column("source", String(1000), nullable=False),
     Column("contact", String(500), nullable=False),
     Column("comment", Text, nullable=False),
-    Column("dropped", DateTime),  # the database, since another has superseded it
+    Column("dropped", DateTime),  # when the database was dropped or replaced
     sqlite_autoincrement=True,
     **_WIDE,
 )
@@ -61,18 +61,21 @@ _GENOMES = Table(
     Column("species", String(190), primary_key=True),
     Column("assembly", String(190), nullable=False),
     Column("genebuild", String(190), nullable=False),
-    UniqueConstraint("species", "load_id"),  # it is looked for by species, too
+    UniqueConstraint("species", "load_id"),  # also an index for searching by species
     **_WIDE,
 )
 
 _SPECIES, _DIVISION = "species.production_name", "species.division"
-_ASSEMBLY = ("assembly.accession", "assembly.default", "assembly.name")  # the first that is there
+_ASSEMBLY = ("assembly.accession", "assembly.default", "assembly.name")  # the first key that exists is used
 _GENEBUILD = ("genebuild.last_geneset_update", "genebuild.version", "genebuild.start_date")
 _NUMBERS = re.compile(r"(_\d+)+$")
 
 
 class Loaded(NamedTuple):
-    """events: {type, genome, database, release}, in the order in which to send them. supersedes: as superseded()."""
+    """The result of recording a handover: the events to send, in order, and the databases that it supersedes.
+
+    Each event has the fields type, genome, database and release.
+    """
 
     events: Sequence[Mapping[str, Any]]
     supersedes: Sequence[str]
@@ -94,13 +97,13 @@ def load(
     comment: str = "",
     source: Address | None = None,
 ) -> Loaded:
-    """Takes a database down as what its place has now, and says what follows. The same token again replaces its entry.
-    source: what it was copied from, whose name says of which type it is, whatever the copy is called.
+    """Records a handover of `database`, and returns its events. Repeating it with the same `token` replaces the record.
 
-    A core database has one event or two for each of its species: `new_genome` and `new_assembly` if there was none
-    before, `new_assembly` or `new_genebuild` if that has changed, and `other` if neither. Other types have `other`.
+    The database type comes from the name of `source`, whatever the copy is called. For each species, a core database
+    produces `new_genome` and `new_assembly` if the species is new, `new_assembly` or `new_genebuild` if that has
+    changed, and `other` if neither has. Other types always produce `other`.
 
-    Raises Failed, TryAgain.
+    Raises Failed or TryAgain.
     """
     called = (source or database).name
     found, division = _read(database, called)
@@ -131,13 +134,13 @@ def load(
 
 
 def superseded(store: Address, database: Address, *, token: str | None = None) -> list[str]:
-    """Returns the names of the databases in the same place that this one supersedes.
+    """Returns the names of the databases on the same server, or in the same folder, that this one supersedes.
 
     A database is superseded if it was recorded before this one, both kept the names of their sources, the names differ
     only in their numbers, the release is the same, and this one holds all of its species. With `token`, nothing is
     returned unless that handover is the latest one recorded for `database`.
 
-    Raises Failed, TryAgain.
+    Raises Failed or TryAgain.
     """
     with _writing(store) as connection:
         return _superseded(connection, database, token)
@@ -161,9 +164,9 @@ def is_as_recorded(store: Address, database: Address) -> bool:
 
 
 def forget(store: Address, database: Address) -> None:
-    """The database was dropped. What is known of it stays, since the next one is compared with that.
+    """Marks a database as dropped. Its records stay, because the next handover is compared with them.
 
-    Raises Failed, TryAgain.
+    Raises Failed or TryAgain.
     """
     with _writing(store) as connection:
         gone = datetime.now(UTC).replace(tzinfo=None, microsecond=0)
@@ -171,16 +174,13 @@ def forget(store: Address, database: Address) -> None:
 
 
 def withdraw(store: Address, token: str) -> None:
-    """Removes the entry of a handover whose target has its former content again. No effect where there is none.
-
-    Raises Failed, TryAgain.
-    """
+    """Removes the record of a handover that was rolled back, if there is one. Raises Failed or TryAgain."""
     with _writing(store) as connection:
         _remove(connection, token)
 
 
 def family_of(name: str) -> tuple[str, str]:
-    """What databases of one species and type have in common in their names, and the type."""
+    """Returns a database's family, which is its name without the release and assembly numbers, and its type."""
     family = _NUMBERS.sub("", name)
     words = family.split("_")
     return family, words[1] if words[0] == "ensembl" and len(words) > 1 else words[-1]
@@ -196,11 +196,14 @@ def _kinds(type_: str, new: Genome, old: Genome | None) -> list[str]:
     return ["new_genebuild" if new.genebuild != old.genebuild else "other"]
 
 
-# ---- the database
+# ---- reading the handed-over database
 
 
 def _read(database: Address, called: str) -> tuple[list[Genome], str]:
-    """What its table `meta` says of each species, and the division. Without that table what it is called has to do."""
+    """Returns a database's genomes and division from its `meta` table.
+
+    If that names no species, the species is derived from the database name `called`.
+    """
     of: dict[object, dict[str, str]] = {}
     if "meta" in tables(database):
         with connected(database) as connection:
@@ -213,7 +216,7 @@ def _read(database: Address, called: str) -> tuple[list[Genome], str]:
         for values in ({**common, **values} for values in of.values())
         if _SPECIES in values
     }
-    if not genomes:  # one of many species, or of none
+    if not genomes:  # a multi-species database such as compara, or one without a species
         family, type_ = family_of(called)
         species = family.removesuffix(f"_{type_}")
         genomes[species] = Genome(species, _first(common, _ASSEMBLY), _first(common, _GENEBUILD))
@@ -225,11 +228,11 @@ def _first(values: Mapping[str, str], keys: Sequence[str]) -> str:
     return next((values[key] for key in keys if key in values), "")
 
 
-# ---- the store
+# ---- reading and writing the store
 
 
 def _before(connection: Connection, species: str, type_: str) -> Genome | None:
-    """As it was handed over last, wherever that was."""
+    """Returns a species' genome as of its latest handover of this type to any target, or None if there was none."""
     query = (
         select(_GENOMES.c.species, _GENOMES.c.assembly, _GENOMES.c.genebuild)
         .join(_LOADS, _LOADS.c.load_id == _GENOMES.c.load_id)
@@ -262,7 +265,7 @@ def _related(connection: Connection, database: Address, release: int, species: s
 
 
 def _latest(connection: Connection, database: Address) -> dict[str, Any]:
-    """Returns the latest record for each name of the database's family in its place."""
+    """Returns the latest record for each name of the database's family on its server or in its folder."""
     place, family = database.place.resource, family_of(database.name)[0]
     query = select(_LOADS).where(_LOADS.c.place == place, _LOADS.c.family == family).order_by(_LOADS.c.load_id)
     return {row.name: row for row in connection.execute(query) if row.place == place}  # MySQL's = ignores case

@@ -34,7 +34,7 @@ class Preflight:
     problems: Sequence[str] = ()
     """The reasons why the copy cannot be made. Where possible, each says what to grant, install or change."""
     warnings: Sequence[str] = ()
-    """What the copy will leave out or change."""
+    """Descriptions of what the copy will leave out or change."""
     tables: int = 0
     size: int = 0
     """An estimate of the source's data size in bytes."""

@@ -1,18 +1,18 @@
-"""Makes a copy beside its target, swaps it in, and can undo the swap until it is settled.
+"""Makes a copy in a scratch database beside its target, swaps it in, and can undo the swap until it is finalized.
 
-    copy()      fills and verifies a database beside the target; the target is untouched
-    replace()   makes the copy the target, and keeps the former content beside it
-    settle()    drops the former content; or
-    restore()   makes the former content the target again, and drops the copy
+    copy()       fills and verifies the scratch database; the target is untouched
+    replace()    makes the copy the target, and keeps the former content beside it
+    finalize()   drops the former content; or
+    restore()    makes the former content the target again, and drops the copy
 
-Each takes a token, such as a handover's, to which the databases beside the target belong. Each can be called again
+Each takes a token, such as a handover ID, to which the databases beside the target belong. Each can be called again
 after an interruption. The target always has either its former or its new content in full, with one exception that
 docs/copying.md describes: MySQL and MariaDB move tables atomically, but not views, routines, triggers and events.
 
 The caller's locks must keep others away from the target. `check` is called right before each action that cannot be
 undone, and periodically during long work. An exception from it ends the call.
 
-All functions raise Failed and TryAgain.
+All functions raise Failed or TryAgain on errors.
 """
 
 import hashlib
@@ -53,7 +53,7 @@ def copy(
     progress: Progress = lambda _share: None,
     every: float = PROGRESS_EVERY_S,
 ) -> None:
-    """Fills side(target, token) with a verified copy of the source, after undoing what others left beside the target.
+    """Fills scratch(target, token) with a verified copy of the source, after undoing any unfinished earlier swap.
 
     The copy must have the fingerprint `expected`, which defaults to the source's present one. SourceChanged is raised
     if the source no longer has it, and CopyDiffers if the copy is wrong for any other reason.
@@ -78,7 +78,7 @@ def copy(
 def verify_external(
     source: Address, target: Address, token: str, expected: Fingerprint, options: CopyOptions, check: Check
 ) -> None:
-    """Verifies a MySQL or MariaDB copy that another service has made in side(), as copy() verifies its own.
+    """Verifies a MySQL or MariaDB copy that another service has made in scratch(), as copy() verifies its own.
 
     The target will get the source's views, routines, triggers and events, whichever ones that service has created.
     """
@@ -108,12 +108,12 @@ def side(target: Address, token: str) -> Address:
 
 
 def replace(target: Address, token: str, check: Check = lambda: None) -> None:
-    """Makes the copy in side() the target. Does nothing if that has already happened."""
+    """Makes the copy in scratch() the target. Does nothing if that has already happened."""
     _places(target).replace(target, _id(token), check)
 
 
 def is_placed(target: Address, token: str) -> bool:
-    """Returns whether replace() has swapped the copy in, and neither settle() nor restore() has followed."""
+    """Returns whether replace() has swapped the copy in, and neither finalize() nor restore() has followed."""
     return _places(target).is_placed(target, _id(token))
 
 

@@ -1,14 +1,13 @@
-"""What follows when data has changed: each event starts the processes that its type asks for, and follows them.
+"""The event workflow, which starts the processes that are configured for each type of event and tracks them to the end.
 
-service     Events: submitted, looked at, deleted; begin here
-checks      what an event has to be
-starting    all jobs of an event, or none
-following   what becomes of each: its process under its lock, to the end, and the events that follow
-portable    JSON values that protobuf and every database can hold
-lookups     the files that say which processes there are, and which events start them
-ehive/      processes that are jobs of an eHive pipeline
-posting     events that go to another service
-settings, values
+service      submits events, and reads, retries and deletes their jobs; start reading here
+checks       validates events
+submit       creates all jobs of an event, or none
+workflow     the steps of a job: run the process under its lock, then submit the follow-up events
+lookups      reads the files that define the processes and the events that start them
+ehive/       runs a process as a job in an eHive pipeline
+client       sends follow-up events to another service
+portable     converts JSON to values that protobuf and every database can hold
 """
 
 from lockd.workflows.event import settings

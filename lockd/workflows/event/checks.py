@@ -1,4 +1,4 @@
-"""Validation of submitted events. Nothing here does I/O."""
+"""Validates submitted events, without any I/O."""
 
 import json
 import math
@@ -10,7 +10,7 @@ from lockd.workflows.event.lookups import Lookups, Process
 from lockd.workflows.event.portable import EXACT_MAX
 from lockd.workflows.event.values import Rejected
 
-EVENT_MAX: Final = 100_000  # bytes as JSON: a command gets it in one variable of its environment
+EVENT_MAX: Final = 100_000  # bytes of JSON; a command receives the event in one environment variable
 GENOME_MAX: Final = 255  # bytes
 DEPTH_MAX: Final = 50
 
@@ -47,7 +47,7 @@ def checked(given: Mapping[str, Any], depth_max: int = DEPTH_MAX) -> dict[str, A
 
 
 def check_numbers(event: Mapping[str, Any]) -> None:
-    """Raises Rejected for an integer that would be rounded in a Struct. The event must have passed checked()."""
+    """Raises Rejected for an integer that would be rounded in a Struct. The event must have passed validate()."""
     for path, value in _leaves(event, ()):
         if isinstance(value, int) and abs(value) > EXACT_MAX:
             raise Rejected(_name(path), "is an integer beyond 2^53, which would be rounded; send it as a string")
@@ -77,7 +77,7 @@ def check_for_ehive(event: Mapping[str, Any]) -> None:
 
 
 def processes_of(event: Mapping[str, Any], lookups: Lookups) -> tuple[Process, ...]:
-    """What it starts. Raises Rejected."""
+    """Returns the processes that an event starts. Raises Rejected if its type or one of them is not configured."""
     if event["type"] not in lookups.types:
         raise Rejected(
             "type", f"{event['type'][: 2 * _NAME_MAX]!r} is not known; known are {', '.join(lookups.types) or 'none'}"

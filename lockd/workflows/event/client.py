@@ -1,4 +1,4 @@
-"""Submitting an event to an event service over HTTP, this one or an older one."""
+"""Submits an event over HTTP to another event service, which may be lockd's or Ensembl's."""
 
 import json
 from collections.abc import Mapping

@@ -1,12 +1,15 @@
-"""What follows an event: the two look-up files.
+"""Reads the two lookup files that define which processes an event starts.
 
-    event_lookup.json has the processes that each type of event starts, in order:
-        {"new_assembly": ["dump_dna", "dump_peptide"]}
-    process_lookup.json has what a process is, an analysis of an eHive pipeline or a command:
-        {"dump_dna": {"analysis": "event_dump_dna", "hive_uri": "mysql://USER:PASSWORD@HOST:PORT/HIVE"},
-         "dump_peptide": {"command": "/usr/local/bin/dump --peptides", "events": ["new_dump"]}}
+event_lookup.json lists the processes for each type of event, in order:
 
-`events` are the types of the events that follow a process's success.
+    {"new_assembly": ["dump_dna", "dump_peptide"]}
+
+process_lookup.json defines each process as an analysis of an eHive pipeline or as a command:
+
+    {"dump_dna": {"analysis": "event_dump_dna", "hive_uri": "mysql://USER:PASSWORD@HOST:PORT/HIVE"},
+     "dump_peptide": {"command": "/usr/local/bin/dump --peptides", "events": ["new_dump"]}}
+
+`events` lists the types of the follow-up events that are submitted when the process succeeds.
 """
 
 import json
@@ -32,7 +35,7 @@ _OF_HIVE: Final = ("analysis", "hive_uri")
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """Either hive and analysis are set, or command is."""
+    """A process that events can start: either an eHive analysis (`hive` and `analysis`) or a `command`."""
 
     name: str
     hive: Address | None = None
@@ -43,18 +46,20 @@ class Process:
 
 @dataclass(frozen=True, slots=True)
 class Lookups:
+    """The contents of both lookup files: the process names for each event type, and each process by name."""
+
     types: Mapping[str, tuple[str, ...]]
     processes: Mapping[str, Process]
     warnings: tuple[str, ...] = ()
-    """What is amiss in the files and matters only to the events that need it."""
+    """Describes inconsistencies between the files, which affect only the events that use the faulty entries."""
 
     def of(self, type: str) -> tuple[Process, ...]:
-        """What an event of this type starts. Raises KeyError with the name of the process that is missing."""
+        """Returns the processes that an event of this type starts. Raises KeyError with the name of a missing one."""
         return tuple(self.processes[name] for name in self.types[type])
 
 
 def load(event_lookup: Path, process_lookup: Path) -> Lookups:
-    """Raises ConfigError."""
+    """Reads and validates both lookup files. Raises ConfigError if one of them is invalid."""
     types = dict(_types(_read(event_lookup, "the types of events"), event_lookup.name))
     processes = dict(_processes(_read(process_lookup, "the processes"), process_lookup.name))
     _refuse_circles(types, processes, process_lookup.name)
@@ -132,7 +137,7 @@ def _process(name: str, entry: Mapping[str, Any], source: str) -> Process:
 
 
 def _command(value: Any, name: str, source: str) -> tuple[str, ...]:
-    """A text is split as a shell does, and no shell runs."""
+    """Returns a command as a list of arguments. A string is split by the shell's rules, but no shell is run."""
     words = value
     if isinstance(value, str):
         try:
@@ -147,7 +152,7 @@ def _command(value: Any, name: str, source: str) -> tuple[str, ...]:
 
 
 def _refuse_circles(types: Mapping[str, tuple[str, ...]], processes: Mapping[str, Process], source: str) -> None:
-    """Events that follow from themselves would never end."""
+    """Raises ConfigError if follow-up events form a cycle, since they would then trigger each other forever."""
     done: set[str] = set()
 
     def visit(type: str, way: tuple[str, ...]) -> None:

@@ -1,4 +1,4 @@
-"""Events as those see them who submit them, look at their jobs and delete them."""
+"""Submits events, and reads, retries and deletes their jobs, on behalf of the API."""
 
 import json
 import re
@@ -32,17 +32,21 @@ RESET_FAILED: Final = "reset_failed"  # the key in a job's memory by which a ret
 UNFINISHED: Final = frozenset(Stage) - FINAL
 
 _ID: Final = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
-_NUMBER: Final = re.compile(r"[1-9][0-9]{0,17}")  # what the databases of eHive can count to
+_NUMBER: Final = re.compile(r"[1-9][0-9]{0,17}")  # an id that fits into eHive's job table
 _RETRY_REQUEST: Final = "retry_request"  # the key in a job's memory for the request_id of its latest retry
 _IN_VAIN: Final = (Stage.FAILED, Stage.CANCELLED)
-_NAMESPACE: Final = uuid.UUID("5d0e6a38-2f0c-4f4d-9f37-6d1b1c0f7a52")  # of ids that are made from events
+# for ids that are derived from an event's content
+_NAMESPACE: Final = uuid.UUID("5d0e6a38-2f0c-4f4d-9f37-6d1b1c0f7a52")
 
 
 class Events:
-    """Thread-safe. Its methods raise TryAgain and OSError where a database or lockd does not answer."""
+    """The thread-safe core of the event service.
+
+    Its methods raise TryAgain or OSError if a database or lockd is unreachable.
+    """
 
     def __init__(self, settings: Settings, jobs: Jobs, lockd: LockdClient) -> None:
-        """lockd: asked for events that may not wait."""
+        """Creates the service. The lockd client is used only for submissions with if_running="refuse"."""
         self.settings = settings
         self.jobs = jobs
         self._lockd = lockd
@@ -56,15 +60,15 @@ class Events:
     def submit(
         self, given: Mapping[str, Any], *, if_running: IfRunning = "wait", id: str | None = None
     ) -> tuple[EventJob, ...]:
-        """Starts all processes of an event, or none: their jobs, in order.
+        """Creates a job for each process of an event, or none at all, and returns the jobs in order.
 
-        given: has type and genome; the rest goes to the processes as it is. if_running: what becomes of the event where
-        one of its processes runs for that genome.
+        `given` must have `type` and `genome`; its other fields are passed to the processes unchanged. `if_running` says
+        whether to wait or to refuse the event if one of its processes is already running for that genome.
 
-        The same id and event again changes nothing. Nor does the same event with an event_id in it, unless one of its
-        jobs has failed or was deleted. Without either, each call is another event.
+        Repeating a submission with the same `id` changes nothing. Neither does repeating an event that has an
+        `event_id` field, unless one of its jobs has failed or was deleted. Without either id, each call is a new event.
 
-        Raises Rejected, Runs, and OtherJob where the id is another event's.
+        Raises Rejected, AlreadyRunning, or IdConflict if `id` belongs to a different event.
         """
         event = checked(given, self.depth_max)
         processes = processes_of(event, self.settings.lookups)
@@ -84,12 +88,15 @@ class Events:
         return tuple(map(shown, present))
 
     def locks(self, given: Mapping[str, Any]) -> tuple[str, ...]:
-        """The names of the locks that an event takes. Raises Rejected."""
+        """Returns the names of the locks that an event's jobs will take. Raises Rejected if the event is invalid."""
         event = checked(given)
         return _locks(event, processes_of(event, self.settings.lookups))
 
     def get(self, process: str, id: str) -> EventJob:
-        """Also a job in the process's eHive pipeline that others have made. Raises UnknownJob."""
+        """Returns a job of this service, or one that another program created in the process's eHive pipeline.
+
+        Raises UnknownJob if there is neither.
+        """
         if found := self._newest(process, id):
             return self.shown(found)
         hive = self._process(process).hive
@@ -101,14 +108,15 @@ class Events:
             raise _unknown(process, id) from None
 
     def shown(self, job: Job) -> EventJob:
-        """A job of this service. Others for which it waits are named as people know them: dump_dna 21."""
+        """Returns a stored job as callers see it. The jobs that it waits for are named like `dump_dna 21`."""
         found = shown(job)
         return replace(found, waits_for=tuple(map(self._named, found.waits_for)))
 
     def others(self, process: str, *, before: int = 0, limit: int = OTHERS_MAX) -> tuple[EventJob, ...]:
-        """Those of the newest 100 jobs of a process in eHive that others have made, the newest first.
+        """Returns the jobs that other programs created, among the newest 100 eHive jobs of a process, newest first.
 
-        before: only those with smaller ids; 0: all. Raises UnknownJob, and Failed where the pipeline cannot be read.
+        If `before` is not 0, only smaller ids are included. Raises UnknownJob, or Failed if the pipeline cannot be
+        read.
         """
         hive, analysis = self._process(process).hive, self._process(process).analysis
         if hive is None:
@@ -140,7 +148,10 @@ class Events:
         return self.shown(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, request_id)))
 
     def delete(self, process: str, id: str) -> None:
-        """Removes this job and nothing else. Raises UnknownJob, and Runs where a worker of eHive has it."""
+        """Deletes one job, but not its descendants in eHive.
+
+        Raises UnknownJob, or AlreadyRunning while eHive runs it.
+        """
         found = self._newest(process, id)
         if found is None:
             self._delete_of_others(process, id)
@@ -150,7 +161,7 @@ class Events:
                 _forget(hive, id)
         except ehive.NoSuchJob:
             pass
-        except Failed as error:  # nobody knows any more where it is
+        except Failed as error:  # the job's pipeline is no longer configured, or cannot be read
             if not found.state.is_final:
                 raise Runs(str(error)) from None
         self.jobs.delete(KIND, found.id)
@@ -167,7 +178,11 @@ class Events:
             raise _unknown(process, id) from None
 
     def _foreign(self, process: str, id: int, seen: ehive.Seen) -> EventJob:
-        """Several processes may share a pipeline. A job belongs to those that run its analysis, whichever was asked."""
+        """Converts an eHive job that another program created.
+
+        Several processes may share a pipeline. The job belongs to those that run its analysis, whichever process the
+        caller named.
+        """
         hive = self._process(process).hive
         owners = [
             each.name
@@ -197,7 +212,10 @@ class Events:
         return page.jobs[0] if page.jobs else None
 
     def _of_event_id(self, event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, tuple[Job, ...]]:
-        """The id under which the event is kept, and the jobs that it has already."""
+        """Returns the id that is derived from an event with an `event_id`, and the jobs that already exist under it.
+
+        An id whose jobs have failed or were deleted is skipped, so that the event can run again.
+        """
         made = str(uuid.uuid5(_NAMESPACE, json.dumps(event, sort_keys=True)))
         for number in count(2):
             found = starting.of_event(self.jobs, made, event, processes)
@@ -205,13 +223,14 @@ class Events:
             if not found or (is_whole and not any(job.state in _IN_VAIN for job in found)):
                 return made, found
             made = f"{made.partition('.')[0]}.{number}"
-        raise AssertionError  # count() does not end
+        raise AssertionError  # count() is endless
 
     @contextmanager
     def _alone(self, event: Mapping[str, Any], processes: Sequence[Process]) -> Iterator[None]:
-        """While none of the processes runs for this genome, or is going to. Raises Runs.
+        """Raises AlreadyRunning if any of the processes is running or queued for this genome.
 
-        The locks keep out other events that may not wait either. The jobs take them again, one by one.
+        Their locks are held during the `with` block, to exclude other submissions with if_running="refuse". The jobs
+        later take the locks again, one by one.
         """
         names = _locks(event, processes)
         lock = self._lockd.lock_all(names, reason="an event that may not wait")
@@ -231,12 +250,15 @@ class Events:
             yield
         finally:
             if is_free:
-                with suppress(LockdError):  # then its lease ends
+                with suppress(LockdError):  # the lease will expire instead
                     lock.release()
 
 
 def _rewind(request_id: str, job: Job) -> Job:
-    """Forgets the outcome of a process that did not succeed. After one that did, only its follow-up events are left."""
+    """Prepares a job for a retry.
+
+    A failed process starts over; after a successful one, only follow-up events remain.
+    """
     if not job.done:
         job = replace(job, memory={RESET_FAILED: True}, progress_complete=0)
     return replace(job, memory={**job.memory, _RETRY_REQUEST: request_id})

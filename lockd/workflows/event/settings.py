@@ -1,4 +1,4 @@
-"""The settings that the event service has beside those of both services."""
+"""The settings that only the event service has."""
 
 import os
 from collections.abc import Mapping
@@ -33,10 +33,10 @@ class Settings:
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "Settings":
-        """Reads the look-up files. Raises BadSetting."""
+        """Validates the settings and reads the lookup files. Raises BadSetting."""
         event_uri = text(values, "event_uri")
         if event_uri and not event_uri.startswith(("http://", "https://")):
-            raise BadSetting("event_uri does not begin with http:// or https://")  # it may hold a password
+            raise BadSetting("event_uri does not begin with http:// or https://")  # the value may contain a password
         try:
             found = lookups.load(_file(values, "event_lookup"), _file(values, "process_lookup"))
         except ConfigError as error:

@@ -1,7 +1,8 @@
-"""All jobs of an event are made, or none.
+"""Creates all jobs of an event, or none.
 
-A process in eHive gets its job there first, which no worker takes yet. Then the jobs that follow these are recorded in
-one transaction. From that moment the event is taken. If the transaction fails, what was made before is taken back.
+Each eHive process first gets a blocked job in its pipeline. Then all of the event's jobs are stored in the job database
+in one transaction, and from that moment the event is accepted. If the transaction fails, the eHive jobs are removed
+again.
 """
 
 import re
@@ -27,10 +28,10 @@ _log: Final = structlog.get_logger("lockd.event")
 def start(
     jobs: Jobs, id: str, event: Mapping[str, Any], processes: Sequence[Process], request: str | None = None
 ) -> tuple[Job, ...]:
-    """The jobs, in the order of the processes. id: of the event. request: what of_request() finds them by.
+    """Creates the jobs of the event with this `id`, and returns them in the order of `processes`.
 
-    Raises TryAgain where a database does not answer, Rejected where it cannot take such a job, and OtherJob where id is
-    another event's.
+    `request` is the caller's own id, by which jobs_of_request() finds them. Raises TryAgain if a database is
+    unreachable, Rejected if a pipeline cannot take the job, or IdConflict if `id` belongs to a different event.
     """
     by_hive = defaultdict(list)
     for process in processes:
@@ -56,7 +57,7 @@ def start(
             return present
         _withdraw(made)
         raise
-    except OtherJob:  # another call with the same id may have been quicker
+    except OtherJob:  # a concurrent call with the same id may have won
         _withdraw(made)
         return of_event(jobs, id, event, processes)
     except Failed as error:
@@ -68,7 +69,7 @@ def start(
 
 
 def of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iterable[Process]) -> tuple[Job, ...]:
-    """The jobs that are there. Raises OtherJob where they are another event's."""
+    """Returns the existing jobs of the event with this id. Raises IdConflict if they belong to a different event."""
     found = []
     for process in processes:
         with suppress(UnknownJob):
@@ -79,7 +80,10 @@ def of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iterable[
 
 
 def of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple[Job, ...]:
-    """The jobs that were started with this id of the caller's own. Raises OtherJob where they are another event's."""
+    """Returns the jobs that were submitted with a caller's id.
+
+    Raises IdConflict if they belong to a different event.
+    """
     found = jobs.list(kind=KIND, labels={"request": request}).jobs[::-1]
     if any(job.spec.get("event") != event for job in found):
         raise OtherJob(f"there is another event {request}")
@@ -87,7 +91,10 @@ def of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple[Job,
 
 
 def hive_of(spec: Mapping[str, Any], lookups: Lookups) -> Address | None:
-    """Where the eHive job of a job is; None: it has none. Raises Failed if the look-up file says otherwise by now."""
+    """Returns the eHive database that a job runs in, or None for a command.
+
+    Raises Failed if the process lookup file no longer names that database.
+    """
     if spec.get("hive") is None:
         return None
     process = lookups.processes.get(spec["process"])
@@ -101,7 +108,7 @@ def _task(id: str, process: Process) -> str:
 
 
 def _input(event: Mapping[str, Any], place: int) -> Mapping[str, Any]:
-    """eHive takes two jobs of an analysis for one if their inputs are the same, so no two have the same time."""
+    """Returns the input of an eHive job. Its timestamp is unique, because eHive merges jobs with identical inputs."""
     now = datetime.now(UTC) + timedelta(microseconds=place)
     return {"event": event, "timestamp": now.isoformat(timespec="microseconds")}
 
@@ -111,7 +118,7 @@ def _submission(
 ) -> Submission:
     labels = {"process": process.name, "genome": event["genome"], "job": job, **found_by}
     contact = event.get("contact")
-    if isinstance(contact, str) and _MAIL.fullmatch(contact) and contact.isprintable():  # who is told of a failure
+    if isinstance(contact, str) and _MAIL.fullmatch(contact) and contact.isprintable():  # notified of a failure
         labels["contact"] = contact
     return Submission(
         id=_task(id, process),
@@ -129,5 +136,5 @@ def _withdraw(made: Iterable[tuple[Address, Sequence[int]]]) -> None:
     for hive, ids in made:
         try:
             ehive.withdraw(hive, ids)
-        except (Failed, TryAgain) as error:  # no worker takes them, so they do no harm
+        except (Failed, TryAgain) as error:  # they are blocked, so they do no harm
             _log.warning("eHive jobs that were not needed stay behind", hive=str(hive), jobs=ids, reason=str(error))

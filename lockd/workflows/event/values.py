@@ -1,4 +1,4 @@
-"""What the event service tells of a job, and how it refuses."""
+"""The event service's view of a job, and the errors with which it refuses requests."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -14,13 +14,13 @@ from lockd.workflows.passwords import hidden
 
 KIND: Final = "event"
 ALL_LOCKS: Final = "event:"  # the prefix of the locks of all processes
-LATEST: Final = 1e11  # seconds since 1970, in the year 5138; a greater number counts something else
+LATEST: Final = 1e11  # a Unix time in the year 5138; a greater number must be in another unit
 
 
 class State(StrEnum):
     SUBMITTED = "SUBMITTED"
     RUNNING = "RUNNING"
-    WAITING = "WAITING"  # the same process runs for the same genome
+    WAITING = "WAITING"  # the same process is already running for the same genome
     COMPLETE = "COMPLETE"
     FAILED = "FAILED"
     CANCELLED = "CANCELLED"
@@ -31,7 +31,7 @@ class State(StrEnum):
 
 
 class Rejected(ValueError):
-    """An event that cannot be taken. The text has no password."""
+    """An event is invalid. The message names the field and the reason, and contains no password."""
 
     def __init__(self, field: str, reason: str) -> None:
         super().__init__(f"{field}: {reason}")
@@ -40,15 +40,16 @@ class Rejected(ValueError):
 
 
 class Runs(ValueError):
-    """A process runs, and that forbids what was asked."""
+    """The request was refused because a process is still running."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventJob:
-    """One process of one event. id: unique in its process; digits where it is the id of an eHive job. task: of the job
-    that follows it, empty where nobody does. Times are seconds since 1970. Passwords in URIs are left out.
+    """The run of one process for one event, as callers see it. Passwords are masked, and times are Unix times.
 
-    `locks` are the names that a caller's prefixes must cover to see the job.
+    `id` is unique within the process, and is the eHive job's id if there is one. `task` is the id of the stored job
+    that tracks the run, or is empty if another program created it. `locks` are the names that a caller's prefixes must
+    cover to see the job.
     """
 
     process: str
@@ -99,7 +100,7 @@ def lock_of(process: str, genome: str) -> str:
 
 
 def of_others(process: str, id: str, seen: Seen, owners: Sequence[str]) -> EventJob:
-    """Returns a job in eHive that `process` did not start. `owners` are the processes that run its analysis."""
+    """Converts an eHive job that this service did not create. `owners` are the processes that run its analysis."""
     input = _as_object(seen.input, "input") or {}
     event = _as_object(input.get("event", input), "event") or {}
     genome = event.get("genome")
@@ -119,7 +120,7 @@ def of_others(process: str, id: str, seen: Seen, owners: Sequence[str]) -> Event
 
 
 def _moment(value: Any) -> float | None:
-    """Seconds since 1970, or a date and time in UTC. None: it is neither."""
+    """Converts a Unix time or an ISO date, in UTC by default, to a Unix time. Returns None for anything else."""
     if isinstance(value, int | float):
         return value if 0 < value < LATEST else None
     try:
@@ -134,7 +135,7 @@ def _displayable(value: Any, name: str) -> Any:
 
 
 def _as_object(value: Any, name: str) -> Any:
-    """What eHive keeps may be anything: what is no object becomes the field `name` of one. None stays None."""
+    """Wraps a value in an object with the single field `name`, unless it is already an object or is None."""
     return value if value is None or isinstance(value, dict) else {name: value}
 
 

@@ -1,8 +1,7 @@
-"""What becomes of each job of an event: its process runs under the lock of its genome, is followed to its end, and then
-come the events that follow.
+"""The steps of an event's job: run the process under its lock for the genome, then submit the follow-up events.
 
-The lock alone would not do. It ends when the service is dead for long enough, and eHive goes on without the service. So
-a job that has begun says so in the database of jobs, and the next one waits until that job has ended, too.
+The lock alone is not enough, because it expires if the service is down for long, while eHive keeps running. A job that
+has started therefore records that in the job database, and the next job waits until it has ended too.
 """
 
 import json
@@ -26,15 +25,15 @@ from lockd.workflows.jobs import OtherJob
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, Step, Workflow
 
-AT_ONCE: Final = 1000  # jobs in a service or worker: nearly all of them wait for eHive, or for others
+AT_ONCE: Final = 1000  # jobs per process; nearly all of them only wait for eHive or for locks
 OUTPUT_MAX: Final = 1_000_000  # bytes as JSON
 LOOK_FIRST_S: Final = 0.5
 LOOK_S: Final = 30.0
 REST_S: Final = 300.0
-"""After a failure, how long the other jobs that it led to may be left alone by eHive before they count as given up."""
+"""After a failure, the job waits this long for eHive to claim its remaining ready jobs before it gives them up."""
 TURN_S: Final = 5.0
-PLACE_S: Final = 1.0  # how late a command that waits for its place hears that it may not go on
-_NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # of ids of events that follow
+PLACE_S: Final = 1.0  # how often a command that waits for a free slot checks whether it must stop
+_NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # for the ids of follow-up events
 
 
 def workflow(events: Events) -> Workflow:
@@ -67,7 +66,7 @@ def _known(events: Events, run: Run) -> Process:
 
 
 def _take_turn(events: Events, run: Run) -> None:
-    """Returns once this job alone may run its process for its genome."""
+    """Blocks until this job is the only one that may run its process for its genome."""
     process, genome = run.spec["process"], run.spec["event"]["genome"]
     name = lock_of(process, genome)
     run.lock(exclusive=[name])
@@ -76,14 +75,14 @@ def _take_turn(events: Events, run: Run) -> None:
         if other != told:
             told = other
             run.report(f"waits for job {other}: {process} still runs there for {genome}")
-        run.unlock(name)  # that job needs it to go on
+        run.unlock(name)  # the other job needs the lock to resume
         run.pause(TURN_S)
         run.lock(exclusive=[name])
     run.remember(under_way=True)
 
 
 def _under_way(events: Events, run: Run, process: str, genome: str) -> str | None:
-    """Another job that has begun and has not ended, whoever has the lock."""
+    """Returns the id of another job that has started this process for this genome and has not ended, if any."""
     before = 0
     while True:
         labels = {"process": process, "genome": genome}
@@ -136,7 +135,7 @@ def _run_in_ehive(events: Events, run: Run) -> ehive.Seen:
             run.pause(wait)
             wait = min(wait * 1.5, LOOK_S)
     except ehive.NoSuchJob:
-        run.pause(TURN_S)  # who deletes a job deletes it there first
+        run.pause(TURN_S)  # a deletion removes the eHive job first, so give it time to cancel this job too
         raise
     output = portable(seen.output, events.depth_max)
     size = len(json.dumps(output))
@@ -165,6 +164,7 @@ def _start_in_ehive(hive: Address, id: int, run: Run) -> None:
 
 
 def _tell(run: Run, seen: ehive.Seen, last: ehive.Seen | None) -> None:
+    """Stores the eHive job's progress, and adds a report if its status or message has changed."""
     run.progress(seen.complete, seen.total)
     if seen.status is ehive.Status.COMPLETE or (last and (seen.status, seen.message) == (last.status, last.message)):
         return
@@ -178,7 +178,7 @@ def _tell(run: Run, seen: ehive.Seen, last: ehive.Seen | None) -> None:
 def _follow_up(events: Events, run: Run) -> None:
     for type in _known(events, run).events:
         event: dict[str, Any] = {**run.spec["event"], "type": type}
-        id = str(uuid.uuid5(_NAMESPACE, f"{run.job_id} {type}"))  # beginning again, it is the same event
+        id = str(uuid.uuid5(_NAMESPACE, f"{run.job_id} {type}"))  # a retry submits the same id, so it is not run twice
         try:
             if events.settings.event_uri:
                 post(events.settings.event_uri, event, id, events.settings.credentials)

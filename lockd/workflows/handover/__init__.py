@@ -1,13 +1,12 @@
-"""The handover workflow: a database is checked, copied to its target, recorded and announced.
+"""The handover workflow, which checks a database, copies it to its target, records its metadata and announces it.
 
-names, settings     what a database's name says, and what a site configures
-checks, targets     what is accepted, where it goes, and why a request is rejected
-access, servers     which databases may be used, under any of their names
-submission          the job that results from a request
-flow                the steps, each in a module: datachecks, copying, loading, superseding, announcing
-retrying, dry_run   resuming a handover, and predicting one
-upgrading           verifies the copies of a handover that an earlier version began
-services            Ensembl's services, which may do some of the steps
+workflow            lists the steps, which are in steps/; start reading here
+submission          turns a request into a job
+checks, targets     validate the source and the target of a request
+access, servers     decide which databases may be used, under any of their names
+spec, names         interpret a stored request and the name of an Ensembl database
+resume, dry_run     resume a failed handover, and predict what a new one would do
+ensembl_services    calls Ensembl's services, which may perform some of the steps
 """
 
 from lockd.workflows.handover.dry_run import Forecast, dry_run

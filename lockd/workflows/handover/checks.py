@@ -1,4 +1,4 @@
-"""What is asked of a database before it is taken in, in this order. The first thing that does not fit is the answer."""
+"""Validates a handover request and its source database. The first check that fails rejects the request."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -98,7 +98,7 @@ def check_access(settings: Settings, plan: Plan, target: Address | None = None) 
 
 
 def _is_on_known_server(settings: Settings, source: Address) -> bool:
-    """Returns True if the source may have been submitted under an allowed alias, which spelled_as_known() replaced."""
+    """Returns True if the source may have been submitted under an allowed alias, which with_known_host() replaced."""
     return source.engine == "mysql" and any(place.resource == source.place.resource for place in settings.known_places)
 
 
@@ -131,10 +131,10 @@ def _name(settings: Settings, source: Address) -> DatabaseName:
 
 
 def check_source(settings: Settings, source: Address, name: DatabaseName) -> None:
-    """Whether the database is of the release that is handed over. Without one of the site it has to be that of its
-    name, as far as the database says which one it is.
+    """Raises Failed unless the source's schema_version is the release that is being handed over.
 
-    Raises Failed, TryAgain.
+    That is the setting ens_release or, if it is not set, the release in the database's name. Only in the latter case
+    may the database lack a schema_version. Raises TryAgain if the source is unreachable.
     """
     said = meta(source, "schema_version")[:1] if "meta" in tables(source) else []
     wanted = settings.release or name.release
@@ -159,8 +159,10 @@ def _check_services(settings: Settings, source: Address) -> None:
 
 
 def _division(settings: Settings, source: Address, target: Address, name: DatabaseName, prefixes: Sequence[str]) -> str:
-    """Such as vertebrates. That of variation and funcgen is in the core database on the target's server, or beside the
-    source. Empty: nobody knows, and nobody asks for it.
+    """Returns the database's Ensembl division, such as vertebrates. Raises Rejected if allowed_divisions excludes it.
+
+    For variation and funcgen databases, it is read from the core database on the target's server, or else on the
+    source's. The result is empty if the division is unknown and allowed_divisions is not set.
     """
     division = name.division
     with as_answer("src_uri"):

@@ -1,4 +1,4 @@
-"""Tells people how far a copy is, and how long it will still take."""
+"""Reports the progress of a copy, with an estimate of the remaining time."""
 
 import time
 from collections.abc import Callable

@@ -1,7 +1,7 @@
-"""Services that take a job in by POST, and tell how it is by GET: those of Ensembl for datachecks, copies, metadata.
+"""Submits jobs to Ensembl's datacheck, copy and metadata services, and polls them until they end.
 
-A job is submitted once, also by a worker that was killed: its id is remembered before anybody asks for it. Where the
-answer with the id was lost, the job is looked for in the service's list.
+Each job is submitted only once, even if the worker is killed, because its id is stored before polling starts. If the
+response with the id was lost, the job is searched for in the service's list.
 """
 
 import json
@@ -22,11 +22,11 @@ from lockd.workflows.steps import Failed, Run, TryAgain
 
 CONNECT_S = 10.0
 ANSWER_S = 60.0
-ANSWER_MAX = 64 * 2**20  # bytes; a list of thousands of jobs has some
-REASON_MAX = 500  # characters of a service's own words
+ANSWER_MAX = 64 * 2**20  # bytes; a list of thousands of jobs takes several MiB
+REASON_MAX = 500  # characters of a service's error message
 
 FIRST_WAIT_S = 0.5
-SLOWER = 1.5  # by how much each wait is longer than the one before
+SLOWER = 1.5  # each polling interval is this many times longer than the previous one
 
 SERVER_ERRORS_MAX = 4  # submissions answered with status 500 before the job counts as refused
 REFUSALS_MAX = 5  # consecutive refused polls before a job counts as gone
@@ -41,7 +41,7 @@ class ServerError(TryAgain):
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """name: for people, such as `the datacheck service`. jobs: the URL of its jobs."""
+    """One of Ensembl's services. `name` appears in messages, like `the datacheck service`; `jobs` is its jobs URL."""
 
     name: str
     jobs: str
@@ -54,7 +54,7 @@ class Service:
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """retry_wait_s: the longest time between two looks at a job. service_max_s: how long a job may take."""
+    """The longest interval between two polls of a remote job, and the longest time that the job may take."""
 
     retry_wait_s: float
     service_max_s: float
@@ -69,11 +69,10 @@ def finished(
     has_ended: Callable[[Mapping[str, Any]], bool],
     bounds: Bounds,
 ) -> Mapping[str, Any]:
-    """The job of this request once it has ended, well or not.
+    """Submits a request unless an earlier attempt has, and returns the remote job once it has succeeded or failed.
 
-    key: under which its id is remembered. is_it: whether a job of the service's list is that of this request.
-
-    Raises Failed, TryAgain, Stopped.
+    The remote job's id is remembered under `key`. `matches` recognizes this request's job in the service's list. Raises
+    Failed, TryAgain or Stopped.
     """
     id, since = _submitted(run, key, service, request, is_it)
     wait, refusals = FIRST_WAIT_S, 0
@@ -97,7 +96,7 @@ def finished(
 
 
 def forgotten(*keys: str) -> dict[str, Any]:
-    """What to remember so that finished() submits these jobs anew."""
+    """Returns the values to pass to Run.remember() so that run_remote_job() submits the jobs with these keys again."""
     return dict.fromkeys(keys) | {f"{key}_asked": False for key in keys} | {f"{key}_errors": 0 for key in keys}
 
 
@@ -122,14 +121,14 @@ def _submitted(
     request: Mapping[str, Any],
     is_it: Callable[[Mapping[str, Any]], bool],
 ) -> tuple[Any, float]:
-    """The id of the job, and since when the service has it."""
+    """Submits the job unless an earlier attempt has, and returns its id and the time of the submission."""
     if known := run.recall(key):
         return known["id"], known["since"]
     id, earlier = None, run.recall(f"{key}_earlier", [])
     if run.recall(f"{key}_asked", False):  # an earlier attempt may have submitted it, and lost the answer
         listed = _listed(service, is_it) if earlier is not None else None
         id = next((each for each in listed or () if each not in earlier), None)
-    elif run.recall(key, False) is None:  # after forgotten(), the jobs listed so far look the same but are outdated
+    elif run.recall(key, False) is None:  # after reset_jobs(), the jobs listed so far look the same but are outdated
         run.remember(**{f"{key}_earlier": _listed(service, is_it)})
     if id is None:
         run.remember(**{f"{key}_asked": True})
@@ -194,7 +193,8 @@ def ask(service: Service, method: str, url: str, body: Mapping[str, Any] | None 
 def _send(
     service: Service, method: str, url: str, body: Mapping[str, Any] | None, authorization: str = ""
 ) -> tuple[httpx.Response, str]:
-    headers = {"Accept": "application/json", "Content-Type": "application/json"}  # some look at the second in a GET
+    # Some services require Content-Type even in a GET request.
+    headers = {"Accept": "application/json", "Content-Type": "application/json"}
     if authorization:
         headers["Authorization"] = authorization
     content = None if body is None else json.dumps(body).encode()
@@ -246,6 +246,6 @@ def _reason(answer: Any, text: str) -> str:
 
 
 def words(text: str) -> str:
-    """What a service says, for people: without passwords, on one line, not too long."""
+    """Prepares a service's message for a report: it masks passwords, joins the lines and limits the length."""
     line = " ".join(hidden(text).split())
     return line if len(line) <= REASON_MAX else f"{line[:REASON_MAX]}…"

@@ -1,4 +1,4 @@
-"""How a submission is refused."""
+"""The errors with which a handover request is rejected."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,7 +7,7 @@ from lockd.workflows.steps import Failed, TryAgain
 
 
 class Rejected(ValueError):
-    """A submission that is not taken in. Names field and reason, and never has a password."""
+    """A handover request is invalid. The message names the field and the reason, and contains no password."""
 
     def __init__(self, field: str, reason: str) -> None:
         super().__init__(f"{field}: {reason}")
@@ -21,7 +21,7 @@ class Forbidden(Rejected):
 
 @contextmanager
 def as_answer(field: str) -> Iterator[None]:
-    """Trouble with a database, as the answer to who named it."""
+    """Raises database errors inside the `with` block as Rejected, naming the request field that caused them."""
     try:
         yield
     except (Failed, TryAgain) as error:

@@ -1,9 +1,9 @@
-"""What the name of an Ensembl database says. Pure.
+"""Parses the names of Ensembl databases, which have these forms:
 
-homo_sapiens_core_100_38                species, type, release, assembly
-bacteria_0_collection_core_47_100_1     with a release of Ensembl Genomes before that of Ensembl
-ensembl_compara_plants_homology_47_100  comparisons of many species: a division, and no assembly
-ensembl_ancestral_100                   ancestral sequences: the same
+homo_sapiens_core_100_38                species, type, release and assembly
+bacteria_0_collection_core_47_100_1     the same, with the Ensembl Genomes release before the Ensembl release
+ensembl_compara_plants_homology_47_100  a comparison of many species, with a division and no assembly
+ensembl_ancestral_100                   ancestral sequences, named like a comparison
 """
 
 import re
@@ -26,12 +26,16 @@ _FORMS = "SPECIES_TYPE_RELEASE_ASSEMBLY, such as homo_sapiens_core_100_38, or en
 
 
 class BadName(ValueError):
-    """A name that is built like none of these."""
+    """The name does not follow Ensembl's naming convention for databases."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseName:
-    """species, assembly: empty for comparisons and ancestral sequences. division: only these have one in their name."""
+    """The parts of an Ensembl database's name.
+
+    Compara and ancestral databases have a `division`, but no `species` or `assembly`. For other types it is the
+    reverse.
+    """
 
     text: str
     type: str
@@ -43,7 +47,7 @@ class DatabaseName:
 
     @classmethod
     def parse(cls, text: str) -> "DatabaseName":
-        """Raises BadName."""
+        """Splits a database name into its parts. Raises BadName if it is not an Ensembl name."""
         if found := _OF_SPECIES.fullmatch(text):
             return cls(
                 text=text,
@@ -69,8 +73,10 @@ class DatabaseName:
 
     @property
     def of_grch37(self) -> bool:
-        """Whether it belongs to the human assembly that is kept beside the current one. A comparison's name does not
-        say it."""
+        """True for a database of GRCh37, the older human assembly that Ensembl still maintains.
+
+        This is always False for a compara database, whose name does not show the assembly.
+        """
         return self.species == "homo_sapiens" and self.assembly == "37"
 
     @property

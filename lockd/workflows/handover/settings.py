@@ -1,4 +1,4 @@
-"""What a site says of its handovers. Every setting may be left out."""
+"""The settings that only the handover service has. All of them are optional."""
 
 import re
 from collections.abc import Collection, Mapping
@@ -38,7 +38,7 @@ NAMES: Final[Mapping[str, str]] = {
     "retry_wait": "longest time between two questions to one of these services, in seconds",
     "service_max": "how long one of them may take for a job, in seconds, before the handover fails",
 }
-"""Settings of handovers alone, each with its help."""
+"""Maps the name of each setting of the handover service to its help text."""
 
 RETRY_WAIT_S = 60.0
 SERVICE_MAX_S = 72 * 3600.0
@@ -52,10 +52,14 @@ ONE_METADATA = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """release: None: what a database's name says. divisions: empty: all. datachecks, copies, metadata, events: URLs of
-    services; empty: lockd does it itself, and sends no events. datachecks_file: for lockd's own datachecks; empty:
-    there are none. metadata_store: for lockd's own metadata. dispatch: by type. dispatch_species: empty: all.
-    warnings: to be logged at the start.
+    """The validated settings of the handover service.
+
+    `datachecks`, `copies`, `metadata` and `events` are the URLs of Ensembl's services. If one of the first three is
+    empty, lockd does that work itself, using `datachecks_file` (if set) and `metadata_store`. If `events` is empty, no
+    events are sent.
+
+    If `release` is None, each database's name determines it. Empty `divisions` or `dispatch_species` mean all.
+    `dispatch` maps a database type to an additional target. `warnings` are logged at startup.
     """
 
     metadata_store: Address
@@ -80,7 +84,7 @@ class Settings:
     sources: tuple[Address, ...] = ()
     """The servers and folders of allowed_sources. If there are none, any source is allowed."""
     targets: tuple[Address, ...] = ()
-    """The same for allowed_targets."""
+    """The servers and folders of allowed_targets. If there are none, any target is allowed."""
     job_store: Address | None = None
     """The job database, unless it is in PostgreSQL, which no handover can address."""
     read_only_user: str = ""
@@ -88,7 +92,7 @@ class Settings:
 
     @property
     def known_places(self) -> tuple[Address, ...]:
-        """The staging and dispatch places."""
+        """The servers and folders that are configured for staging and dispatch."""
         return tuple(place for place in (self.staging, self.secondary_staging, *self.dispatch.values()) if place)
 
     @property
@@ -98,9 +102,9 @@ class Settings:
 
     @classmethod
     def of(cls, values: Mapping[str, Any], folder: Path) -> "Settings":
-        """values: by the names above. folder: for lockd's own metadata, where meta_uri names no other place.
+        """Reads and validates the settings. Raises BadSetting or BadAddress.
 
-        Raises BadSetting, BadAddress.
+        `folder` holds lockd's own metadata database, unless meta_uri or jobs_uri names another one.
         """
         checks, metadata = text(values, "dc_uri"), text(values, "meta_uri")
         shares_jobs = text(values, "jobs_uri").startswith("postgresql")
@@ -141,7 +145,7 @@ def _copy_options(values: Mapping[str, Any]) -> CopyOptions:
 
 
 def _listed(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
-    """A YAML list, or a text with commas."""
+    """Returns a setting that is given either as a YAML list or as a comma-separated string."""
     value = values.get(name, "")
     parts = [str(part) for part in value] if isinstance(value, list | tuple) else text(values, name).split(",")
     return tuple(part.strip() for part in parts if part.strip())
@@ -177,7 +181,8 @@ def _dispatch(values: Mapping[str, Any]) -> dict[str, Address]:
     value = values.get("dispatch_targets", {})
     if not isinstance(value, Mapping):
         value = dict(_pair(part) for part in _listed(values, "dispatch_targets"))
-    if not set(value) <= set(SPECIES_TYPES):  # what is there may be a part of a password with a comma: not shown
+    # The keys are not quoted in the error, because a comma may have split a password.
+    if not set(value) <= set(SPECIES_TYPES):
         raise BadSetting(f"dispatch_targets is for the types {', '.join(SPECIES_TYPES)}; a comma in a URI is %2C")
     return {of_type: Address.of_place(uri, f"dispatch_targets, {of_type}") for of_type, uri in value.items()}
 
@@ -190,14 +195,17 @@ def _pair(part: str) -> tuple[str, str]:
 
 
 def _metadata_store(uri: str, jobs_uri: str, folder: Path) -> Address:
-    """Workers on several machines need one for all of them, as they have one database of jobs."""
+    """Returns the database for lockd's own metadata.
+
+    Workers on several machines must share it, so it defaults to the job database if that is on MySQL or MariaDB.
+    """
     if not uri and jobs_uri.startswith(("mysql", "mariadb")):
         return Address.of(jobs_uri, "jobs_uri")
     return Address.of(uri or f"sqlite:///{folder.absolute()}/metadata.db", "meta_uri")
 
 
 def _datachecks(path: str) -> str:
-    """The file is read again for each handover, so that it may change. One that is wrong now is told now."""
+    """Validates the datacheck file and returns its absolute path. Each handover reads it again, so it may be edited."""
     if path:
         try:
             datachecks.read(path)
@@ -212,7 +220,7 @@ def _is_url(uri: str) -> bool:
 
 
 def _url(uri: str, name: str) -> str:
-    """Without the slashes at its end."""
+    """Validates a service's URL and returns it without trailing slashes. An empty one is returned unchanged."""
     if not uri:
         return ""
     uri = encoded(uri)

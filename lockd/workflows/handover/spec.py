@@ -1,4 +1,4 @@
-"""What a handover is about, as its steps read it from what was submitted. Pure."""
+"""Interprets the stored spec of a handover for its steps, without any I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,7 +11,11 @@ from lockd.workflows.handover.settings import Settings
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """dispatch: a further place that gets a copy, or None. has_metadata: those of GRCh37 have none."""
+    """The databases that one handover reads and writes.
+
+    `dispatch` is an additional target that gets a copy, if any. `has_metadata` is False for GRCh37 databases, for which
+    no metadata are loaded.
+    """
 
     source: Address
     target: Address
@@ -31,12 +35,12 @@ class Plan:
             place = None
         dispatch = place.with_name(source.name, like=source) if place and place.engine == source.engine else None
         if dispatch and dispatch.resource in (source.resource, target.resource):
-            dispatch = None  # it is there
+            dispatch = None  # that database is already the source or the target
         return cls(source, target, name, has_metadata, dispatch, tuple(spec.get("prefixes", ())))
 
     @property
     def total(self) -> int:
-        """How many stages people are told of: datachecks, copy, metadata, dispatch."""
+        """The number of stages in the progress count: datachecks and copy, plus metadata and dispatch if they apply."""
         return 2 + self.has_metadata + (self.dispatch is not None)
 
     @property
@@ -46,5 +50,5 @@ class Plan:
 
     @property
     def locks(self) -> tuple[str, ...]:
-        """The names of the locks that it takes in any case."""
+        """The names of the locks on the source and the targets."""
         return tuple(place.resource for place in (self.source, self.target, self.dispatch) if place)

@@ -17,8 +17,8 @@ from lockd.workflows.jobs import Job, Submission
 def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> Submission:
     """Validates a request and returns the job to submit. This connects to the databases, so it may take a while.
 
-    `given` has src_uri, contact and comment, and optionally tgt_uri and a token that becomes the job's id. `prefixes`
-    are those of the caller's lockd token. Raises Rejected.
+    `given` has src_uri, contact and comment, and optionally tgt_uri and `token`, the handover ID. `prefixes` are those
+    of the caller's access token. Raises Rejected.
     """
     fields = fields_of(given)
     spec = checked(settings, given, prefixes)
@@ -33,7 +33,7 @@ def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] 
 
 
 def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:
-    """Returns True if a request asks for the handover that a job already is. Passwords are not compared.
+    """Returns True if a request is a repeat of the one that created this job. Passwords are not compared.
 
     No database is opened, since the source may be gone by now. Raises Rejected.
     """
@@ -54,7 +54,7 @@ def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:
 
 
 def locks(settings: Settings, spec: Mapping[str, Any]) -> tuple[str, ...]:
-    """The names of the locks that a handover takes. Those of superseded databases come later."""
+    """Returns the names of a handover's locks, except those of superseded databases, which are not known yet."""
     return Plan.of(settings, spec).locks
 
 

@@ -1,4 +1,4 @@
-"""Works out where a database goes, and checks that it can go there."""
+"""Determines the target of a handover, and checks that the source can be copied to it."""
 
 import os
 from contextlib import suppress
@@ -12,7 +12,7 @@ from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.steps import TryAgain
 
-LOCK_NAME_MAX = 512  # bytes, as lockd has it
+LOCK_NAME_MAX = 512  # bytes; lockd's limit for a lock name
 
 
 def requested_target(source: Address, uri: str) -> Address:
@@ -28,7 +28,7 @@ def requested_target(source: Address, uri: str) -> Address:
 
 
 def staging_target(source: Address, staging: Address | None) -> Address:
-    """Returns the source's place on a staging server. No database is opened. Raises Rejected."""
+    """Returns the address that the source gets on a staging server. No database is opened. Raises Rejected."""
     if staging is None:
         raise Rejected("tgt_uri", "is missing, and this service has no staging_uri")
     if staging.engine != source.engine:

@@ -1,4 +1,4 @@
-"""A handover from its submission to its end."""
+"""Defines the steps of a handover in their order, and its rollback."""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -72,7 +72,7 @@ def workflow(settings: Settings) -> Workflow:
 
 
 def _give_back(settings: Settings, run: Run, _reason: str) -> None:
-    """A handover that has ended before its metadata were loaded leaves its target as it was."""
+    """Rolls a handover back. Its target gets its former content back, unless the metadata have already been loaded."""
     plan = Plan.of(settings, run.spec)
     keep_if_loaded(settings, run, plan)
     roll_back_target(settings, run, plan)

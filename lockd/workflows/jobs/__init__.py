@@ -1,6 +1,12 @@
-"""Jobs that survive: what was submitted, how far it is, and what people were told, in a database.
+"""The job engine, which stores jobs, their progress and their reports in a database so that they survive crashes.
 
-A service makes a Database, Jobs over it, reports.Reports, and Workers, which do the work in threads of the process.
+A service creates a Database, a Jobs store on top of it, and a WorkerPool that runs the jobs in threads.
+
+store, claims     how the API and the workers, respectively, change jobs
+pool, worker      find jobs and take ownership of them
+executor          runs the steps of one job, retries them, and rolls back after a failure
+context, locks    the Run that steps receive, and the locks that it holds
+broker            wakes workers on other machines through RabbitMQ
 """
 
 from lockd.workflows.jobs.database import Database, DatabaseDown, WrongDatabase

@@ -1,8 +1,8 @@
-"""Workers on other machines, woken by RabbitMQ through Celery.
+"""Wakes workers on other machines through RabbitMQ and Celery.
 
-The database is the truth: a message only says that there are new jobs, and each worker looks for them now and then
-without one. So a message that comes twice, or never, does no harm. Jobs do not run in Celery's tasks: RabbitMQ closes
-the connection of a worker that keeps a message for half an hour, and jobs take days.
+The job database is the source of truth. A message only says that there are new jobs, and each worker also polls for
+them, so a duplicate or lost message does no harm. Jobs do not run inside Celery tasks, because RabbitMQ closes the
+connection of a worker that holds a message for half an hour, and jobs can take days.
 """
 
 import logging
@@ -32,20 +32,20 @@ from lockd.workflows.settings import Common
 from lockd.workflows.steps import Workflow
 
 TASK = "lockd.work"
-FINDS_EVERY_S = 10.0  # between two looks for jobs of which no message came
-MESSAGES_MAX = 100  # for what was submitted at once: as many workers are woken at most
-EXPIRES_S = 3600  # nobody needs an older message
+FINDS_EVERY_S = 10.0  # how often a worker polls for jobs whose message was lost
+MESSAGES_MAX = 100  # the most workers that one burst of submissions wakes
+EXPIRES_S = 3600  # RabbitMQ discards older messages, since polling has found their jobs by then
 REST_MAX_S = 10.0
 
 log = structlog.get_logger("lockd.workflows")
 
 
 def application(broker_uri: str, kinds: Sequence[str]) -> Celery:
-    """kinds: of jobs; each has a queue of its name."""
+    """Returns a Celery application with one durable queue for each kind of job, named after that kind."""
     app = Celery("lockd", broker=broker_uri, set_as_current=False)
     app.conf.update(
         task_queues=[Queue(kind, Exchange(kind, type="direct"), routing_key=kind, durable=True) for kind in kinds],
-        task_acks_late=True,  # a worker that is killed leaves its messages to others
+        task_acks_late=True,  # RabbitMQ redelivers the messages of a worker that is killed
         task_ignore_result=True,
         worker_prefetch_multiplier=1,
         worker_hijack_root_logger=False,
@@ -59,15 +59,18 @@ def application(broker_uri: str, kinds: Sequence[str]) -> Celery:
 
 
 def work_for_broker(jobs: Jobs, workflow: Workflow, common: Common, *, tell: Callable[[Job, Said], Said]) -> bool:
-    """Works off jobs, woken by the broker, until SIGTERM or Ctrl-C. For the main thread. Answers as Workers.stop()."""
+    """Runs jobs until SIGTERM or Ctrl-C, and wakes up whenever the broker announces one. Call it in the main thread.
+
+    Returns False if some steps did not stop in time, like WorkerPool.stop().
+    """
     workers = Workers(jobs, [workflow], common, tell=tell, finds_every=FINDS_EVERY_S)
     app = application(common.broker_uri, [workflow.kind])
 
     def stop(**_: object) -> None:
-        # Not in the signal's handler, which may have interrupted what it needs.
+        # Stopping takes locks that the interrupted thread may hold, so it must not run in the signal handler.
         threading.Thread(target=workers.stop, name="stop").start()
 
-    signal.signal(signal.SIGTERM, _end)  # until Celery has its own handler
+    signal.signal(signal.SIGTERM, _end)  # until Celery installs its own handler
     app.task(name=TASK)(workers.wake)
     setup_logging.connect(_leave_logs_alone)
     worker_shutting_down.connect(stop, weak=False)
@@ -87,12 +90,12 @@ def _end(_number: int, _frame: FrameType | None) -> None:
 
 
 def _leave_logs_alone(**_: object) -> None:
-    """Celery sets up logging of its own where nobody listens to this signal."""
+    """Keeps Celery from configuring logging, which it does unless its setup_logging signal has a receiver."""
     logging.getLogger("celery").setLevel(logging.WARNING)
 
 
 class Announcer:
-    """In the place of Workers in a service whose jobs are worked off elsewhere: tells the broker of new ones."""
+    """Sends a message to the broker for each new job. It replaces the WorkerPool in a service with remote workers."""
 
     def __init__(self, jobs: Jobs, workflows: Sequence[Workflow], common: Common) -> None:
         self._app = application(common.broker_uri, [workflow.kind for workflow in workflows])
@@ -112,7 +115,7 @@ class Announcer:
 
     @property
     def trouble(self) -> str:
-        """Why workers hear late of new jobs; empty where all is well."""
+        """The reason why messages cannot be sent to the broker, or an empty string if they can."""
         return self._trouble
 
     def stop(self, timeout: float = STOP_S) -> bool:

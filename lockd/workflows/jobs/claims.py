@@ -1,7 +1,7 @@
-"""What workers do with the rows of jobs. store.py has what everybody else does.
+"""The queries and updates with which workers claim and change jobs. store.py has those of the API.
 
-A worker holds the job's lock, and writes with its fencing token. The row keeps the token of the last worker, and each
-change is made where that is still the writer's: a worker that is late changes nothing.
+A worker holds the job's lock and writes with that lock's fencing token. The row stores the token of the latest worker,
+and every update requires that token, so a worker that has lost the job cannot change it.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -20,7 +20,7 @@ _jobs = tables.jobs
 
 
 class Ref(NamedTuple):
-    """What a worker has to know of a job to take its lock."""
+    """Identifies a job well enough for a worker to take its lock."""
 
     number: int
     kind: str
@@ -28,7 +28,7 @@ class Ref(NamedTuple):
 
 
 class Taken(Exception):
-    """The job is gone, or another worker's."""
+    """This worker can no longer change the job, because it was removed, has ended or belongs to another worker."""
 
 
 class Cancelled(Exception):
@@ -37,7 +37,7 @@ class Cancelled(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What is to be sent elsewhere once the change is on disk. way: `amqp` or MAIL."""
+    """A message to queue for sending in the same transaction as its report. `channel` is `amqp` or MAIL."""
 
     way: str
     content: Mapping[str, Any]
@@ -45,6 +45,8 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class Said:
+    """A report that has not been stored yet, with the messages to send once it has."""
+
     level: Level
     message: str
     deliveries: Sequence[Delivery] = ()
@@ -54,12 +56,15 @@ class Said:
 
 
 def queued(database: Database, kind: str, limit: int, without: Collection[int]) -> list[Ref]:
-    """The oldest first, without these numbers."""
+    """Returns the oldest queued jobs of a kind, except those whose numbers are in `without`."""
     return _refs(database, kind, (State.QUEUED,), without, limit)
 
 
 def begun(database: Database, kind: str, without: Collection[int]) -> list[Ref]:
-    """Jobs that some worker has, or had when it was killed. There are no more than workers can have."""
+    """Returns the jobs that a worker is running, or was running when it died, except those in `without`.
+
+    The query needs no limit, because the workers' capacity limits the number of such jobs.
+    """
     return _refs(database, kind, BEGUN, without)
 
 
@@ -97,18 +102,19 @@ def _must_stop(row: Any) -> bool:
 
 
 class Claim:
-    """The right of one worker to change one job. In the hands of one thread at a time."""
+    """One worker's fenced write access to one job. Only one thread may use it at a time."""
 
     def __init__(self, database: Database, number: int, token: int) -> None:
         self.number, self.token = number, token
         self._database = database
         self._revision = 0
-        self._in_doubt: object = None  # the last change, where the database did not answer whether it was made
+        self._in_doubt: object = None  # the last write, if the database failed before confirming it
 
     def take(self, highest: int) -> tuple[Job, str | None]:
-        """The job, and why it has to fail where that is known already. highest: the token that seen_token() gave.
+        """Stores this worker's fencing token with the job. Returns the job, and its failure reason if it has one.
 
-        Raises Taken where another worker came meanwhile, or where the job has ended.
+        `highest` is the token that last_token() returned. Raises ClaimLost if another worker has claimed the job since,
+        or if the job has ended.
         """
         mine = (_jobs.c.number == self.number) & (_jobs.c.fence == highest)
         with self._database.writing() as connection:
@@ -119,12 +125,12 @@ class Claim:
         return job_of(row), row.failure
 
     def write(self, values: Mapping[str, Any], said: Sequence[Said] = (), *, also_cancelled: bool = False) -> bool:
-        """Changes the job, and keeps the reports, in one transaction. May be called again after DatabaseDown.
+        """Updates the job and stores the reports in one transaction. It is safe to repeat after DatabaseDown.
 
         With `also_cancelled`, the write also applies to a job that has been cancelled or deleted. A deleted job stays
         CANCELLED without an end time, sends no mail, and makes this method return True.
 
-        Raises Taken, Cancelled, DatabaseDown.
+        Raises ClaimLost, Cancelled or DatabaseDown.
         """
         wanted = (dict(values), tuple(said))
         in_doubt, self._in_doubt = self._in_doubt, wanted
@@ -151,13 +157,13 @@ class Claim:
         return is_deleted
 
     def remove(self) -> None:
-        """Forgets a job that was deleted. Raises Taken, DatabaseDown."""
+        """Removes the rows of a deleted job after its rollback. Raises ClaimLost or DatabaseDown."""
         with self._database.writing() as connection:
             self._own(connection)
             remove(connection, self.number)
 
     def _own(self, connection: Connection) -> Any:
-        """The row, locked until the transaction ends. Raises Taken."""
+        """Returns the job's row, locked until the transaction ends. Raises ClaimLost if the fencing token differs."""
         query = select(_jobs.c.fence, _jobs.c.revision, _jobs.c.state, _jobs.c.failure, HAS_ENDED.label("has_ended"))
         row = connection.execute(query.where(_jobs.c.number == self.number).with_for_update()).one_or_none()
         if row is None or row.fence != self.token:
@@ -166,7 +172,7 @@ class Claim:
 
 
 def seen_token(database: Database, number: int) -> int:
-    """That of the last worker that had the job. Raises Taken where it is gone."""
+    """Returns the fencing token of the last worker that claimed the job. Raises ClaimLost if the job is gone."""
     with database.reading() as connection:
         token = connection.scalar(select(_jobs.c.fence).where(_jobs.c.number == number))
     if token is None:
@@ -175,7 +181,7 @@ def seen_token(database: Database, number: int) -> int:
 
 
 def deliver(connection: Connection, deliveries: Sequence[Delivery], number: int = 0) -> None:
-    """number: of the job that they are about; 0: of none."""
+    """Adds messages to the outbox. `number` identifies the job that they are about, or is 0 if there is none."""
     for each in deliveries:
         content = {**each.content, "job": number} if each.way == MAIL else dict(each.content)
         row = {"way": each.way, "content": content, "created_ms": milliseconds()}
@@ -183,7 +189,7 @@ def deliver(connection: Connection, deliveries: Sequence[Delivery], number: int 
 
 
 def tell_queued(database: Database, refs: Sequence[Ref], message: str) -> None:
-    """Says why nobody begins with these jobs. What was said last is not said again."""
+    """Adds a warning to queued jobs that explains why they have not started, unless it is already their message."""
     with database.writing() as connection:
         for ref in refs:
             waits = (_jobs.c.number == ref.number) & (_jobs.c.state == State.QUEUED) & (_jobs.c.message != message)

@@ -1,4 +1,4 @@
-"""One job in the hands of one worker: what its steps are given (steps.Run)."""
+"""Implements steps.Run, the object through which a step reports progress, stores values and takes locks."""
 
 import json
 import threading
@@ -18,14 +18,14 @@ from lockd.workflows.steps import Failed, Stopped
 from lockd_client.errors import LockdError
 
 MESSAGE_MAX = 4000  # characters
-DATABASE_REST_MAX_S = 10.0  # between two tries to write
+DATABASE_REST_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
 SLOT_POLL_S = 0.2  # how often a job that is due for another attempt asks for a free slot
 CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
 
 
 class Halt(Enum):
-    """Why a worker may not go on. The value is what Stopped says."""
+    """The reason why a worker must stop running a job. The value becomes the message of the Stopped exception."""
 
     STOPS = "this worker stops"
     DELETED = "the job was cancelled or deleted"
@@ -47,12 +47,19 @@ def storable(message: str) -> str:
 
 
 class JobRun:
-    """See steps.Run. halt(), show_waits() and is_waiting are for other threads, all else for the one that runs it."""
+    """One worker's run of one job. It implements steps.Run, which documents the methods that steps use.
+
+    Any thread may use halt(), interrupt(), refresh_waits() and is_waiting. Only the job's own thread may use the rest.
+    """
 
     def __init__(
         self, job: Job, claim: Claim, hand: Hand, tell: Callable[[Job, Said], Said], resume: Callable[["JobRun"], bool]
     ) -> None:
-        """`tell` logs a report and returns it with its deliveries. `resume` makes the run ACTIVE if a slot is free."""
+        """Creates the run of a job that has been claimed.
+
+        `prepare_report` logs a report and returns it with its deliveries. `resume` makes the run ACTIVE if a slot is
+        free.
+        """
         self._resume = resume
         self.phase = Phase.ACTIVE
         self._job, self._claim, self._hand, self._tell = job, claim, hand, tell
@@ -60,14 +67,14 @@ class JobRun:
         self._halts: set[Halt] = set()
         self._ignores: set[Halt] = set()
         self._halted = threading.Condition()
-        self._wants: dict[str, bool] = {}  # the locks that it waits for
-        self._owners: tuple[str, ...] = ()  # whom it waits for, as the job says
-        self._showing = threading.Lock()  # while it waits, another thread may write to the job
+        self._wants: dict[str, bool] = {}  # the locks that the run is waiting for, each with whether it is shared
+        self._owners: tuple[str, ...] = ()  # the owners that block those locks, as last stored with the job
+        self._showing = threading.Lock()  # during a wait, another thread writes to the job too
         self._started = time.monotonic()
         self.moved = time.monotonic()
-        """When a step got on last: limits of outages count from there."""
+        """The monotonic time when a step last made progress. Progress restarts the `outage_max` timeout."""
 
-    # ---- for steps
+    # ---- methods for steps
 
     @property
     def job_id(self) -> str:
@@ -134,10 +141,10 @@ class JobRun:
         if self.recall(CRASHES) and self.moved - self._started >= STABLE_S:
             self.remember(**{CRASHES: None})
 
-    # ---- for who runs it
+    # ---- methods for the executor
 
     def wait(self, seconds: float) -> None:
-        """As pause(), where nothing got on. Raises Stopped."""
+        """Sleeps like pause(), but does not count as progress. Raises Stopped as soon as the run is halted."""
         with self._halted:
             self._halted.wait_for(lambda: self._halts - self._ignores, seconds)
         self.check()
@@ -154,8 +161,10 @@ class JobRun:
             self.phase = Phase.ACTIVE
 
     def write(self, values: Mapping[str, Any], said: Sequence[Said] = ()) -> bool:
-        """Changes the job, and answers whether it was deleted meanwhile, once that does not matter any more (undoes).
-        Waits for as long as its database does not answer. Raises Stopped.
+        """Updates the job, and retries for as long as the job database is down. Raises Stopped.
+
+        Returns True if the job has been deleted. That can only happen during a rollback; before it, a deletion stops
+        the run.
         """
         self.check()
         tries = 0
@@ -173,7 +182,7 @@ class JobRun:
                 raise Stopped(Halt.LOST.value) from error
 
     def said(self, message: str, level: Level) -> Said:
-        """A report, without passwords."""
+        """Builds a report with its passwords masked, and logs it. Pass the result to write() to store it."""
         return self._tell(self._job, Said(level, storable(message)))
 
     def undoes(self) -> None:
@@ -186,11 +195,11 @@ class JobRun:
         return self._halts == {Halt.DELETED}
 
     def free_all(self) -> None:
-        """The locks of its steps. Raises Stopped."""
-        with suppress(LockdError):  # its client goes on trying
+        """Releases all locks that the steps took, but not the job's own lock. Raises Stopped."""
+        with suppress(LockdError):  # the client keeps retrying in the background
             self.unlock(*self._hand.held_by_steps)
 
-    # ---- for other threads
+    # ---- methods for other threads
 
     @property
     def is_waiting(self) -> bool:
@@ -198,31 +207,31 @@ class JobRun:
         return bool(self._wants) or self.phase is Phase.BACKING_OFF
 
     def halt(self, why: Halt) -> None:
-        """The job's thread stops at its next check()."""
+        """Asks the run to stop. The job's thread raises Stopped at its next check()."""
         with self._halted:
             self._halts.add(why)
             self._halted.notify_all()
 
     def interrupt(self) -> None:
-        """Ends a wait for locks, after halt(). All that is held is freed."""
+        """Ends a wait for locks after halt(), by closing the session. This releases all of the job's locks."""
         with self._halted:
             is_in_vain = bool(self._wants) and bool(self._halts - self._ignores)
         if is_in_vain:
             self._hand.close()
 
     def show_waits(self) -> None:
-        """Has the job say whom it waits for now. Raises DatabaseDown, and lockd_client's errors."""
+        """Updates the job's list of the owners that it is waiting for. Raises DatabaseDown or LockdError."""
         with self._showing:
             if not self._wants:
                 return
             owners = self._hand.in_the_way(self._wants)
             if owners and owners != self._owners:
-                with suppress(Taken, Cancelled):  # the worker's look at its jobs finds out
+                with suppress(Taken, Cancelled):  # Worker.poll() will notice and halt the run
                     self._claim.write({"waits_for": list(owners)}, [self._waits(self._wants, owners)])
                 self._owners = owners
 
     def _wait_for(self, wanted: dict[str, bool]) -> None:
-        """Raises Lost, Circle, Stopped."""
+        """Marks the job WAITING and blocks until it has the locks. Raises LocksLost, Deadlock or Stopped."""
         self._owners = self._hand.in_the_way(wanted)
         waits = {"state": State.WAITING, "waits_for": list(self._owners)}
         self.write(waits, [self._waits(wanted, self._owners)])

@@ -17,9 +17,9 @@ STAGGER_MAX_S = 10.0
 
 
 def check_crashes(run: JobRun, job: Job, *, is_rollback: bool) -> None:
-    """Counts a crash if the job's last worker died while running it. Any progress starts the count again.
+    """Counts a crash if the job's last worker died while running it. Any progress resets the count.
 
-    Raises Failed after CRASHES_MAX crashes, and Stopped.
+    Raises Failed after CRASHES_MAX crashes, or Stopped if the run is halted.
     """
     memory = {key: value for key, value in job.memory.items() if key != CRASHES}
     progress = json.dumps([job.done, job.progress_complete, memory, is_rollback], sort_keys=True)

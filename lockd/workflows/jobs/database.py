@@ -1,4 +1,4 @@
-"""The database of jobs: SQLite for one machine, PostgreSQL, MySQL or MariaDB for more."""
+"""Connects to the job database: SQLite for one machine, or PostgreSQL, MySQL or MariaDB for several."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -22,34 +22,34 @@ DRIVERS = {
     "mariadb": "mariadb+pymysql",
 }
 
-WAIT_S = 30  # for another writer of SQLite, and for a server to answer a connection
+WAIT_S = 30  # the timeout for SQLite's write lock, and for connecting to a server
 CONNECTIONS_MAX = 20
 
-# A server whose host is gone says nothing: without these a worker would wait for hours.
+# A server whose host has died sends nothing, so without these timeouts a worker would wait for hours.
 _POSTGRESQL = {"connect_timeout": WAIT_S, "keepalives_idle": WAIT_S, "tcp_user_timeout": WAIT_S * 1000}
 _MYSQL = {"connect_timeout": WAIT_S, "read_timeout": 2 * WAIT_S, "write_timeout": 2 * WAIT_S}
 
 
 class DatabaseDown(ConnectionError):
-    """The database of jobs does not answer. The text has no password."""
+    """The job database is unreachable. The message contains no password."""
 
 
 class WrongDatabase(Exception):
-    """It cannot be used for jobs. The text says why, and has no password."""
+    """The configured database cannot store jobs. The message says why, and contains no password."""
 
 
 class Database:
-    """Connections to it, and its tables. Thread-safe."""
+    """A thread-safe pool of connections to the job database."""
 
     def __init__(self, address: str) -> None:
-        """address: as SQLAlchemy's, such as sqlite:////var/lib/lockd/jobs.db or postgresql://USER:PASSWORD@HOST/NAME.
+        """Connects to the database and creates the tables if they are missing. Raises WrongDatabase or DatabaseDown.
 
-        Makes the tables where there are none. Raises WrongDatabase, DatabaseDown.
+        `address` is a SQLAlchemy URL, such as sqlite:////var/lib/lockd/jobs.db or postgresql://USER:PASSWORD@HOST/NAME.
         """
         url = _parsed(address)
         self.shown: str = hidden(url.render_as_string(hide_password=True))
         self._is_sqlite = url.get_backend_name() == "sqlite"
-        options: dict[str, Any] = {"hide_parameters": True}  # errors do not quote what is stored
+        options: dict[str, Any] = {"hide_parameters": True}  # keeps stored values out of error messages
         if self._is_sqlite:
             options |= {"connect_args": {"timeout": WAIT_S, "check_same_thread": False}}
         else:
@@ -69,13 +69,13 @@ class Database:
 
     @contextmanager
     def reading(self) -> Iterator[Connection]:
-        """One view of the tables. Raises DatabaseDown."""
+        """Yields a connection for read-only queries. Raises DatabaseDown."""
         with _translated(self.shown), self._engine.connect() as connection:
             yield connection.execution_options(lockd_reads=True)
 
     @contextmanager
     def writing(self) -> Iterator[Connection]:
-        """One transaction; it is on disk once this ends. Raises DatabaseDown."""
+        """Yields a connection in a transaction, which is durable once the `with` block ends. Raises DatabaseDown."""
         with _translated(self.shown), self._engine.begin() as connection:
             yield connection
 
@@ -88,7 +88,7 @@ class Database:
                 try:
                     self._create()
                 except (IntegrityError, OperationalError, ProgrammingError):
-                    if self._version() is None:  # otherwise another process was quicker
+                    if self._version() is None:  # otherwise another process has just created the tables
                         raise
             version = self._version()
         if version != tables.VERSION:
@@ -110,7 +110,10 @@ class Database:
 
 
 def _parsed(address: str) -> URL:
-    """With the driver that comes with lockd[workflows], and the folder of a SQLite file made. Raises WrongDatabase."""
+    """Parses a database URL and selects the driver that lockd[workflows] installs. Raises WrongDatabase.
+
+    For SQLite, this also creates the file and its directory.
+    """
     try:
         url = make_url(encoded(address))
     except (ArgumentError, ValueError):
@@ -132,7 +135,7 @@ def _parsed(address: str) -> URL:
 
 
 def _make_private(path: Path) -> None:
-    """What is submitted may hold passwords."""
+    """Creates a SQLite file that only its owner can read, because submissions may contain passwords."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     path.touch(mode=0o600)
 
@@ -154,13 +157,16 @@ def _reason(error: Exception) -> str:
 
 
 def _prepare_sqlite(connection: sqlite3.Connection, _record: object) -> None:
-    """Readers do not wait for the writer, and what is committed outlives a power cut."""
-    connection.isolation_level = None  # transactions begin as _begin_sqlite says, and not before the first change
+    """Configures SQLite so that readers do not wait for the writer, and commits survive a power failure."""
+    connection.isolation_level = None  # _begin_sqlite() starts transactions; the driver would wait for the first write
     connection.execute("PRAGMA journal_mode=WAL")
     connection.execute("PRAGMA synchronous=FULL")
 
 
 def _begin_sqlite(connection: Connection) -> None:
-    """A writer waits for its turn here. SQLite refuses one that has read before, since others may have written."""
+    """Begins a transaction, and takes the write lock at once unless the connection is read-only.
+
+    SQLite refuses to upgrade a read transaction if another connection has written since it began.
+    """
     reads = connection.get_execution_options().get("lockd_reads")
     connection.exec_driver_sql("BEGIN" if reads else "BEGIN IMMEDIATE")

@@ -1,4 +1,4 @@
-"""The course of a job: its steps in their order, trouble that is waited out, and what is undone after a failure."""
+"""Runs the steps of a job in order, retries them after transient errors, and rolls the job back if it fails."""
 
 import time
 from collections.abc import Callable
@@ -86,7 +86,7 @@ def _set_aside(run: JobRun, job: Job, reason: str, rollback: str = "nothing was 
 
 
 def _do_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> None:
-    """Raises Failed, Stopped."""
+    """Runs the steps that are not done yet, and marks the job SUCCEEDED. Raises Failed or Stopped."""
     done = list(job.done)
     for step in workflow.steps:
         if step.name not in done:
@@ -99,7 +99,10 @@ def _do_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> N
 
 
 def _undo(run: JobRun, workflow: Workflow, reason: str, outage_max: float) -> str:
-    """What people have to know besides the reason. Raises Stopped."""
+    """Runs the workflow's rollback.
+
+    Returns a sentence for the final report if that failed, or else "". Raises Stopped.
+    """
     undo = workflow.failed
     if undo is None:
         return ""
@@ -111,7 +114,10 @@ def _undo(run: JobRun, workflow: Workflow, reason: str, outage_max: float) -> st
 
 
 def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: float) -> None:
-    """Until it is done. Raises Failed, Stopped."""
+    """Calls a step until it succeeds, with exponential backoff after transient errors. Raises Failed or Stopped.
+
+    The step fails if it makes no progress for `outage_max` seconds.
+    """
     tries, since, last = 0, 0.0, ""
     while True:
         try:
@@ -119,8 +125,8 @@ def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: floa
             return
         except (Failed, Stopped):
             raise
-        except Exception as error:  # each ends the job with a reason, or is waited out
-            run.check()  # an error that comes from a lost lock, or from the stop, is none of the step
+        except Exception as error:  # any other error either fails the job with a reason or is retried
+            run.check()  # an error caused by a lost lock or a shutdown is not the step's fault
             if is_permanent(error):
                 raise Failed(told(error)) from error
             if not may_pass(error):

@@ -1,6 +1,6 @@
-"""What one worker's run of a job holds in lockd: a session, the job's own lock, and the locks of its steps.
+"""Manages the lockd session of one job run, which holds the job's own lock and the locks of its steps.
 
-All of it is held as long as the session lives, and is free once that is closed, or TTL_S after its process was killed.
+The locks are released when the session is closed, or TTL_S seconds after the worker's process is killed.
 """
 
 import threading
@@ -17,48 +17,49 @@ from lockd_client.locks import Lock, Session
 from lockd_client.values import Mode
 
 TTL_S = 8.0
-ASK_S = 2.0  # between two questions whether locks are still held
-HOLDERS_MAX = 10  # that are named to those who wait
-LOOKED_AT_MAX = 1000  # holders and waiters of a name, among which are those of this session
+ASK_S = 2.0  # how often check() asks lockd whether the locks are still held
+HOLDERS_MAX = 10  # the most owners that a waiting job lists
+LOOKED_AT_MAX = 1000  # the most holders and waiters of one lock that are searched for this session
 
 log = structlog.get_logger("lockd.workflows")
 
 
 class Lost(Exception):
-    """Something that was held may be another's by now, or the hand was closed."""
+    """One of the job's locks may have passed to another owner, or the job's session was closed."""
 
 
 class Circle(Exception):
-    """The wait would never end. The text names the circle."""
+    """Waiting for the requested locks would cause a deadlock. The message describes the cycle."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """Locks that were taken together. needed: names of those that were not freed since."""
+    """A group of locks that were acquired together. `needed` has the names that no step has unlocked yet."""
 
     lock: Lock
     needed: set[str]
 
     @property
     def modes(self) -> dict[str, bool]:
-        """Each name, with whether it is shared."""
+        """Maps each lock name in the group to True if it is shared, and to False if it is exclusive."""
         return dict(self.lock.names)
 
 
 class Hand:
-    """Opened by the thread that runs the job, which alone takes and frees locks: lockd finds circles by thread.
+    """The locks that one run of a job holds in lockd.
 
-    Every method but close() and check() raises lockd_client's errors where lockd does not answer.
+    Only the job's own thread may acquire and release them, because lockd detects deadlocks by thread. All methods
+    except close() and check() raise LockdError if lockd is unreachable.
     """
 
     def __init__(self, client: LockdClient, owner: str, on_lost: Callable[[], object]) -> None:
-        """owner: of all locks, for people. on_lost: called once what is held may be another's; it must not take long.
+        """Opens a session in which `owner` is shown as the owner of every lock. Raises LockdError.
 
-        Raises lockd_client's errors.
+        `on_lost` is called as soon as a lock may have been lost, and must return quickly.
         """
         self._client, self._owner, self._on_lost = client, owner, on_lost
         self._holds: list[_Held] = []
-        self._doubtful: set[str] = set()  # names that lockd did not answer for: it may have given or kept them
+        self._doubtful: set[str] = set()  # names whose last acquire or release had an unknown outcome
         self._session: Session = client.open_session(ttl=TTL_S, owner=owner)
         self._session.on_lost(on_lost)
         self._closing = threading.Lock()
@@ -70,15 +71,18 @@ class Hand:
         return {name for held in self._holds[1:] for name in held.needed}
 
     def take_job(self, name: str) -> int:
-        """Takes the job's own lock, before all others. Its fencing token; 0: somebody else holds it. Raises Lost."""
+        """Tries to acquire the job's own lock, which must be the first one. Raises LocksLost.
+
+        Returns the fencing token, or 0 if another worker holds the lock.
+        """
         lock = self._lock({name: False})
         return lock.token if self._acquire(lock, blocking=False) else 0
 
     def keep(self, names: dict[str, bool]) -> dict[str, bool]:
-        """Those of the names that have to be taken, each with whether it is shared. The others are held, and stay so.
+        """Keeps the requested locks that are already held, and returns those that still have to be acquired.
 
-        What is held as shared does not do for an exclusive lock: it is freed here, since nobody can take that before.
-        Raises Lost, TryAgain.
+        Both dictionaries map a name to whether it is shared. A shared lock cannot be upgraded, so one that is now
+        needed exclusively is released here. Raises LocksLost or TryAgain.
         """
         self._make_sure()
         missing = dict(names)
@@ -91,14 +95,17 @@ class Hand:
         return missing
 
     def take(self, names: dict[str, bool], *, blocking: bool) -> bool:
-        """All of them or none; each with whether it is shared. False where somebody is in the way and it may not wait.
+        """Acquires all of the locks or none. `names` maps each name to whether it is shared.
 
-        Raises Lost, Circle.
+        Returns False if a lock is taken and `blocking` is false. Raises LocksLost or Deadlock.
         """
         return self._acquire(self._lock(names), blocking=blocking)
 
     def free(self, names: Collection[str]) -> None:
-        """Locks that were taken together are freed together, with the last of them. Raises Lost."""
+        """Releases locks. A group that was acquired together stays held until its last name is released.
+
+        Raises LocksLost if a lock had already been lost.
+        """
         for held in list(self._holds):
             was_needed = bool(held.needed)
             held.needed.difference_update(names)
@@ -113,10 +120,10 @@ class Hand:
                     raise
 
     def check(self) -> None:
-        """By this process's clock, which knows when leases end. Raises Lost.
+        """Raises LocksLost if any lock may have been lost.
 
-        Only lockd knows of a lock that an admin broke. It is asked now and then, and where it does not answer, the
-        clock's word counts.
+        The local clock shows whether a lease has expired, but only lockd knows whether an admin has broken a lock. So
+        lockd is asked every CHECK_INTERVAL_S seconds, and the clock decides if it does not answer.
         """
         if self._is_closed:
             raise Lost("its locks were freed")
@@ -128,7 +135,7 @@ class Hand:
             self._asked = time.monotonic()
 
     def in_the_way(self, names: dict[str, bool]) -> tuple[str, ...]:
-        """The owners of the locks that it needs; where nobody holds them, those who wait before it."""
+        """Returns the owners that hold conflicting locks or, if there are none, those that are ahead in the queue."""
         holders: dict[str, None] = {}
         waiters: dict[str, None] = {}
         for name, shared in names.items():
@@ -143,8 +150,9 @@ class Hand:
         return tuple(holders or waiters)[:HOLDERS_MAX]
 
     def close(self) -> None:
-        """Frees everything, and ends a wait. From any thread, and more than once. If lockd does not answer, that is no
-        trouble of the caller: the client goes on trying, and the session ends with its ttl.
+        """Releases all locks and ends any wait. Any thread may call this, any number of times.
+
+        It raises no error if lockd is unreachable: the client keeps retrying, and otherwise the session expires.
         """
         with self._closing:
             if self._is_closed:
@@ -156,8 +164,9 @@ class Hand:
             log.warning("lockd was not told that locks are free", owner=self._owner, error=str(error))
 
     def _make_sure(self) -> None:
-        """After trouble lockd is asked what this job holds, before anything is taken again: what lockd gave, and its
-        answer did not arrive, would be in the way of the next try. Raises Lost, TryAgain.
+        """Reconciles with lockd after a call whose outcome is unknown. Raises LocksLost or TryAgain.
+
+        If lockd granted a lock but the reply was lost, that lock would block the next attempt, so it is released here.
         """
         if not self._doubtful:
             return
@@ -168,7 +177,7 @@ class Hand:
         for name in sorted(self._doubtful):
             found = self._client.get(name, limit=LOOKED_AT_MAX)
             if any(waiter.session_id == self._session.id for waiter in found.waiters):
-                raise TryAgain(f"lockd has still to end a wait for {name}")  # its client sees to that
+                raise TryAgain(f"lockd has still to end a wait for {name}")  # the client is already withdrawing it
             for holder in found.holders:
                 if holder.session_id == self._session.id and holder.token not in known:
                     self._client.unlock(holder.token)
@@ -195,7 +204,7 @@ class Hand:
             ring = " -> ".join(f"{link.owner} waits for {link.name}" for link in error.cycle)
             if len(error.cycle) > 1 or any(names & held.modes.keys() for held in self._holds):
                 raise Circle(ring) from error
-            self._doubtful |= names  # what is in the way is left of an earlier try
+            self._doubtful |= names  # the blocking lock is left over from an earlier attempt
             raise TryAgain(ring) from error
         except LockdError:
             self._doubtful |= names

@@ -1,4 +1,4 @@
-"""Workers in the threads of a service: they find jobs in the database by themselves, and need nothing else."""
+"""A pool of worker threads that polls the job database for jobs to run, and needs no broker."""
 
 import threading
 import time
@@ -18,12 +18,12 @@ from lockd.workflows.settings import Common
 from lockd.workflows.steps import Workflow
 from lockd_client.errors import LockdError, Unavailable
 
-LOOK_S = 1.0  # between two looks at the database; a job that is submitted here is seen at once
-LEFT_S = 3.0  # between two looks for jobs whose worker was killed
+LOOK_S = 1.0  # how often the database is polled; a job submitted in this process starts at once
+LEFT_S = 3.0  # how often the pool searches for jobs whose worker has died
 SHOW_WAITS_S = 5.0
-PASSED_S = 3.0  # for which a job is left alone that another worker has
+PASSED_S = 3.0  # how long a job is skipped after another worker turned out to have it
 SKIP_S = 60.0  # how long a job is skipped after an unexpected error outside its steps
-REST_MAX_S = 5.0  # after trouble, before jobs are begun again
+REST_MAX_S = 5.0  # the longest time for which no jobs are started after an error
 WAITING_MAX = 200  # jobs of a kind that wait for locks or for their next attempt, besides those that run
 STOP_S = 30.0
 
@@ -31,7 +31,7 @@ log = structlog.get_logger("lockd.workflows")
 
 
 class Workers:
-    """Works off jobs in threads of this process, as many of a kind at a time as its workflow says."""
+    """Runs each job in its own thread, and at most `at_once` jobs of each workflow at a time."""
 
     def __init__(
         self,
@@ -42,9 +42,10 @@ class Workers:
         tell: Callable[[Job, Said], Said],
         finds_every: float = LOOK_S,
     ) -> None:
-        """tell: Reports.tell. finds_every: seconds between two looks for new jobs; wake() has it look at once.
+        """Creates a pool that start() starts. Raises InvalidArgument if the lockd settings are invalid.
 
-        Raises lockd_client.errors.InvalidArgument where common.lockd cannot be.
+        `prepare_report` is Reports.prepare. The pool searches for new jobs every `search_interval` seconds, and
+        whenever wake() is called.
         """
         self._finds_every = finds_every
         workflows = [replace(workflow, at_once=common.at_once or workflow.at_once) for workflow in workflows]
@@ -52,8 +53,8 @@ class Workers:
         self._client = common.lockd.client()
         self._worker = Worker(jobs.database, self._client, workflows, outage_max=common.outage_max, tell=tell)
         self._changed = threading.Condition()
-        self._threads: dict[int, tuple[str, threading.Thread]] = {}  # with the kind, by the job's number
-        self._passed: dict[int, float] = {}  # until when a job is left alone
+        self._threads: dict[int, tuple[str, threading.Thread]] = {}  # maps a job's number to its kind and thread
+        self._passed: dict[int, float] = {}  # maps a job's number to the time until which it is skipped
         self._stops = self._has_news = False
         self._tries, self._rests_until, self._trouble = 0, 0.0, ""
         self._thread = threading.Thread(target=self._run, name="lockd-workers", daemon=True)
@@ -68,12 +69,14 @@ class Workers:
 
     @property
     def trouble(self) -> str:
-        """Why no job is begun; empty where all is well."""
+        """The reason why no jobs can be started, or an empty string if they can."""
         return self._trouble
 
     def stop(self, timeout: float = STOP_S) -> bool:
-        """Running steps end at their next check(); then their locks are free, and the jobs are queued again. False
-        where some did not end in time: the process has to end, and what they hold is free some seconds later.
+        """Stops each running step at its next check(), releases its locks, and queues its job again.
+
+        Returns False if some steps did not stop within the timeout. The process must then exit, and their locks expire
+        a few seconds later.
         """
         deadline = time.monotonic() + timeout
         with self._changed:
@@ -89,12 +92,12 @@ class Workers:
         return has_ended
 
     def wake(self) -> None:
-        """There is a new job."""
+        """Makes the pool search for new jobs at once."""
         with self._changed:
             self._has_news = True
             self._changed.notify_all()
 
-    # ---- the thread that finds jobs
+    # ---- the thread that searches for jobs
 
     def _run(self) -> None:
         next_find = next_left = next_show = 0.0
@@ -120,7 +123,7 @@ class Workers:
                 self._changed.wait_for(lambda: self._stops or self._has_news, LOOK_S)
 
     def _fill(self, workflow: Workflow, find: Callable[[str, int, set[int]], list[Ref]]) -> None:
-        """Begins as many jobs as there is room for. Raises DatabaseDown, and lockd_client's errors."""
+        """Starts as many jobs as there are free slots. Raises DatabaseDown or LockdError."""
         now = time.monotonic()
         with self._changed:
             self._passed = {number: until for number, until in self._passed.items() if until > now}
@@ -136,7 +139,7 @@ class Workers:
         return claims.queued(self._jobs.database, kind, room, busy)
 
     def _left(self, kind: str, room: int, busy: set[int]) -> list[Ref]:
-        """Jobs that were begun, and that nobody works on now."""
+        """Returns jobs that were started but whose lock is free, which means that their worker has died."""
         begun = claims.begun(self._jobs.database, kind, busy)
         if not begun:
             return []
@@ -152,12 +155,12 @@ class Workers:
             self._threads[ref.number] = ref.kind, thread
         try:
             thread.start()
-        except RuntimeError:  # the system has no thread left
+        except RuntimeError:  # the system cannot start another thread
             with self._changed:
                 del self._threads[ref.number]
             raise
 
-    # ---- the threads of jobs
+    # ---- the threads that run jobs
 
     def _work(self, ref: Ref) -> None:
         try:
@@ -183,7 +186,7 @@ class Workers:
             self._changed.notify_all()
 
     def _meets(self, error: Exception, ref: Ref | None = None) -> None:
-        """Nothing is begun for a while, and people are told why."""
+        """Backs off from starting jobs after an error, and reports the reason in the log and on the affected job."""
         if time.monotonic() < self._rests_until:
             return
         self._tries += 1
@@ -195,7 +198,7 @@ class Workers:
         if ref is not None:
             try:
                 claims.tell_queued(self._jobs.database, [ref], f"waits: {trouble}")
-            except DatabaseDown:  # it is told by the log
+            except DatabaseDown:  # the reason is in the log
                 return
 
 

@@ -1,4 +1,4 @@
-"""Which errors may pass by themselves, how they are told, and how long to wait before the next try."""
+"""Classifies errors as transient or permanent, describes them safely, and computes the delay before a retry."""
 
 import errno
 import http.client
@@ -34,24 +34,25 @@ def is_permanent(error: Exception) -> bool:
 
 
 def may_pass(error: Exception) -> bool:
+    """Returns True if the error may go away by itself, so that the step should be retried."""
     if isinstance(error, DBAPIError) and error.connection_invalidated:
         return True
     return isinstance(error, _PASSES) and not isinstance(error, _NEVER_PASSES)
 
 
 def delay(tries: int) -> float:
-    """Seconds before the next try: longer each time, and never the same for all that met the same trouble."""
+    """Returns the seconds to wait after `tries` failed attempts, using exponential backoff with jitter."""
     longest = min(DELAY_MAX_S, DELAY_MIN_S * 2 ** min(tries - 1, DOUBLINGS_MAX))
     return random.uniform(longest / 2, longest)
 
 
 def told(error: Exception) -> str:
-    """In one line, without passwords."""
+    """Returns an error's message on one line, with passwords masked."""
     text = " ".join(str(getattr(error, "orig", None) or error).split()) or type(error).__name__
     return str(hidden(text))[:TEXT_MAX]
 
 
 def place(error: Exception) -> str:
-    """Where it was raised. The text of an error that nobody foresaw may hold anything, so that it is not told."""
+    """Returns an error's type and where it was raised. The message is left out, because it may contain secrets."""
     last = traceback.extract_tb(error.__traceback__)[-1]
     return f"{type(error).__name__} in {last.name}, {last.filename}:{last.lineno}"

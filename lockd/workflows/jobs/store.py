@@ -1,4 +1,4 @@
-"""Jobs as those see them who submit them, look at them and delete them. claims.py has what workers do."""
+"""Submits, reads, cancels, retries and deletes jobs on behalf of the API. claims.py has the workers' side."""
 
 import json
 import re
@@ -20,20 +20,20 @@ from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submiss
 PAGE_MAX = 1000
 REPORTS_MAX = 1000
 TRIES_MAX = 10
-RETRY_REQUESTED = "Retry requested"  # how the report of a retry begins
+RETRY_REQUESTED = "Retry requested"  # the start of the report that a retry adds
 RETRIES = "retries"  # the key in a job's memory that counts calls of Jobs.retry()
-MAIL = "mail"  # the way of deliveries that nobody gets once their job was deleted
+MAIL = "mail"  # the delivery channel for email; unsent mail is deleted with its job
 
 _ID = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _jobs, _labels, _reports, _deliveries = tables.jobs, tables.labels, tables.reports, tables.deliveries
 
 
 class UnknownJob(LookupError):
-    """There is no such job; it may have been deleted."""
+    """The requested job does not exist. It may have been deleted."""
 
 
 class OtherJob(ValueError):
-    """There is a job with this id, and it is another."""
+    """A different job has already been submitted with this id."""
 
 
 class WrongState(Exception):
@@ -41,14 +41,14 @@ class WrongState(Exception):
 
 
 class Seen(NamedTuple):
-    """reports: those since the last look."""
+    """A job's current state, with the reports that were added since the previous update."""
 
     job: Job
     reports: tuple[Report, ...]
 
 
 class Jobs:
-    """The jobs in a database. Thread-safe. All methods raise DatabaseDown where it does not answer."""
+    """The thread-safe store of jobs. All methods raise DatabaseDown if the job database is unreachable."""
 
     def __init__(self, database: Database) -> None:
         self.database = database
@@ -59,22 +59,21 @@ class Jobs:
         self._hears = (*self._hears, callback)
 
     def submit(self, kind: str, submission: Submission) -> Job:
-        """Takes a job in. It is on disk when this returns, and a worker of its kind does the rest. The same id and spec
-        again changes nothing and answers the job as it is.
+        """Stores a job durably, for a worker to run. Repeating a submission with the same id returns the existing job.
 
-        Raises ValueError, and OtherJob where the id is another job's.
+        Raises ValueError if the submission is invalid, or IdConflict if the id belongs to a job with another spec.
         """
         return self.submit_all(kind, [submission])[0]
 
     def submit_all(self, kind: str, submissions: Sequence[Submission]) -> tuple[Job, ...]:
-        """Takes all of them in, or none. The rest as in submit()."""
+        """Stores several jobs in one transaction, so that either all or none are submitted. See submit()."""
         wanted = [_checked(each) for each in submissions]
         for _ in range(TRIES_MAX):
             try:
                 with self.database.writing() as connection:
                     new = _insert(connection, kind, wanted)
                     jobs = tuple(_get(connection, kind, each.id) for each in wanted)
-            except IntegrityError:  # somebody else submitted one of them meanwhile
+            except IntegrityError:  # another caller has just submitted one of these ids
                 continue
             for job in jobs:
                 if job.id in new:
@@ -84,7 +83,7 @@ class Jobs:
         raise OtherJob(f"others submit {', '.join(each.id for each in wanted)} all the time")
 
     def get(self, kind: str, id: str) -> Job:
-        """Raises UnknownJob."""
+        """Returns the job with this id. Raises UnknownJob if there is none."""
         with self.database.reading() as connection:
             return _get(connection, kind, id)
 
@@ -97,15 +96,16 @@ class Jobs:
         before: int = 0,
         limit: int = 100,
     ) -> Page:
-        """The newest first. states: none for all. labels: a job has all of them. before: of the page before this one.
+        """Returns a page of up to `limit` jobs (1 to 1000), newest first.
 
-        limit: 1 to 1000.
+        A job matches if it is in one of `states`, when any are given, and has all of `labels`. To get the next page,
+        pass the `before` of this one.
         """
         if not 1 <= limit <= PAGE_MAX:
             raise ValueError(f"limit is {limit}; it is 1 to {PAGE_MAX}")
         found: dict[int, Job] = {}
         with self.database.reading() as connection:
-            # One look for each state, since an index gives the newest of one state and not those of several.
+            # Each state gets its own query, because the index returns jobs in order only within one state.
             for state in set(states) or (None,):
                 query = _query(kind, state, labels or {}, before).limit(limit + 1)
                 found |= {row.number: job_of(row) for row in connection.execute(query)}
@@ -114,14 +114,14 @@ class Jobs:
         return Page(tuple(found[number] for number in page), before=page[-1] if len(newest) > limit else 0)
 
     def counts(self, kind: str) -> Mapping[State, int]:
-        """How many jobs of a kind there are in each state."""
+        """Returns the number of jobs of a kind in each state."""
         query = select(_jobs.c.state, func.count()).where(_jobs.c.kind == kind).group_by(_jobs.c.state)
         with self.database.reading() as connection:
             found = {row[0]: row[1] for row in connection.execute(query)}
         return {state: found.get(state, 0) for state in State}
 
     def reports(self, kind: str, id: str, *, after: int = 0) -> tuple[Report, ...]:
-        """The oldest first, at most 1000; after: the id of the last one that is known. Raises UnknownJob."""
+        """Returns up to 1000 of a job's reports with ids greater than `after`, oldest first. Raises UnknownJob."""
         with self.database.reading() as connection:
             return _reports_of(connection, _get(connection, kind, id).number, after)
 
@@ -148,8 +148,10 @@ class Jobs:
                     news = _reports_of(connection, job.number, last) if job.revision != revision else ()
 
     def delete(self, kind: str, id: str) -> None:
-        """Forgets a job. One that was begun is CANCELLED first, and is gone once a worker has undone what is half done.
-        A worker that has it stops before its next act that cannot be undone. Raises UnknownJob.
+        """Deletes a job with its reports. Raises UnknownJob.
+
+        A job that has started becomes CANCELLED first. Its worker stops before the next irreversible action, rolls the
+        job back, and then removes it.
         """
         with self.database.writing() as connection:
             row = _locked(connection, kind, id)
@@ -221,7 +223,7 @@ class Jobs:
 
 
 BEGUN = (State.RUNNING, State.WAITING, State.RETRYING, State.CANCELLED)
-"""The states of jobs that a worker has, or had when it was killed."""
+"""The states of jobs that a worker is running, or was running when it died."""
 
 
 def _locked(connection: Connection, kind: str, id: str) -> Any:
@@ -238,7 +240,7 @@ def _update(connection: Connection, number: int, **values: Any) -> None:
 
 
 def _checked(submission: Submission) -> Submission:
-    """With an id, and as it comes back from the database. Raises ValueError."""
+    """Validates a submission, generates an id if it has none, and normalizes its spec to JSON. Raises ValueError."""
     id = submission.id or str(uuid.uuid4())
     if not _ID.fullmatch(id):
         raise ValueError(f"id is {id!r}; it is 1 to {ID_MAX} letters, digits and ._@:+-")
@@ -249,7 +251,7 @@ def _checked(submission: Submission) -> Submission:
 
 
 def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]) -> set[str]:
-    """Answers the ids of those that were not there. Raises OtherJob, IntegrityError."""
+    """Inserts the jobs that do not exist yet, and returns their ids. Raises IdConflict or IntegrityError."""
     new: set[str] = set()
     for each in submissions:
         query = select(*COLUMNS).where(_jobs.c.kind == kind, _jobs.c.id == each.id)
@@ -286,12 +288,12 @@ def milliseconds() -> int:
 
 
 def changed() -> dict[str, Any]:
-    """What each change of a job also sets."""
+    """Returns the column values that every update of a job sets: the time of the change and the next revision."""
     return {"changed_ms": milliseconds(), "revision": _jobs.c.revision + 1}
 
 
 def set_aside_way(way: str) -> str:
-    """Returns the `way` under which undeliverable reports of a delivery channel are kept."""
+    """Returns the value of the `way` column under which a delivery channel's undeliverable reports are kept."""
     return f"{way}:failed"
 
 
@@ -317,7 +319,7 @@ def _query(kind: str | None, state: State | None, labels: Mapping[str, str], bef
     for name, value in labels.items():
         table = _labels.alias()
         query = query.join(table, (table.c.job == _jobs.c.number) & (table.c.name == name) & (table.c.value == value))
-        number = table.c.job  # an index has these in their order
+        number = table.c.job  # sorting by this column lets the database use the label index
     if kind is not None:
         query = query.where(_jobs.c.kind == kind)
     if state is not None:

@@ -1,4 +1,7 @@
-"""The tables of jobs. A change to them needs a new VERSION, and a migration in database.py."""
+"""Defines the tables of the job database.
+
+There are no migrations yet. The first change to these tables needs a new VERSION and a migration.
+"""
 
 from typing import Any
 
@@ -8,16 +11,16 @@ from sqlalchemy.dialects import mysql
 VERSION = 1
 
 ID_MAX = 128
-LABEL_MAX = 320  # the longest mail address
+LABEL_MAX = 320  # the length of the longest email address
 
 metadata = MetaData()
 
-_number = BigInteger().with_variant(Integer, "sqlite")  # SQLite counts up by itself in a column of this type alone
+_number = BigInteger().with_variant(Integer, "sqlite")  # SQLite auto-increments only INTEGER columns
 _json = JSON(none_as_null=True)
 
 
 def _text(length: int) -> String:
-    """Most of MySQL's collations take texts for the same that differ in case or in accents."""
+    """Returns a string type that compares exactly. Most MySQL collations ignore case and accents."""
     return String(length).with_variant(mysql.VARCHAR(length, charset="utf8mb4", collation="utf8mb4_bin"), *_MYSQL)
 
 
@@ -33,12 +36,12 @@ jobs = Table(
     Column("kind", _text(32), nullable=False),
     Column("id", _text(ID_MAX), nullable=False),
     Column("spec", _json, nullable=False),
-    Column("labels", _json, nullable=False),  # as in the table below, which is for looking them up
+    Column("labels", _json, nullable=False),  # repeated in lockd_job_labels for searching
     Column("state", _text(16), nullable=False),
     Column("step", _text(64), nullable=False, default=""),
-    Column("done", _json, nullable=False),  # names of steps
+    Column("done", _json, nullable=False),  # the names of the finished steps
     Column("message", Text, nullable=False, default=""),
-    Column("failure", Text),  # why it cannot succeed, from then on, while what it has begun is undone
+    Column("failure", Text),  # why the job failed or was cancelled; set before the rollback starts
     Column("waits_for", _json, nullable=False),
     Column("progress_complete", Integer, nullable=False, default=0),
     Column("progress_total", Integer, nullable=False, default=0),
@@ -47,11 +50,11 @@ jobs = Table(
     Column("changed_ms", BigInteger, nullable=False),
     Column("ended_ms", BigInteger),
     Column("revision", BigInteger, nullable=False, default=1),
-    Column("fence", BigInteger, nullable=False, default=0),  # the token of the worker that has the job, or had it last
+    Column("fence", BigInteger, nullable=False, default=0),  # the fencing token of the job's latest worker
     UniqueConstraint("kind", "id", name="lockd_jobs_id"),
     Index("lockd_jobs_kind", "kind", "number"),
     Index("lockd_jobs_state", "kind", "state", "number"),
-    sqlite_autoincrement=True,  # the number of a job that was deleted is not used again
+    sqlite_autoincrement=True,  # never reuses the number of a deleted job
     **_INNODB,
 )
 
@@ -79,13 +82,13 @@ reports = Table(
 )
 
 deliveries = Table(
-    "lockd_deliveries",  # what is still to be sent elsewhere
+    "lockd_deliveries",  # the outbox of mail and RabbitMQ messages
     metadata,
     Column("id", _number, primary_key=True),
     Column("way", _text(16), nullable=False),
     Column("content", _json, nullable=False),
     Column("created_ms", BigInteger, nullable=False),
-    Column("taken_ms", BigInteger, nullable=False, default=0),  # by who sends it now
+    Column("taken_ms", BigInteger, nullable=False, default=0),  # when a sender leased the row
     Index("lockd_deliveries_way", "way", "id"),
     sqlite_autoincrement=True,
     **_INNODB,

@@ -1,4 +1,4 @@
-"""What is known of a job. Times are seconds since 1970."""
+"""The value types of the job engine. Times are in seconds since the Unix epoch."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -7,10 +7,10 @@ from typing import Any
 
 
 class State(StrEnum):
-    QUEUED = "QUEUED"  # no worker has it
+    QUEUED = "QUEUED"  # no worker has claimed it
     RUNNING = "RUNNING"
-    WAITING = "WAITING"  # for locks; Job.waits_for says who has them
-    RETRYING = "RETRYING"  # a step met trouble that may pass
+    WAITING = "WAITING"  # waiting for locks, whose owners are in Job.waits_for
+    RETRYING = "RETRYING"  # backing off after a transient error
     SUCCEEDED = "SUCCEEDED"
     FAILED = "FAILED"  # Job.message says why
     CANCELLED = "CANCELLED"  # cancelled and kept, or deleted and about to be removed (then Job.ended is None)
@@ -31,8 +31,11 @@ class Level(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Submission:
-    """What is to be done. spec: what JSON can hold. labels: what Jobs.list() can look for; `contact` is also the mail
-    address that is told of a failure. id: 1 to 128 letters, digits and ._@:+-; empty: one is made.
+    """A request for a new job.
+
+    `spec` is the job's input, and must be JSON-serializable. Jobs.list() can filter by `labels`; the label `contact` is
+    also the email address that is notified of a failure. `id` has 1 to 128 letters, digits and ._@:+- characters, and
+    is generated if it is empty.
     """
 
     spec: Mapping[str, Any] = field(repr=False)  # may hold passwords
@@ -43,9 +46,14 @@ class Submission:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Job:
-    """number: rises from job to job, over all kinds. revision: rises with each change. step: the one that is under way,
-    or was the last. message: of the newest report. waits_for: owners of the locks that it needs. memory: what its steps
-    remembered. ended: None where it has not.
+    """A snapshot of a stored job.
+
+    `number` increases with each new job of any kind, and `revision` with each change to this one.
+    `step` is the current or last step, and `done` lists the finished ones.
+    `message` is the newest report or status line.
+    `waits_for` lists the owners of the locks that the job is waiting for.
+    `memory` holds the values that its steps stored with Run.remember().
+    `ended` is None until the job has ended.
     """
 
     number: int
@@ -66,12 +74,12 @@ class Job:
     ended: float | None
     revision: int
     damage: str = ""
-    """Why the stored record cannot be read, if it cannot. The unreadable fields are then empty, `spec` included."""
+    """The reason why the stored record cannot be read, if any. The unreadable fields, even `spec`, are then empty."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """What people are told of a job. id: rises from report to report."""
+    """One message in a job's history. `id` increases with each new report."""
 
     id: int
     level: Level
@@ -81,7 +89,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """jobs: the newest first. before: what list() takes to give the next page; 0: there are no more."""
+    """One page of jobs, newest first. Pass `before` to Jobs.list() for the next page; it is 0 on the last one."""
 
     jobs: tuple[Job, ...]
     before: int

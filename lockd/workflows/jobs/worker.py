@@ -1,4 +1,4 @@
-"""A worker takes jobs up, one in each thread that asks it to, and looks after those that it has."""
+"""Claims jobs, runs each in the calling thread, and stops those that are cancelled or taken over."""
 
 import threading
 from collections.abc import Callable, Iterable
@@ -20,17 +20,17 @@ log = structlog.get_logger("lockd.workflows")
 
 
 def job_lock(ref: Ref) -> str:
-    """Whoever holds it works on the job."""
+    """Returns the name of the lock that a worker must hold to run this job."""
     return f"{job_locks(ref.kind)}{ref.id}"
 
 
 def job_locks(kind: str) -> str:
-    """How the names of the locks of these jobs begin."""
+    """Returns the prefix of the lock names of all jobs of one kind."""
     return f"job:{kind}:"
 
 
 class Worker:
-    """Thread-safe."""
+    """Runs jobs on behalf of a WorkerPool, and keeps track of the runs in progress. It is thread-safe."""
 
     def __init__(
         self,
@@ -41,18 +41,18 @@ class Worker:
         outage_max: float,
         tell: Callable[[Job, Said], Said],
     ) -> None:
-        """outage_max: seconds for which trouble is waited out. tell: as JobRun's."""
+        """Creates a worker that retries transient errors for `outage_max` seconds. See JobRun for `prepare_report`."""
         self._database, self._client, self._tell = database, client, tell
         self._workflows = {workflow.kind: workflow for workflow in workflows}
         self._outage_max = outage_max
-        self._runs: dict[int, tuple[JobRun, int]] = {}  # with the fencing token, by the job's number
+        self._runs: dict[int, tuple[JobRun, int]] = {}  # maps a job's number to its run and fencing token
         self._changing = threading.Lock()
         self._stops = False
 
     def work_on(self, ref: Ref) -> bool:
-        """Until the job has ended, or stop() was called. False where it is another worker's, or has ended before.
+        """Runs a job until it ends or stop() is called. Returns False if another worker has it or it has ended.
 
-        Raises DatabaseDown and lockd_client's errors, where nothing was begun.
+        Raises DatabaseDown or LockdError if the job cannot be started.
         """
         workflow = self._workflows[ref.kind]
         hand = Hand(self._client, workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST))
@@ -61,7 +61,7 @@ class Worker:
             if not token:
                 return False
             highest = seen_token(self._database, ref.number)
-            # A higher one is another worker's that came later, unless lockd has lost its state and counts anew.
+            # A higher token belongs to a later worker, unless lockd has lost its state and restarted its count.
             if highest >= token and not self._client.check_token(job_lock(ref), token):
                 return False
             claim = Claim(self._database, ref.number, token)
@@ -81,30 +81,33 @@ class Worker:
         return True
 
     def waiting(self) -> int:
-        """Returns the number of its jobs that wait for locks or for their next attempt."""
+        """Returns the number of this worker's jobs that are waiting for locks or for their next attempt."""
         with self._changing:
             return sum(run.is_waiting for run, _ in self._runs.values())
 
     def look(self) -> None:
-        """To be called each second or so: finds jobs that were deleted, or are another's. Raises DatabaseDown."""
+        """Halts the runs of jobs that were cancelled, deleted or taken over. Call it about once a second.
+
+        Raises DatabaseDown if the job database is unreachable.
+        """
         with self._changing:
             tokens = {number: token for number, (_, token) in self._runs.items()}
         for number, was_deleted in claims.lost_to(self._database, tokens).items() if tokens else ():
             self._halt(number, Halt.DELETED if was_deleted else Halt.LOST, interrupts=True)
 
     def show_waits(self) -> None:
-        """Raises DatabaseDown, and lockd_client's errors."""
+        """Updates the owners that each waiting job is waiting for. Raises DatabaseDown or LockdError."""
         with self._changing:
             runs = [run for run, _ in self._runs.values() if run.is_waiting]
         for run in runs:
             run.show_waits()
 
     def stop(self) -> None:
-        """Each job stops at its next check(), and nothing new is begun."""
+        """Halts every run at its next check(), including runs that start later."""
         with self._changing:
             self._stops = True
             numbers = list(self._runs)
-        for interrupts in (False, True):  # to interrupt one takes a while where lockd does not answer
+        for interrupts in (False, True):  # halt all runs first, because interrupting one is slow if lockd is down
             for number in numbers:
                 self._halt(number, Halt.STOPS, interrupts=interrupts)
 
@@ -117,7 +120,10 @@ class Worker:
             return True
 
     def _halt(self, number: int, why: Halt, *, interrupts: bool = False) -> None:
-        """interrupts: not where lockd's client calls, which may not be called from there."""
+        """Halts a job's run, if there is one. With `interrupts`, this also ends its wait for locks.
+
+        Interrupting calls the lockd client, so it is not allowed in one of the client's callbacks.
+        """
         with self._changing:
             run, _ = self._runs.get(number, (None, 0))
         if run is not None:
@@ -126,7 +132,7 @@ class Worker:
                 run.interrupt()
 
     def _work(self, run: JobRun, job: Job, failure: str | None, claim: Claim, workflow: Workflow) -> None:
-        """Raises Taken, DatabaseDown."""
+        """Runs a claimed job, and queues it again if the run is stopped. Raises ClaimLost or DatabaseDown."""
         log.info("takes up a job", kind=job.kind, job=job.id, done=len(job.done))
         try:
             if finish(run, job, failure, workflow, self._outage_max):
@@ -135,5 +141,5 @@ class Worker:
             log.info("lets go of a job", kind=job.kind, job=job.id, reason=str(error))
             try:
                 claim.write({"state": State.QUEUED, "waits_for": []})
-            except (Taken, Cancelled, DatabaseDown):  # it is found again by its row
+            except (Taken, Cancelled, DatabaseDown):  # another worker will find the job in its present state
                 return

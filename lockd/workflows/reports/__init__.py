@@ -1,4 +1,4 @@
-"""What people are told of jobs, besides what stands with the job: in the log, by RabbitMQ, and by mail."""
+"""Delivers the reports of jobs to the log, to RabbitMQ and by email."""
 
 from lockd.workflows.reports.reports import Reports
 

@@ -1,4 +1,4 @@
-"""What a report looks like where it goes. Passwords are hidden before."""
+"""Formats reports as RabbitMQ messages and as email. Passwords in a job's spec are masked."""
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -11,13 +11,13 @@ SUBJECT_MAX = 120
 
 
 PROCESSES = {"event": "event_processing"}
-"""As whom the services of before reported. Others report by the kind of their jobs."""
+"""Maps a kind of job to the `process` name in Ensembl's reports. Other kinds are reported under their own name."""
 
 
 def for_amqp(
     *, kind: str, id: str, spec: Mapping[str, Any], progress: tuple[int, int], level: Level, message: str, host: str
 ) -> dict[str, Any]:
-    """The fields that the reporting of Ensembl's services reads. id: empty for what was not taken in."""
+    """Returns a report with the fields that Ensembl's reporting reads. `id` is empty for a rejected submission."""
     params = _params(spec)
     complete, total = progress
     if id:
@@ -45,12 +45,12 @@ def for_mail(*, kind: str, id: str, spec: Mapping[str, Any], to: str, message: s
 
 
 def _params(spec: Mapping[str, Any]) -> dict[str, Any]:
-    """What was submitted. The job of an event has the event's fields, and says which process and job it is."""
+    """Returns a job's input with passwords masked. For an event, that is its fields plus the process and job id."""
     event = _event(spec)
     return dict(hidden({"process": spec["process"], "job": spec["job"], **event} if event else dict(spec)))
 
 
 def _event(spec: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """The event that a job is of; None: it is of none, or the event itself."""
+    """Returns the event in the spec of an event's job. Returns None for a handover or for a rejected event."""
     event = spec.get("event")
     return event if isinstance(event, Mapping) and "job" in spec and "process" in spec else None

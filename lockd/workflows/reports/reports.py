@@ -1,6 +1,6 @@
-"""Reports go to the log at once. What is for RabbitMQ and for mail is kept in the database of jobs until it was sent.
+"""Logs reports at once, and queues those for RabbitMQ and email in the job database until they have been sent.
 
-So a broker or a mail server that is down keeps no job up, and nothing is lost if the service is killed.
+An outage of the broker or the mail server therefore delays no job, and no report is lost if the service is killed.
 """
 
 import socket
@@ -24,7 +24,10 @@ _LOGGED = {Level.INFO: "info", Level.WARN: "warning", Level.ERROR: "error"}
 
 
 class Reports:
-    """Thread-safe. start() begins to send what is to be sent, also what was left by a service of before."""
+    """Logs and delivers the reports of a service or worker. It is thread-safe.
+
+    start() begins sending the queued reports, including those that an earlier process left behind.
+    """
 
     def __init__(self, database: Database, common: Common) -> None:
         self._database, self._common = database, common
@@ -35,16 +38,16 @@ class Reports:
         self._courier.start()
 
     def stop(self) -> None:
-        """What was not sent is sent by the next service."""
+        """Stops sending. Unsent reports stay in the queue for the next process."""
         self._courier.stop()
 
     def tell(self, job: Job, said: Said) -> Said:
-        """Logs a report that is about to be kept with its job, and adds what is to be delivered once it is."""
+        """Logs a report that is about to be stored with its job, and returns it with the messages to deliver."""
         self._log(job.kind, job.id, said.level, said.message)
         return replace(said, deliveries=self._deliveries(job, said))
 
     def reject(self, kind: str, spec: Mapping[str, Any], message: str) -> None:
-        """Tells of what was not taken in, so that there is no job. Raises DatabaseDown."""
+        """Reports a rejected submission, which has no job. Raises DatabaseDown."""
         text = hidden(message)
         self._log(kind, "", Level.ERROR, text)
         if self._common.report_server:

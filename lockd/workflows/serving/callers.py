@@ -1,6 +1,6 @@
-"""Who calls a workflow service, and what they may do. lockd knows: it is asked, with the caller's own token.
+"""Authenticates and authorizes the callers of a workflow service, by passing each caller's access token to lockd.
 
-So the tokens, roles and prefixes of the cluster count here, too, and there is no second list of users.
+The cluster's tokens, roles and prefixes therefore apply here too, and there is no second list of users.
 """
 
 import asyncio
@@ -25,22 +25,22 @@ from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
 
 FRESH_S = 10.0
-"""What lockd said of a token counts for so long. A token that was revoked is good for as long, too."""
+"""A verified access token is cached for this many seconds, so a revoked one stays valid for that long."""
 
 KEPT_S = 300.0
-"""The same while lockd does not answer."""
+"""While lockd is unreachable, a cached access token is accepted for this many seconds after its last verification."""
 
 KNOWN_MAX = 1000
 
 ANSWER_S = 5.0
-"""What a node of lockd gets to answer."""
+"""The timeout for verifying an access token with one lockd node, in seconds."""
 
 ASKED_MAX = 16
-"""So many tokens are asked about at a time."""
+"""At most this many access tokens are verified at a time."""
 
 
 class Everybody:
-    """Nobody is asked who they are, and everybody may do everything."""
+    """Allows every caller to do everything, for a service that requires no access tokens."""
 
     asks = False
 
@@ -67,19 +67,19 @@ class _Known(NamedTuple):
 
 
 class Holders:
-    """Of tokens of lockd."""
+    """Requires an access token of the lockd cluster from each caller, and enforces its role and prefixes."""
 
     asks = True
 
     def __init__(self, lockd: Lockd) -> None:
-        """Raises InvalidArgument."""
+        """Prepares the connections to lockd. Raises InvalidArgument if the settings are invalid."""
         self._nodes = _Nodes(lockd)
         self._known: OrderedDict[str, _Known] = OrderedDict()
-        """By credential, those last asked about at the end."""
+        """The verified tokens by their hash, with the most recently verified one last."""
         self._places = asyncio.Semaphore(ASKED_MAX)
 
     async def identity(self, authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
-        """Raises Refused."""
+        """Returns the identity of the caller's access token. Raises Refused if it is missing or cannot be verified."""
         secret = secret_of(authorization)
         if not secret:
             raise Refused(
@@ -94,11 +94,11 @@ class Holders:
         return Identity(known.grant.name, credential)
 
     def role(self, caller: Caller) -> Role:
-        """Raises Refused."""
+        """Returns the role of the caller's access token. Raises Refused if the token is no longer cached."""
         return self._grant(caller).role
 
     def check(self, caller: Caller, role: Role, names: Iterable[str] = ()) -> None:
-        """names: of locks that the caller's prefixes have to cover. Raises Refused."""
+        """Raises Refused unless the caller has at least this role, and its prefixes cover all of the lock names."""
         grant = self._grant(caller)
         if grant.role.value < role.value:
             what = f"{grant.name} has the role {grant.role.name.lower()}; this takes {role.name.lower()}"
@@ -109,7 +109,7 @@ class Holders:
                 raise Refused(Reason.PERMISSION_DENIED, what)
 
     def sees(self, caller: Caller, names: Iterable[str]) -> bool:
-        """Raises Refused."""
+        """Returns whether the caller's prefixes cover all of the lock names. Raises Refused for an unknown caller."""
         return all(map(self._grant(caller).covers, names))
 
     def prefixes(self, caller: Caller) -> tuple[str, ...]:
@@ -126,7 +126,10 @@ class Holders:
         return known.grant
 
     async def _ask(self, secret: str, credential: str, known: _Known | None) -> _Known:
-        """Raises Refused."""
+        """Verifies a token with lockd and caches the result. Raises Refused.
+
+        During an outage of lockd, a recent cache entry is returned instead.
+        """
         try:
             async with self._places:
                 grant = await self._nodes.grant(secret)
@@ -143,10 +146,10 @@ class Holders:
 
 
 class _Nodes:
-    """Of lockd, each of which knows all tokens."""
+    """Holds a channel to each lockd node. Any of the nodes can verify any access token."""
 
     def __init__(self, lockd: Lockd) -> None:
-        """Raises InvalidArgument."""
+        """Opens the channels. Raises InvalidArgument if tokens would be sent to another host without TLS."""
         settings = resolve(Given(**lockd.given()), os.environ)
         pem = Credentials(settings).pem
         if pem is None and not settings.insecure and (beyond := [e for e in settings.endpoints if not is_loopback(e)]):
@@ -156,7 +159,7 @@ class _Nodes:
             self._channels[endpoint] = make(grpc.aio, endpoint, pem)
 
     async def grant(self, secret: str) -> Grant:
-        """Raises Refused."""
+        """Returns a token's name, role and prefixes from the first node that answers. Raises Refused."""
         try:
             checked_token(secret, "the token")
         except InvalidArgument as error:
@@ -187,7 +190,7 @@ class _Nodes:
 
 
 def _granted(status: pb.StatusResponse) -> Grant:
-    """Raises Refused."""
+    """Extracts the caller's grant from a Status response. Raises Refused if the cluster has no authentication."""
     if not status.identity:
         raise Refused(
             Reason.UNAUTHENTICATED,

@@ -58,7 +58,7 @@ def job_message(job: EventJob, bytes_max: int = RESPONSE_BYTES) -> pb.Job:
 
 
 def job_messages(jobs: Iterable[EventJob]) -> list[pb.Job]:
-    """Returns the jobs of one event for one response. Each repeats the event, for as long as there is room."""
+    """Converts the jobs of one event for one response. Each message repeats the event while the size limit allows."""
     messages, left = [], RESPONSE_BYTES
     for job in jobs:
         messages.append(job_message(job, left))

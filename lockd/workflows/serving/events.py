@@ -1,4 +1,4 @@
-"""lockd.event.v1: the calls."""
+"""Implements the gRPC methods of the event service, lockd.event.v1."""
 
 import asyncio
 import json
@@ -32,10 +32,10 @@ T = TypeVar("T")
 KIND = "event"
 
 OF_OTHERS = "others"
-"""How the page_token begins of a page with jobs that others have made."""
+"""The prefix of a page token that points into the eHive jobs which other programs created."""
 
 OTHERS_S = 5.0
-"""How long a list waits for them. Then it comes without them."""
+"""List waits this many seconds for the eHive jobs of other programs, and then answers without them."""
 
 _STAGES: Mapping[str, tuple[State, ...]] = {
     "SUBMITTED": (State.QUEUED, State.RUNNING, State.RETRYING),
@@ -45,10 +45,10 @@ _STAGES: Mapping[str, tuple[State, ...]] = {
     "FAILED": (State.FAILED,),
     "CANCELLED": (State.CANCELLED,),
 }
-"""In which states the engine has the jobs of each."""
+"""Maps each state of an event's job to the job engine's states in which such a job can be stored."""
 
 _COUNTED = {State.QUEUED: "SUBMITTED", State.RETRYING: "RUNNING", State.SUCCEEDED: "COMPLETE"}
-"""As what those are counted that have no such state."""
+"""Maps the job engine's states that the event API lacks to the states under which they are counted."""
 
 _STATE_NAMES = {number: name for name, number in pb.State.items()}
 
@@ -59,7 +59,7 @@ log = structlog.get_logger("lockd.workflows")
 
 
 class EventCalls:
-    """Every method raises Refused where the call gets an error."""
+    """The methods of EventService. Each raises Refused to answer with an error."""
 
     def __init__(
         self, desk: Desk, events: event.Events, callers: Callers, condition: Condition, reject: Reject
@@ -152,7 +152,7 @@ class EventCalls:
             job = await self._desk.look(partial(self._events.shown, seen))
             converted = await self._desk.look(partial(job_message, job))
             await send(pb.WatchResponse(job=converted).SerializeToString())
-            if job.state.is_final:  # its other parts may still run, and are followed on
+            if job.state.is_final:  # after a failure, other eHive jobs may still run, and the stored job tracks them
                 return
 
     async def ListTypes(self, message: pb.ListTypesRequest, caller: Caller) -> pb.ListTypesResponse:  # noqa: N802 - gRPC's name
@@ -170,12 +170,12 @@ class EventCalls:
             jobs=counts(self._condition.counts) if self._callers.sees(caller, [ALL_LOCKS]) else {},
         )
 
-    # ----
+    # ---- helpers
 
     async def _with_others(
         self, page: PageBuilder[pb.Job], process: str, before: int, convert: Callable[[event.EventJob], pb.Job | None]
     ) -> pb.ListResponse:
-        """Fills the rest of a page with jobs that others have made in the process's eHive pipeline."""
+        """Fills the rest of a page with the jobs that other programs created in the process's eHive pipeline."""
         known = self._events.settings.lookups.processes.get(process)
         if known is None or known.hive is None:
             return pb.ListResponse(jobs=page.messages)
@@ -220,7 +220,7 @@ class EventCalls:
         return not prefixes or any(locks.startswith(each) or each.startswith(locks) for each in prefixes)
 
     async def _do(self, work: Callable[[], T]) -> T:
-        """Raises Refused."""
+        """Runs a call to Events in a thread, and raises its errors as Refused."""
 
         def done() -> T:
             try:
@@ -251,7 +251,7 @@ def _reportable(given: Any) -> Mapping[str, Any]:
 
 
 def counts(jobs: Mapping[State, int]) -> Mapping[str, int]:
-    """By the names that jobs of events have for their states. Whether eHive has begun with a job is not looked at."""
+    """Converts job counts to the states of the event API. A job counts as RUNNING even before eHive has started it."""
     found: Counter[str] = Counter()
     for state, count in jobs.items():
         found[_COUNTED.get(state, state.name)] += count

@@ -1,4 +1,4 @@
-"""lockd.handover.v1: the calls."""
+"""Implements the gRPC methods of the handover service, lockd.handover.v1."""
 
 import threading
 from collections.abc import Mapping, Sequence
@@ -34,7 +34,7 @@ log = structlog.get_logger("lockd.workflows")
 
 
 class Handovers:
-    """Every method raises Refused where the call gets an error."""
+    """The methods of HandoverService. Each raises Refused to answer with an error."""
 
     def __init__(
         self, desk: Desk, settings: handover.Settings, callers: Callers, condition: Condition, reject: Reject
@@ -147,10 +147,13 @@ class Handovers:
             jobs={state.name: count for state, count in counts.items()},
         )
 
-    # ---- in threads
+    # ---- blocking helpers, which run in threads
 
     def _submit(self, given: Mapping[str, str], caller: Caller) -> tuple[Job, bool]:
-        """Returns the job, and whether it existed already. Raises Refused, and what Desk.check knows."""
+        """Submits a handover, and returns its job and whether it already existed.
+
+        Raises Refused, or one of the errors that JobApi.run_slow() translates.
+        """
         try:
             if present := self._present(given, caller):
                 return present, True
@@ -172,7 +175,10 @@ class Handovers:
             raise Refused(Reason.PERMISSION_DENIED, str(error)) from None
 
     def _present(self, given: Mapping[str, str], caller: Caller) -> Job | None:
-        """Returns the handover that was submitted under this token before. Raises Refused if it is a different one."""
+        """Returns the handover that was submitted with this ID before, if any.
+
+        Raises Refused if it is a different one.
+        """
         token = given.get("token", "").strip()
         if not token or not token.isprintable():
             return None
@@ -191,10 +197,10 @@ class Handovers:
         except UnknownJob:
             raise Refused(Reason.NOT_FOUND, f"there is no handover {token[:200]}") from None
 
-    # ----
+    # ---- access checks
 
     async def _get(self, token: str, caller: Caller, role: Role) -> Job:
-        """Raises Refused."""
+        """Returns a handover. Raises Refused unless it exists, and the caller has the role and may see it."""
         self._callers.check(caller, role)
         if not token:
             raise Refused(Reason.INVALID_ARGUMENT, "token is missing")
@@ -213,7 +219,7 @@ class Handovers:
             return True
         try:
             return self._callers.sees(caller, handover.locks(self._settings, job.spec))
-        except (KeyError, ValueError):  # a damaged job: nobody can tell whose it is
+        except (KeyError, ValueError):  # a damaged job has no lock names to check
             return False
 
 

@@ -1,4 +1,7 @@
-"""How a workflow service is: what it needs is looked at now and again, so that whoever asks is answered at once."""
+"""Tracks the health of a workflow service and exports its metrics.
+
+Dependencies are polled in the background, so that health checks are answered at once.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
@@ -30,17 +33,17 @@ LOOK_S = 2.0
 class _Seen:
     counts: Mapping[State, int]
     database: str
-    """What is wrong with it; empty: nothing."""
+    """The job database's error, or an empty string if it is healthy."""
     trouble: str
 
 
 class Condition:
-    """Of a service with jobs of one kind. Its health and its metrics, too."""
+    """Provides the liveness checks, readiness checks and metrics of one workflow service."""
 
     def __init__(
         self, kind: str, jobs: Jobs, trouble: Callable[[], str], calls: Calls, threads: Executor, callers: Callers
     ) -> None:
-        """trouble: why no job goes on; empty where all is well. It may take long."""
+        """Creates the monitor. `problem` returns the reason why jobs cannot run, or "", and may block."""
         self._kind, self._jobs, self._trouble, self._threads = kind, jobs, trouble, threads
         self._callers = callers
         self.calls = calls
@@ -48,7 +51,7 @@ class Condition:
         self._seen = _Seen({}, "it was not asked yet", "")
 
     async def watch(self) -> None:
-        """For ever."""
+        """Refreshes the health status every POLL_S seconds until it is cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(LOOK_S)
@@ -71,14 +74,14 @@ class Condition:
 
     @property
     def trouble(self) -> str:
-        """Why no job goes on; empty where all is well."""
+        """The reason why jobs cannot run, or an empty string if they can."""
         return self._seen.trouble
 
     @property
     def counts(self) -> Mapping[State, int]:
         return self._seen.counts
 
-    # ---- for monitoring
+    # ---- the interface that gateway.monitoring uses
 
     @property
     def health(self) -> "Condition":
@@ -88,7 +91,7 @@ class Condition:
         return {"event loop": ""}
 
     def ready(self) -> Checks:
-        """Without lockd jobs wait, and can be submitted all the same."""
+        """Returns the readiness checks. lockd is not among them, since jobs can be submitted while it is down."""
         return {"running": "the service is stopping" if self.is_stopping else "", "database": self._seen.database}
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:

@@ -1,4 +1,4 @@
-"""What the services of both kinds do alike: work that blocks goes to threads, and what went wrong becomes an answer."""
+"""The code that both services' APIs share: it runs blocking work in threads, and turns its errors into refusals."""
 
 import asyncio
 import time
@@ -17,28 +17,30 @@ from lockd.workflows.steps import Failed, TryAgain
 T = TypeVar("T")
 
 Reject = Callable[[Mapping[str, Any], str], None]
-"""Reports a submission that was not taken in, and why."""
+"""A callback that reports a rejected submission, given its fields and the reason."""
 
 LOOKS_MAX = 16
-"""Threads that read what is known of jobs."""
+"""The number of threads for short queries to the job database."""
 
 CHECKS_MAX = 32
-"""Threads that check what is submitted: they ask databases, which may not answer for long."""
+"""The number of threads for validating submissions, which connects to databases that may be slow to answer."""
 
 WATCHERS_MAX = 1000
 LOOK_S = (0.3, 2.0)
-"""Between two looks for a watcher: at first, and where nothing changes."""
+"""The shortest and longest polling interval of a watch. The interval grows while the job does not change."""
 
 WATCH_S = 600.0
-"""How long a watch lasts where callers show tokens, which may be revoked meanwhile. Clients go on with another one."""
+"""An authenticated watch ends after this many seconds, since its token may be revoked. Clients then reconnect."""
 
 PAGE = 100
 PAGE_MAX = 1000
 REPORTS_MAX = 1000
-"""That one look gives."""
+"""One call of Jobs.reports() returns at most this many reports."""
 
 
 class Desk:
+    """Gives asynchronous API handlers access to the job store, through two thread pools."""
+
     def __init__(self, jobs: Jobs) -> None:
         self.jobs = jobs
         self.looks = ThreadPoolExecutor(LOOKS_MAX, "lockd-looks")
@@ -50,15 +52,15 @@ class Desk:
             threads.shutdown(wait=False, cancel_futures=True)
 
     async def look(self, work: Callable[[], T]) -> T:
-        """The result of a short piece of work. Raises Refused."""
+        """Runs a short blocking function in a thread and returns its result. Its errors are raised as Refused."""
         return await _answered(self.looks, work)
 
     async def check(self, work: Callable[[], T]) -> T:
-        """The result of work that may ask others, and take long. Raises Refused."""
+        """Runs a function that may wait for other servers, like run() but in a separate thread pool."""
         return await _answered(self._checks, work)
 
     def reports(self, kind: str, id: str) -> tuple[Report, ...]:
-        """All of a job. To be called in a thread."""
+        """Returns all reports of a job, oldest first. This blocks, so call it in a thread."""
         found: tuple[Report, ...] = ()
         while True:
             more = self.jobs.reports(kind, id, after=found[-1].id if found else 0)
@@ -67,7 +69,7 @@ class Desk:
                 return found
 
     async def watch(self, caller: Caller, kind: str, id: str) -> AsyncIterator[Seen]:
-        """The job as it is, and again after each change, until it has ended or is gone. Raises Refused."""
+        """Yields a job's current state, and then each change until the job ends or is deleted. Raises Refused."""
         with self._places.one(caller.key):
             last, pause, began = 0, LOOK_S[0], time.monotonic()
             before: Job | None = None
@@ -77,7 +79,7 @@ class Desk:
                 except Refused as refused:
                     if before is None or refused.reason is not Reason.NOT_FOUND:
                         raise
-                    yield Seen(replace(before, state=State.CANCELLED), ())  # it was deleted meanwhile
+                    yield Seen(replace(before, state=State.CANCELLED), ())  # the job has been deleted
                     return
                 if before is None or job.revision != before.revision or reports:
                     before, pause = job, LOOK_S[0]
@@ -93,7 +95,7 @@ class Desk:
                 pause = min(1.5 * pause, LOOK_S[1])
 
     def _seen(self, kind: str, id: str, after: int) -> Seen:
-        """What is reported at the end is there before the end is."""
+        """Reads the job before its reports, so that a job which has ended always comes with its final report."""
         job = self.jobs.get(kind, id)
         return Seen(job, self.jobs.reports(kind, id, after=after))
 
@@ -114,21 +116,21 @@ async def _answered(threads: ThreadPoolExecutor, work: Callable[[], T]) -> T:
 
 
 def page_size(asked: int) -> int:
-    """Raises Refused."""
+    """Returns the requested page size, or the default for 0. Raises Refused if it exceeds PAGE_MAX."""
     if asked > PAGE_MAX:
         raise Refused(Reason.INVALID_ARGUMENT, f"page_size is {asked}; it is at most {PAGE_MAX}")
     return asked or PAGE
 
 
 def place(page_token: str) -> int:
-    """Where a page begins, as Jobs.list has it. Raises Refused."""
+    """Converts a page token to the `before` argument of Jobs.list(). Raises Refused if it is malformed."""
     if page_token and not (page_token.isascii() and page_token.isdecimal() and len(page_token) < 19):
         raise Refused(Reason.INVALID_ARGUMENT, "page_token is not the next_page_token of an answer")
     return int(page_token or 0)
 
 
 def states_of(numbers: Sequence[int], names: Callable[[int], str]) -> Collection[State]:
-    """Of a request's enum. Raises Refused."""
+    """Converts the enum numbers in a request to job states. Raises Refused for a number that is not one."""
     found = []
     for number in numbers:
         try:
@@ -139,5 +141,5 @@ def states_of(numbers: Sequence[int], names: Callable[[int], str]) -> Collection
 
 
 def milliseconds(moment: float | None) -> int:
-    """0: not yet."""
+    """Converts a Unix time in seconds to milliseconds, and None to 0."""
     return round(moment * 1000) if moment else 0

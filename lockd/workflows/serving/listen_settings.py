@@ -1,4 +1,4 @@
-"""Where a workflow service is reached, and with how much protection."""
+"""The settings for a workflow service's listeners: addresses, TLS and authentication."""
 
 import ssl
 from collections.abc import Mapping
@@ -22,13 +22,13 @@ NAMES: Final[Mapping[str, str]] = {
     "ask_tokens": "true: callers on this machine need a token of lockd, too, as behind a proxy",
     "allow_insecure": "true: listen beyond this machine without TLS, and ask nobody for a token",
 }
-"""Settings of both services, each with its help."""
+"""Maps the name of each listener setting to its help text."""
 
 HOST = "127.0.0.1"
 
 
 class Material(NamedTuple):
-    """A certificate and its key, in PEM. ca: of clients' certificates, which nobody is asked for."""
+    """A server certificate and its private key in PEM. `ca` stays empty, since clients present no certificates."""
 
     cert: bytes
     key: bytes
@@ -37,7 +37,11 @@ class Material(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """grpc, http: host and port. tls: the files of certificate and key; None: no TLS. asks: for tokens of lockd."""
+    """The validated listener settings of a service.
+
+    `grpc` and `http` are (host, port) pairs. `tls` has the paths of the certificate and the key, or is None without
+    TLS. `requires_tokens` is True if callers must present a lockd access token.
+    """
 
     grpc: tuple[str, int]
     http: tuple[str, int]
@@ -48,7 +52,7 @@ class Place:
 
     @classmethod
     def of(cls, values: Mapping[str, Any], port: int) -> "Place":
-        """port: of gRPC, unless listen says another. Raises BadSetting."""
+        """Reads and validates the settings. `port` is the default gRPC port. Raises BadSetting."""
         grpc = _address(values, "grpc_listen") or (HOST, port)
         http = _address(values, "http_listen") or (grpc[0], grpc[1] + 1 if 0 < grpc[1] < PORT_MAX else 0)
         beyond = [address(*place) for place in (grpc, http) if not is_loopback(place[0])]
@@ -74,7 +78,7 @@ class Place:
         return found
 
     def material(self) -> Material | None:
-        """What stands in the files now. Raises BadSetting where it cannot be used."""
+        """Reads the certificate and key files, or returns None without TLS. Raises BadSetting if they are unusable."""
         if self.tls is None:
             return None
         cert, key = self.tls

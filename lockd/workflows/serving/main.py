@@ -1,7 +1,8 @@
-"""The process of a workflow service: the place that constructs and wires everything.
+"""The entry points of a workflow service and of its workers, which construct and connect all components.
 
-Start: settings, state, ports, workers. Stop: no new calls, calls in flight answered, then running steps let go of their
-jobs, so that their locks are free and the jobs go on at the next start.
+A service reads its settings, opens the job database, listens on its ports and then starts its workers. On shutdown it
+stops accepting calls, finishes those in flight, and then stops the running steps. That releases their locks, and the
+jobs resume at the next start.
 """
 
 import asyncio
@@ -41,13 +42,13 @@ log = structlog.get_logger("lockd.workflows")
 
 
 def names(kind: Kind) -> dict[str, str]:
-    """All settings of a service, each with its help."""
+    """Maps the name of each setting of a service to its help text."""
     own = handover.NAMES if kind == "handover" else event.settings.NAMES
     return {**own, **settings.NAMES, **listen_settings.NAMES}
 
 
 class _Work(NamedTuple):
-    """What a service and its workers have in common. make: what the service offers."""
+    """The components that both a service and its separate workers need. `make` builds the service's API."""
 
     common: Common
     jobs: Jobs
@@ -56,7 +57,7 @@ class _Work(NamedTuple):
 
 
 def serve(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None) -> int:
-    """Runs a service until SIGTERM or SIGINT. Returns the exit code; what went wrong is in the log."""
+    """Runs a service until SIGTERM or SIGINT, and returns the exit code. Errors are logged."""
 
     def run() -> None:
         values, folder = _gathered(kind, config, options, data_dir)
@@ -68,7 +69,7 @@ def serve(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir:
 
 
 def worker(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None) -> int:
-    """The same for a worker of a service elsewhere."""
+    """Runs a worker for a service on another machine until SIGTERM or SIGINT, and returns the exit code."""
 
     def run() -> None:
         work = _work(kind, *_gathered(kind, config, options, data_dir))
@@ -84,6 +85,7 @@ def worker(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir
 
 
 def _ended(run: Callable[[], None]) -> int:
+    """Calls `run` and returns the exit code for its outcome. Configuration and startup errors are logged."""
     try:
         run()
     except (BadSetting, BadAddress, InvalidArgument, WrongDatabase) as error:
@@ -98,7 +100,7 @@ def _ended(run: Callable[[], None]) -> int:
 def _gathered(
     kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None
 ) -> tuple[dict[str, Any], Path]:
-    """The settings by their names, and the folder for the state. Raises BadSetting."""
+    """Returns the raw settings by name and the data directory, which it creates. Raises BadSetting."""
     known = names(kind)
     for name in options:
         if name not in known:
@@ -115,7 +117,7 @@ def _gathered(
 
 
 def _work(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Work:
-    """Raises what _ended knows."""
+    """Validates the settings, opens the job database, and builds the workflow."""
     common = Common.of(values, folder)
     if kind == "handover":
         own = handover.Settings.of(values, folder)
@@ -134,7 +136,7 @@ def _warn(warnings: Iterable[str]) -> None:
 
 
 async def _serve(kind: Kind, work: _Work, place: Place) -> None:
-    """Raises what _ended knows."""
+    """Starts the listeners, the report sender and the workers, and stops them on SIGTERM or SIGINT."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

@@ -1,4 +1,4 @@
-"""The pages of the workflow services, in the frame of lockd's own console."""
+"""Defines the web pages of the workflow services, which use the layout and scripts of lockd's own console."""
 
 from pathlib import Path
 

@@ -9,7 +9,7 @@ from lockd.workflows.jobs import Job, Page
 
 M = TypeVar("M", bound=Message)
 
-PAGE_BYTES: Final = 1024 * 1024  # as for a node; gRPC clients accept 4 MiB by default
+PAGE_BYTES: Final = 1024 * 1024  # the same as a node's limit; gRPC clients accept 4 MiB by default
 BATCH: Final = 50  # jobs that are loaded at a time; one job can exceed a megabyte
 
 RESPONSE_BYTES: Final = 3 * 1024 * 1024  # for responses that have no pages

@@ -1,4 +1,4 @@
-"""The event service over HTTP: its routes, its description, and the REST of Ensembl's event service."""
+"""Defines the event service's HTTP routes and OpenAPI description, including the REST API of Ensembl's service."""
 
 from datetime import UTC, datetime
 from email.utils import format_datetime
@@ -29,7 +29,7 @@ JOBS = "/jobs"
 
 LISTED_MAX = 10_000
 LISTED_BYTES_MAX = 16 * 1024 * 1024
-"""The limits of one answer to GET /jobs/PROCESS, which has no pages. A Link header leads to the remaining jobs."""
+"""The limits of one response to GET /jobs/PROCESS, which has no pages. A Link header leads to the remaining jobs."""
 
 ROUTES = (
     Offered("POST", "/v1/jobs", SERVICE, "Submit"),
@@ -98,7 +98,7 @@ async def _ping(_asked: Asked) -> Response:
 
 
 async def _submit(calls: EventCalls, asked: Asked) -> Response:
-    """`job_id`, which some clients read, is the id of the first process's job."""
+    """Answers POST /jobs. The response's `job_id`, which some clients read, is the id of the first process's job."""
     given, wanted = asked.json(), asked.query("id", "if_running")
     if_running = wanted.get("if_running", "wait").upper()
     if if_running not in ("WAIT", "REFUSE"):
@@ -147,7 +147,7 @@ async def _get(asked: Asked) -> Response:
 
 
 async def _delete(asked: Asked) -> Response:
-    """`kill`, which older clients may send, is what it does anyway."""
+    """Deletes a job. The `kill` parameter of Ensembl's clients is accepted and ignored, as a deletion stops the job."""
     asked.query("kill")
     process, id = _process_and_id(asked)
     await asked.ask(SERVICE, "Delete", pb.DeleteRequest(process=process, id=id))
@@ -178,7 +178,7 @@ def _process_and_id(asked: Asked) -> tuple[str, str]:
 
 
 def _id(text: str) -> int | str:
-    """A job of eHive has a number."""
+    """Returns a job id as Ensembl's clients expect it: as an integer if it is the id of an eHive job."""
     return int(text) if text.isascii() and text.isdecimal() else text
 
 
@@ -203,7 +203,7 @@ def _shown(job: pb.Job) -> Any:
     return found
 
 
-# ---- the description
+# ---- the OpenAPI description
 
 _INTRODUCTION = """\
 Starts what has to follow when data has changed, and follows it to its end.

@@ -1,6 +1,6 @@
-"""The handover service over HTTP: its routes, its description, and the REST of Ensembl's handover service.
+"""Defines the handover service's HTTP routes and OpenAPI description, including the REST API of Ensembl's service.
 
-Older clients ask at /handovers, later ones at /jobs: it is the same.
+Ensembl's older clients use /handovers and its newer ones use /jobs. Both paths behave the same.
 """
 
 import asyncio
@@ -34,14 +34,14 @@ TITLE = "Handover REST endpoints"
 BASES = ("/handovers", "/jobs")
 
 LISTED_MAX = 10_000
-"""Handovers in one answer."""
+"""A list response stops growing once it has this many handovers."""
 
 ROLLBACK_S = 25.0  # how long /jobs/restart waits for a running handover to stop
 ROLLBACK_POLL_S = 0.2
 TASKS = ("datacheck", "dbcopy", "metadata")
 
 ReportBadRequest = Callable[[Caller, Mapping[str, str], str], Awaitable[None]]
-"""Reports a request that cannot even be turned into a call, with its readable fields and the reason."""
+"""A callback that reports a request which cannot be parsed, given its readable fields and the reason."""
 
 _FIELDS = {name: field.name for field in pb.SubmitRequest.DESCRIPTOR.fields for name in (field.name, field.json_name)}
 _ENDED = (pb.SUCCEEDED, pb.FAILED, pb.CANCELLED)
@@ -60,8 +60,10 @@ ROUTES = (
 
 
 class Rest:
+    """Implements the REST API of Ensembl's handover service on top of the gRPC methods."""
+
     def __init__(self, release: int | None, report: ReportBadRequest) -> None:
-        """release: whose handovers are listed where the request names none; None: all."""
+        """Creates the API. A list shows the handovers of `release` by default, or all of them if it is None."""
         self._release, self._report = release, report
 
     def routes(self, edge: Edge) -> list[BaseRoute]:
@@ -184,7 +186,7 @@ async def _restart(asked: Asked) -> Response:
     """Retries a handover, cancelling it first if it is running. No task_name skips a step that has not succeeded."""
     query = asked.query("handover_token", "task_name", "format")
     if not query.keys() & {"handover_token", "task_name"}:
-        with suppress(Refused):  # a handover may have the token "restart"
+        with suppress(Refused):  # a handover may have the ID "restart"
             return await _get(asked)
     _refuse_unintended(asked)
     token, task = query.get("handover_token"), query.get("task_name")
@@ -251,11 +253,11 @@ def _shown(handover: pb.Handover, id: str, message: str, at_ms: int) -> Any:
 
 
 def moment(at_ms: int) -> str:
-    """In UTC, without saying so, and with a fraction: older clients read no other form."""
+    """Formats a time as Ensembl's clients require it: ISO 8601 in UTC, with milliseconds and without a time zone."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).replace(tzinfo=None).isoformat(timespec="milliseconds")
 
 
-# ---- the description
+# ---- the OpenAPI description
 
 _INTRODUCTION = """\
 Hands databases over: each is checked, copied to its target and announced.

@@ -1,4 +1,4 @@
-"""A workflow service behind gRPC and HTTP, with the doors of lockd itself."""
+"""Serves a workflow service over gRPC and HTTP, using the same listeners and limits as a lockd node."""
 
 import asyncio
 import socket
@@ -46,9 +46,10 @@ LOOK_S = 1.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Offer:
-    """The API and pages of a service.
+    """Describes the API and web pages that one service offers.
 
-    `implementation` has a method for each call. `older` adds routes, and `overrides` replaces generated ones.
+    `implementation` has a method for each call. `compat_routes` adds the routes of Ensembl's REST API, and `overrides`
+    replaces generated ones.
     """
 
     api: Api
@@ -59,14 +60,14 @@ class Offer:
 
 
 class CannotListen(Exception):
-    """A port is taken, or its address is not this machine's."""
+    """A listen address is in use, or does not belong to this machine."""
 
 
 class Server:
-    """grpc_port, http_port: once start() has returned."""
+    """The gRPC and HTTP servers of a service. `grpc_port` and `http_port` are valid once start() has returned."""
 
     def __init__(self, offer: Offer, place: Place, callers: Callers, condition: Condition) -> None:
-        """Raises BadSetting."""
+        """Builds both servers without opening their ports. Raises BadSetting if the TLS files are unusable."""
         self._place, self._callers, self._condition = place, callers, condition
         (service,) = offer.api.protocol.services_by_name.values()
         services: dict[ServiceDescriptor, tuple[object, ...]] = {service: (offer.implementation,)}
@@ -109,7 +110,7 @@ class Server:
         return self._door.port
 
     async def start(self) -> None:
-        """Raises CannotListen."""
+        """Opens both ports and starts serving. Raises CannotListen if one of them cannot be opened."""
         grpc, http = address(*self._place.grpc), address(*self._place.http)
         try:
             if self._tls:
@@ -130,7 +131,7 @@ class Server:
         self._watch = asyncio.ensure_future(self._look_after())
 
     async def stop(self) -> None:
-        """What is in flight has DRAIN_S to end."""
+        """Stops accepting calls, and gives those in flight DRAIN_S seconds to finish."""
         self._condition.is_stopping = True
         self._health.tell(serving=False)
         if self._watch:
@@ -141,6 +142,7 @@ class Server:
         await self._callers.close()
 
     async def _look_after(self) -> None:
+        """Keeps the gRPC health status up to date, and reloads the TLS files when they change."""
         condition = asyncio.ensure_future(self._condition.watch())
         try:
             while not condition.done():
@@ -153,10 +155,10 @@ class Server:
             condition.cancel()
 
     def _renew(self) -> None:
-        """New connections get what is in the files now, if it can be used."""
+        """Reloads the certificate and key for new connections, unless the files are unusable."""
         try:
             material = self._place.material()
-        except BadSetting as error:  # as between the two files
+        except BadSetting as error:  # for example, only one of the two files has been replaced so far
             log.warning("the certificate stays as it is", reason=str(error))
             return
         if material and self._tls:
@@ -166,12 +168,12 @@ class Server:
 
 
 def _believed(_ca: bytes, _certificate: bytes) -> Standing:
-    """Nobody is asked for a certificate."""
+    """Accepts any client certificate. ServerTls requires this callback, but these servers request no certificates."""
     return Standing(float("inf"), is_issued=True)
 
 
 class _OneSlash:
-    """An ASGI application around another one. Older clients put two slashes before a path."""
+    """ASGI middleware that collapses leading slashes, because some of Ensembl's clients send paths like //jobs."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app

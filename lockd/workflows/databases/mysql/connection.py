@@ -20,11 +20,11 @@ COPY_SETTINGS = (
     " /*!50708 , max_execution_time = 0 */"
     " /*!80003 , explicit_defaults_for_timestamp = 1, information_schema_stats_expiry = 0 */"
 )
-"""Overrides the server defaults that would alter a value, shorten a result, or end a long copy."""
+"""The statement that overrides server defaults which would alter a value, shorten a result, or end a long copy."""
 
 
 class Ask(Protocol):
-    """Runs one statement and returns its rows."""
+    """A function that runs one SQL statement and returns its rows."""
 
     def __call__(self, statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]: ...
 

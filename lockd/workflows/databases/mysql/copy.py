@@ -33,7 +33,7 @@ DIAGNOSED_BYTES_MAX = 64 << 20
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """One copy of `source` into `side`, which must end up with the fingerprint `expected`."""
+    """One copy of `source` into `scratch`, which must end up with the fingerprint `expected`."""
 
     source: Address
     side: Address

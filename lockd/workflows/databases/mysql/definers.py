@@ -21,7 +21,7 @@ _NEEDED_BY_DEFINER = {"VIEW": "SELECT", "TRIGGER": "TRIGGER", "EVENT": "EVENT"}
 
 
 class Origin(Enum):
-    """Says where the objects for the target come from."""
+    """The origin of the stored objects that are to be created on the target."""
 
     OTHER_SERVER = auto()
     SAME_SERVER = auto()
@@ -61,7 +61,7 @@ class Adoption:
 def adopt(
     ask: Ask, grants: Grants, objects: Sequence[StoredObject], database: str, origin: Origin, definer: str = ""
 ) -> Adoption:
-    """Prepares objects for creation in `database`, on the server that `ask` is connected to.
+    """Prepares objects for creation in `database`, on the server that `execute` is connected to.
 
     An object that stays on its server keeps its definer if it works that way, since it gains nothing. Any other object
     gets the account `definer`, if the operator has named one. Otherwise it gets the connected user, without its

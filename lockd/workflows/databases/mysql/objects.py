@@ -53,11 +53,11 @@ class StoredObject:
     kind: str
     name: str
     definer: str
-    """An account, written as user@host."""
+    """The account that defines the object, written as user@host."""
     security: str
-    """DEFINER or INVOKER: whose privileges it runs with."""
+    """Either DEFINER or INVOKER, which selects whose privileges the object runs with."""
     body: str
-    """What every server version reports alike: the code of a stored program, or the column names of a view."""
+    """The part that every server version reports alike: the code of a stored program, or the column names of a view."""
     statement: str = ""
     """The CREATE statement. It is empty if the user may not read it."""
     charset: str = "utf8mb4"
@@ -110,7 +110,7 @@ class StoredObject:
 
 
 def read_objects(ask: Ask, database: str) -> list[StoredObject]:
-    """Returns the objects that the user can see. `ask` must be a copy_session() whose current database is this one."""
+    """Returns the objects that the user can see. `execute` must be a copy_session() on this database."""
     return [_with_statement(ask, StoredObject(*row), database) for query in _LISTS for row in ask(query, database)]
 
 
@@ -231,7 +231,7 @@ def _set_collation(ask: Ask, collation: str) -> None:
 
 
 def _compared(item: StoredObject, same_version: bool) -> dict[str, object]:
-    """Returns what must be equal in an object and its copy.
+    """Returns the properties that must be equal in an object and its copy.
 
     A server rewrites a view each time it is created, adding parentheses and character set introducers.
     """

@@ -33,8 +33,8 @@ def in_parallel(
 ) -> list[Result]:
     """Calls `work` with a connection to the database for each item, and returns the results in order.
 
-    The calling thread keeps the pulse going, and reports `share()` as the progress. If the pulse or any call raises,
-    the running statements are killed, `interrupt` is called to end whatever else the threads wait for, and the
+    The calling thread keeps the heartbeat going, and reports `share()` as the progress. If the heartbeat or any call
+    raises, the running statements are killed, `interrupt` is called to end whatever else the threads wait for, and the
     exception is raised again.
     """
     pool = _Pool(database, work, items)
@@ -57,7 +57,7 @@ def in_parallel(
 
 
 class _Pool(Generic[Item, Result]):
-    """Threads that take items from one queue.
+    """A pool of threads that take items from one queue, each with its own connection.
 
     They are daemon threads, unlike those of ThreadPoolExecutor, so a server that hangs cannot block a shutdown.
     """

@@ -60,7 +60,7 @@ class Inspection:
 
 
 def inspect(source: Address, target: Address, side: Address, definer: str, needs_client: bool) -> Inspection:
-    """Runs all checks for a copy into `side` that will then replace `target`."""
+    """Runs all checks for a copy into `scratch` that will then replace `target`."""
     schema = read_schema(source)
     readable = [item for item in schema.objects if item.statement]
     with asking(source) as ask:

@@ -36,7 +36,7 @@ class RowCopier:
         self._clients: dict[str, tools.Client] = {}
 
     def copy(self, ask: Ask, table: Table) -> None:
-        """Fills the empty table of the same name in the database that `ask` is connected to."""
+        """Fills the empty table of the same name in the database that `execute` is connected to."""
         name = quoted(table.name)
         defers_indexes = table.engine in ("myisam", "aria") and table.kind != "SEQUENCE"
         with naming(self._copy, f"table {table.name}"):

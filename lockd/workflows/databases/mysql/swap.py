@@ -1,4 +1,4 @@
-"""Swaps a copy with its MySQL or MariaDB target (see placing). Two databases beside the target take part:
+"""Swaps a copy with its MySQL or MariaDB target, as databases.swap describes, using two databases beside the target:
 
     TARGET_lockd_OWNER_new    the copy
     TARGET_lockd_OWNER_old    the former content, once the copy is the target
@@ -11,7 +11,7 @@ the same statement, and so its location shows which content the target has. The 
     after         the objects of the new content
     before        the objects of the former content
     made          instead of `before`, if the target did not exist
-    pending       the target's objects may be missing; whoever comes next creates them first
+    pending       the target's objects may be missing, so the next operation creates them first
 """
 
 import hashlib
@@ -71,7 +71,7 @@ def side(target: Address, owner: str) -> Address:
 
 
 def owners(target: Address) -> list[str]:
-    """Returns the owners of everything that lies beside this target."""
+    """Returns the owner ids of all working databases beside this target."""
     form = re.compile(re.escape(prefix(target.name)) + rf"([0-9a-f]{{{OWNER_LENGTH}}})_(?:new|old)")
     with asking(target.place) as ask:
         found = map(form.fullmatch, names(ask, "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA"))
@@ -281,7 +281,7 @@ def _is_there(ask: Ask, database: str) -> bool:
 
 
 def prefix(target: str) -> str:
-    """Returns what the names of all databases beside this target begin with."""
+    """Returns the common prefix of the names of all working databases beside this target."""
     room = MYSQL_NAME_MAX - len(_MARK) - OWNER_LENGTH - len("_new")
     if len(target) > room:
         target = f"{target[: room - 9]}_{hashlib.sha256(target.encode()).hexdigest()[:8]}"

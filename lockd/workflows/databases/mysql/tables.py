@@ -24,7 +24,7 @@ _STRING_ESCAPES = {"0": "\0", "n": "\n", "r": "\r", "Z": "\x1a"}
 
 
 class Column(NamedTuple):
-    """One column. `generated` is "virtual", "stored", "period" (a timestamp of system versioning) or empty."""
+    """One column of a table. `generated` is "virtual", "stored", "period" (for system versioning) or empty."""
 
     name: str
     type: str
@@ -35,7 +35,7 @@ class Column(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """One table or sequence."""
+    """The definition of one MySQL or MariaDB table or sequence."""
 
     name: str
     kind: str
@@ -52,7 +52,7 @@ class Table:
 
     @property
     def has_rows(self) -> bool:
-        """Whether it has rows of its own. A MERGE table only shows those of other tables."""
+        """True if the table stores its own rows. A MERGE table, for example, only shows those of other tables."""
         return self.engine in LOCAL_ENGINES
 
     @property
@@ -77,7 +77,7 @@ def table_names(ask: Ask, database: str) -> list[str]:
 
 
 def read_tables(ask: Ask) -> dict[str, Table]:
-    """Returns the tables of the current database by name. `ask` must be a copy_session()."""
+    """Returns the tables of the current database by name. `execute` must be a copy_session()."""
     columns = _by_table(
         ask,
         "COLUMN_NAME, DATA_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA, COLUMN_TYPE, COLUMN_COMMENT",

@@ -10,7 +10,7 @@ _EXPONENT = r"(?:[eE][-+]?[0-9]+)"
 
 
 class Token(NamedTuple):
-    """One token. Its kind is comment, string, quoted (an identifier), variable, number, word or symbol."""
+    """One SQL token. Its kind is comment, string, quoted (an identifier), variable, number, word or symbol."""
 
     kind: str
     text: str

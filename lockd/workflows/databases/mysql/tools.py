@@ -29,7 +29,7 @@ _PLUGIN_ERRORS = ("Authentication plugin", "Plugin ", "Authentication requires s
 
 
 class Client:
-    """A running client process."""
+    """A running process of the MySQL or MariaDB command-line client."""
 
     def __init__(self, address: Address, process: "subprocess.Popen[bytes]", errors: IO[bytes]) -> None:
         self._address, self._process, self._errors = address, process, errors

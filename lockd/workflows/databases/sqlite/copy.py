@@ -33,7 +33,7 @@ _VIRTUAL_COLUMN = 2
 
 
 def copy(source: Address, target: Address, side: Address, expected: Fingerprint, pulse: Pulse) -> None:
-    """Copies the source with SQLite's backup API. The file `side` appears only once the copy is verified."""
+    """Copies the source with SQLite's backup API. The file `scratch` appears only once the copy is verified."""
     path = os.path.realpath(target.path)
     growing = f"{side.path}.{secrets.token_hex(4)}"  # A paused worker has another name, and so does no harm.
     try:

@@ -1,4 +1,4 @@
-"""Swaps a copy with its SQLite target (see placing) by renaming files in the target's folder:
+"""Swaps a copy with its SQLite target, as databases.swap describes, by renaming files in the target's folder:
 
 NAME.lockd-OWNER-new     the verified copy, until it becomes the target
 NAME.lockd-OWNER-old     a hard link to the former target
@@ -23,7 +23,7 @@ def side(target: Address, owner: str) -> Address:
 
 
 def owners(target: Address) -> list[str]:
-    """Returns the owners of everything that lies beside this target."""
+    """Returns the owner ids of all working files beside this target."""
     start = os.path.realpath(target.path) + ".lockd-"
     found = (
         re.match("([0-9a-f]+)-(?:new|old|none)", path[len(start) :]) for path in glob.glob(glob.escape(start) + "*")

@@ -1,12 +1,11 @@
-"""Jobs in the database of an eHive pipeline, version 2.5 or newer, on SQLite or MySQL.
+"""Creates and reads jobs in the database of an eHive pipeline, version 2.5 or newer, on SQLite or MySQL.
 
 pipeline       creates, starts, resets and removes jobs
-looking        reads the state of a job
-dependencies   finds the jobs on which that state depends
-tree           derives the state from theirs; pure
-perl           writes and reads a job's input
+status         reads the overall status of a job and its dependencies
+dependencies   finds those dependencies
+perl           writes and parses a job's input
 encoding       reads text in any encoding
-tables         the tables of eHive that are used
+tables         declares the eHive tables and job statuses that lockd uses
 """
 
 from lockd.workflows.event.ehive.pipeline import InHand, add, check, forget, reset_failed, start, withdraw

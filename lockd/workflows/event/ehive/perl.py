@@ -1,7 +1,7 @@
-"""Perl's way to write data, in which eHive keeps the input of a job: {"genome" => "human","sizes" => [1,2.5]}.
+"""Writes and parses the Perl literals in which eHive stores a job's input: {"genome" => "human","sizes" => [1,2.5]}.
 
-eHive evaluates this text, so write() escapes whatever Perl would take for a variable. read() evaluates nothing: it
-knows hashes, arrays, strings, numbers and undef, as Data::Dumper and people write them, and refuses the rest.
+eHive evaluates this text, so write() escapes everything that Perl would interpolate. read() evaluates nothing. It
+accepts hashes, arrays, strings, numbers and undef, as written by Data::Dumper or by hand, and refuses anything else.
 """
 
 import math
@@ -9,7 +9,7 @@ import re
 from typing import Any, Final, NoReturn
 
 DEPTH_MAX: Final = 100
-_INTEGER_MAX: Final = 2**63  # beyond it Perl counts in fractions, so such a number goes as text
+_INTEGER_MAX: Final = 2**63  # Perl stores larger integers as floats, so they are written as strings
 
 _SHORT: Final = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\\", "$": "\\$", "@": "\\@"}
 _TO_ESCAPE: Final = re.compile(r'["\\$@]|[^ -~]')
@@ -22,20 +22,23 @@ _DOUBLE: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(x\{\s*[0-9A-Fa-f]{1,6}\s*\}|x[0-9A-Fa-f]{1,2}|[0-7]{1,3}|.)", re.DOTALL)
 _VARIABLE: Final = re.compile(r"(?<!\\)(?:\\\\)*(?:\$[\w{$:]|@[A-Za-z_{$:])")
 _MEANT: Final = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a", "e": "\x1b"}
-_OTHER_ESCAPES: Final = "cNlLuUEQFx"  # \L and its like change what follows; nobody writes data with them
+_OTHER_ESCAPES: Final = "cNlLuUEQFx"  # escapes such as \L change the text that follows, and do not occur in data
 
 
 class NotData(ValueError):
-    """The text is no Perl data, or would have to be evaluated. The message quotes no more than a character."""
+    """The text is not a plain Perl literal. The message quotes at most one character of it."""
 
 
 def write(value: Any) -> str:
-    """What JSON can hold, with the keys of hashes in order, in ASCII. True is 1, False 0 and None undef."""
+    """Returns a JSON-like value as a Perl literal in ASCII, with sorted hash keys.
+
+    True becomes 1, False becomes 0, and None becomes undef.
+    """
     return _written(value, 0)
 
 
 def read(text: str) -> Any:
-    """Raises NotData."""
+    """Parses a Perl literal into Python values. Raises NotData if the text is anything else."""
     reader = _Reader(text)
     value = reader.value(0)
     reader.skip()

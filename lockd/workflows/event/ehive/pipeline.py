@@ -1,9 +1,9 @@
-"""Makes jobs in a pipeline, lets its workers take them, and takes them back.
+"""Creates, starts, resets and removes jobs in an eHive pipeline.
 
-A job is made behind a semaphore of its own, as eHive makes them for jobs that wait for those of another database. No
-worker takes it before start() opens that semaphore.
+A new job is blocked by a semaphore of its own, like an eHive job that waits for jobs in another database. No worker
+claims it until start() opens that semaphore.
 
-The functions raise Failed and TryAgain, as databases.connected() does.
+All functions raise Failed or TryAgain on database errors, like databases.connected().
 """
 
 import hashlib
@@ -36,7 +36,7 @@ from lockd.workflows.event.ehive.tables import (
 from lockd.workflows.event.ehive.tree import Status
 from lockd.workflows.steps import Failed
 
-_COUNTED: Final = {  # in which column of analysis_stats, beside total_job_count
+_COUNTED: Final = {  # the column of analysis_stats that counts each status, besides total_job_count
     tree.SEMAPHORED: "semaphored_job_count",
     tree.READY: "ready_job_count",
     tree.FAILED: "failed_job_count",
@@ -46,24 +46,24 @@ _COUNTED: Final = {  # in which column of analysis_stats, beside total_job_count
 
 
 class InHand(Failed):
-    """A worker has the job, or one that it led to."""
+    """The job cannot be removed, because an eHive worker is running it or one of its dependencies."""
 
 
 def check(address: Address, analyses: Sequence[str]) -> None:
-    """Whether jobs of these analyses can be made."""
+    """Raises Failed unless the database is an eHive pipeline that has all of these analyses."""
     with open_hive(address) as connection:
         _pipeline(connection, address, analyses)
 
 
 def add(address: Address, inputs: Sequence[tuple[str, Mapping[str, Any]]]) -> tuple[int, ...]:
-    """Makes a job for each pair of an analysis and an input, or none. Gives their ids."""
+    """Creates a blocked job for each (analysis, input) pair in one transaction, and returns their ids."""
     with _changing(address) as connection:
         pipeline = _pipeline(connection, address, [analysis for analysis, _ in inputs])
         return tuple(_add(connection, pipeline, pipeline.analyses[analysis], input) for analysis, input in inputs)
 
 
 def start(address: Address, id: int) -> None:
-    """Lets workers take the job. Twice has the effect of once. Raises NoSuchJob."""
+    """Opens a job's semaphore so that eHive's workers can claim it. This is idempotent. Raises NoSuchJob."""
     with _changing(address) as connection:
         found = _job(connection, id)
         if found is None:
@@ -96,7 +96,7 @@ def reset_failed(address: Address, id: int) -> int:
 
 
 def withdraw(address: Address, ids: Iterable[int]) -> None:
-    """Takes back the jobs that no worker has taken yet. The others stay."""
+    """Removes those of the jobs that no eHive worker has claimed yet."""
     with _changing(address) as connection:
         for id in ids:
             found = _job(connection, id)
@@ -105,7 +105,7 @@ def withdraw(address: Address, ids: Iterable[int]) -> None:
 
 
 def forget(address: Address, id: int) -> None:
-    """Removes a job with its result and messages, and no other job. Raises NoSuchJob, InHand."""
+    """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress."""
     seen = look(address, id)
     with _changing(address) as connection:
         found = _job(connection, id)
@@ -116,20 +116,20 @@ def forget(address: Address, id: int) -> None:
         _remove(connection, _pipeline(connection, address), found)
 
 
-# ---- within a transaction
+# ---- helpers that run inside a transaction
 
 
 class _Pipeline(NamedTuple):
     analyses: Mapping[str, int]
     has_triggers: bool
-    """They count the jobs of each analysis. Without them who changes a job changes the counts."""
+    """True if database triggers count the jobs of each analysis. Otherwise lockd has to update the counts itself."""
     tables: frozenset[str]
 
 
 @contextmanager
 def _changing(address: Address) -> Iterator[Connection]:
-    """Nobody else changes a job that _job() has given."""
-    with open_hive(address, write=True) as connection:  # of SQLite, which has no locks on rows, the whole file
+    """Opens a write transaction, in which no other client can change a job that _job() has returned."""
+    with open_hive(address, write=True) as connection:  # SQLite has no row locks, so this locks the whole file
         yield connection
 
 
@@ -167,7 +167,7 @@ def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapp
 
 def _remove(connection: Connection, pipeline: _Pipeline, found: Any) -> None:
     id = found.job_id
-    # Otherwise MySQL would remove what the job led to, and the jobs that it waited for, with it.
+    # Unlink the job first, or MySQL's cascading deletes would remove its descendants and the jobs that it waited for.
     connection.execute(update(job).where(job.c.prev_job_id == id).values(prev_job_id=None))
     own = select(semaphore.c.semaphore_id).where(semaphore.c.dependent_job_id == id)
     for closed in connection.scalars(own).all():
@@ -182,7 +182,10 @@ def _remove(connection: Connection, pipeline: _Pipeline, found: Any) -> None:
 
 
 def _count(connection: Connection, pipeline: _Pipeline, analysis: int, changes: Mapping[str, int]) -> None:
-    """changes: by status. LOADING has eHive count again before it relies on the numbers."""
+    """Applies `changes`, which maps job statuses to differences, to the job counts of an analysis.
+
+    The status LOADING makes eHive recount before it relies on the numbers.
+    """
     if pipeline.has_triggers:
         return
     counts = Counter({"total_job_count": sum(changes.values())})

@@ -1,6 +1,9 @@
-"""How a job stands: what its rows, and those of all that it led to, say.
+"""Reads the overall status of an eHive job, which includes all the jobs that it depends on.
 
-The functions raise Failed and TryAgain, as databases.connected() does.
+eHive marks a job as done as soon as its own part has finished, but the jobs that it created keep running. These may be
+parallel jobs (a fan), and one that waits behind a semaphore until they are all done (the funnel).
+
+All functions raise Failed or TryAgain on database errors, like databases.connected().
 """
 
 import json
@@ -27,7 +30,7 @@ from lockd.workflows.event.ehive.tree import Status
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed
 
-MESSAGE_MAX: Final = 1000  # characters of what a job said
+MESSAGE_MAX: Final = 1000  # characters of an eHive job's message
 _MESSAGE_READ_MAX: Final = 64 * 1024
 _FAILURES_TOLD: Final = 3
 
@@ -58,7 +61,7 @@ class Seen:
 
 
 def look(address: Address, id: int) -> Seen:
-    """Raises NoSuchJob."""
+    """Returns the current state of one job. Raises NoSuchJob if the pipeline does not have it."""
     found = look_at(address, [id])
     if id not in found:
         raise NoSuchJob(f"{address} has no job {id}")
@@ -66,9 +69,9 @@ def look(address: Address, id: int) -> Seen:
 
 
 def look_at(address: Address, ids: Iterable[int]) -> Mapping[int, Seen]:
-    """By their ids. Those that are not there are left out."""
+    """Returns the current state of each job by id. Jobs that do not exist are left out."""
     with open_hive(address) as connection:
-        if connection.dialect.name != "sqlite":  # which has UTC anyway
+        if connection.dialect.name != "sqlite":  # SQLite always uses UTC
             connection.execute(text("SET time_zone = '+00:00'"))
         tables = frozenset(inspect(connection).get_table_names())
         input = undecoded(connection, job.c.input_id).label("input")
@@ -81,7 +84,7 @@ def look_at(address: Address, ids: Iterable[int]) -> Mapping[int, Seen]:
 
 
 def newest(address: Address, analysis: str, limit: int) -> Sequence[int]:
-    """The ids of an analysis's jobs, the newest first."""
+    """Returns the ids of the newest `limit` jobs of an analysis, newest first."""
     with open_hive(address) as connection:
         query = select(job.c.job_id).join(analysis_base, analysis_base.c.analysis_id == job.c.analysis_id)
         query = query.where(analysis_base.c.logic_name == analysis).order_by(job.c.job_id.desc())
@@ -115,7 +118,7 @@ def _seen(connection: Connection, own: Any, jobs: JobSet, tables: Collection[str
 
 
 def _failures(connection: Connection, ids: Sequence[int], count: int) -> str:
-    """What the first failed jobs said."""
+    """Describes the failed jobs in `ids` with their last error messages. `count` is the total number that failed."""
     query = select(job.c.job_id, analysis_base.c.logic_name).join(
         analysis_base, analysis_base.c.analysis_id == job.c.analysis_id
     )
@@ -132,7 +135,7 @@ def _last(
     connection: Connection, message: ColumnElement[str], order: ColumnElement[int], where: ColumnElement[bool]
 ) -> str:
     found = connection.scalar(select(undecoded(connection, message)).where(where).order_by(order.desc()).limit(1))
-    # Passwords are hidden first, because one that has been cut short is no longer recognized.
+    # Passwords are masked first, because one that has been cut short is no longer recognized.
     return str(hidden(decode(found).replace("\0", "").strip()[:_MESSAGE_READ_MAX]))[:MESSAGE_MAX]
 
 
@@ -143,7 +146,7 @@ def _input(connection: Connection, stored: str) -> Any:
         stored = decode(connection.scalar(query)) or stored
     try:
         return perl.read(stored)
-    except perl.NotData:  # somebody else's job; it is shown as it is written
+    except perl.NotData:  # another program wrote this input, so it is shown verbatim
         return stored
 
 

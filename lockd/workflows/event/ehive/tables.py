@@ -1,4 +1,4 @@
-"""The tables and columns of eHive that are used. eHive owns them; nothing here makes or changes a table."""
+"""Declares the eHive tables, columns and job statuses that lockd uses. lockd never creates or alters these tables."""
 
 from typing import Any, Final
 
@@ -28,12 +28,13 @@ semaphore = table(
     *_columns("semaphore_id local_jobs_counter remote_jobs_counter dependent_job_id dependent_semaphore_url"),
 )
 
-job_progress = table("job_progress", *_columns("job_progress_id job_id message"))  # this and the next: some have them
+# Only some pipelines have these two tables, so their presence is checked before each use.
+job_progress = table("job_progress", *_columns("job_progress_id job_id message"))
 result = table("result", *_columns("job_id output"))
 
 NEEDED: Final = frozenset(
     each.name for each in (analysis_base, analysis_data, analysis_stats, hive_meta, job, log_message, semaphore)
 )
-INPUT_MAX: Final = 254  # characters that eHive keeps in the job itself
+INPUT_MAX: Final = 254  # the longest input that eHive stores in the job's own row
 EXTENDED: Final = "_extended_data_id "
-"""How job.input_id begins where the input itself stands in analysis_data; the row's id follows."""
+"""The prefix of a job.input_id that refers to a row of analysis_data. The id of that row follows it."""

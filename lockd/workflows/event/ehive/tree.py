@@ -11,22 +11,22 @@ from typing import Final
 SEMAPHORED: Final = "SEMAPHORED"
 READY: Final = "READY"
 FAILED: Final = "FAILED"
-ENDED: Final = frozenset({"DONE", "PASSED_ON"})  # passed on: another job does its work, and counts as led to by it
+ENDED: Final = frozenset({"DONE", "PASSED_ON"})  # PASSED_ON means that a child job does the work instead
 AT_REST: Final = ENDED | {FAILED, SEMAPHORED, READY}
-"""Whatever else there is, a worker has the job: CLAIMED, COMPILATION, PRE_CLEANUP, FETCH_INPUT, RUN and so on."""
+"""The statuses of jobs that no worker is running. All others, such as CLAIMED and RUN, mean that a worker is."""
 
 
 class Status(StrEnum):
-    SUBMITTED = "submitted"  # nothing has begun
+    SUBMITTED = "submitted"  # the job has not started
     RUNNING = "running"
     COMPLETE = "complete"
     FAILED = "failed"
 
 
 def status_of(own: str, all: Counter[str]) -> Status:
-    """own: the job's. all: how many jobs have which, its own included.
+    """Derives a job's overall status from its own, and from the counts by status of itself and its dependencies.
 
-    One failure decides: who waits for that job waits for ever, unless a person has it done again.
+    One failed job fails the whole, because the jobs that depend on it wait forever unless it is reset.
     """
     if all[FAILED]:
         return Status.FAILED
@@ -36,5 +36,5 @@ def status_of(own: str, all: Counter[str]) -> Status:
 
 
 def working(all: Counter[str]) -> int:
-    """How many are in the hands of a worker."""
+    """Returns the number of jobs that eHive workers are running."""
     return sum(count for status, count in all.items() if status not in AT_REST)

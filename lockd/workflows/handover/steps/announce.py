@@ -1,4 +1,4 @@
-"""The last step: the event service is told what has changed, and with that the handover is done."""
+"""The last step of a handover, which sends its events to the event service and reports success."""
 
 from collections.abc import Collection, Mapping
 from typing import Any
@@ -22,7 +22,10 @@ def send_events(settings: Settings, run: Run) -> None:
 
 
 def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[str, Any]]) -> str:
-    """Each event once: those that were sent are remembered, and the event service knows an event by its event_id."""
+    """Sends the events, and describes the outcome for the final report.
+
+    No event runs twice: those that were sent are remembered, and the event service deduplicates by `event_id`.
+    """
     service = Service("the event service", f"{settings.events}/jobs", settings.credentials, takes_token=True)
     known = _known_types(settings, service)
     sent: list[str] = run.recall("sent", [])
@@ -35,7 +38,7 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[s
         try:
             ask(service, "POST", service.jobs, about)
         except Failed as error:
-            # Another handover would not find anything new in the same content.
+            # Resubmitting would not help, because another handover would find nothing new in the same content.
             name = f"{event['type']} of {event['genome']}"
             raise Failed(f"{plan.target} has the new content, but its event {name} was not sent: {error}") from None
         sent = [*sent, id]
@@ -47,7 +50,7 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[s
 
 
 def _known_types(settings: Settings, service: Service) -> Collection[str] | None:
-    """The types of events that something follows. None: the service does not tell."""
+    """Returns the event types that the event service accepts, or None if it does not list them."""
     try:
         answer = ask(service, "GET", f"{settings.events}/events")
     except Failed:

@@ -1,4 +1,4 @@
-"""The copy and dispatch steps, which bring the source to its target and to a further place if the site has one.
+"""The copy and dispatch steps, which copy the source to its target and, if one is configured, to a second target.
 
 A copy is made and verified beside the target first. The target's former content is kept until the metadata are loaded.
 """
@@ -24,7 +24,7 @@ COPY = "copy"
 DISPATCH = "dispatch"
 
 TRIES = 3
-"""How often a copy is made if the source keeps changing, or if the copy service keeps leaving tables out."""
+"""The number of attempts at a copy if the source keeps changing, or if the copy service keeps leaving tables out."""
 
 
 def copy_to_target(settings: Settings, run: Run) -> None:
@@ -52,7 +52,7 @@ def copy_to_target(settings: Settings, run: Run) -> None:
 
 
 def dispatch(settings: Settings, run: Run) -> None:
-    """Copies the source once more, where the site wants databases of its type and species elsewhere too."""
+    """Copies the source to the additional target that dispatch_targets names for its type and species, if any."""
     plan = Plan.of(settings, run.spec)
     if not plan.dispatch:
         return
@@ -112,7 +112,7 @@ def give_back(
     target: Address,
     withdraw: Callable[[], None] = lambda: None,
 ) -> None:
-    """Restores a target to its state before this handover, unless keep() has made the new content final.
+    """Restores a target to its state before this handover, unless make_final() has been called.
 
     `withdraw` is called before a target that was already replaced gets its former content back.
     """
@@ -171,7 +171,7 @@ def _ask_service(settings: Settings, run: Run, key: str, source: Address, target
         raise Failed(f"the copy service could not copy {source}: {said}; see {hidden(settings.copies)}/{id}")
     missing = set(databases.tables(source)) - set(databases.tables(side) if databases.exists(side) else ())
     if missing:
-        # While this handover was held up, another one may have had the target, and cleared away what lay beside it.
+        # While this handover was stalled, another one may have locked the target and removed the copy beside it.
         what = f"the copy that the copy service made of {source} lacks {len(missing)} tables, such as {min(missing)}"
         tries = run.recall(f"{key}_tries", 0) + 1
         if tries == TRIES:

@@ -1,4 +1,4 @@
-"""The first step: is the database fit to be handed over?"""
+"""The first step of a handover, which runs the datachecks on the source database."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -49,7 +49,7 @@ def check_content(settings: Settings, run: Run, plan: Plan) -> str:
     before = run.recall(CHECKING) or run.recall(CHECKED)
     outdated = forgotten(KEY) if before and has_changed(before, state) else {}  # that job saw other content
     run.remember(**outdated, **{CHECKING: state, CHECKED: None})
-    check_source(settings, plan.source, plan.name)  # it may have changed since it was submitted
+    check_source(settings, plan.source, plan.name)  # the source may have changed since it was submitted
     outcome = run_checks(settings, run, plan)
     run.remember(**{CHECKING: None, CHECKED: state})
     return outcome
@@ -72,13 +72,13 @@ def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
 
 
 def is_as_checked(run: Run, plan: Plan) -> bool:
-    """To be asked under the lock of the source."""
+    """Returns whether the source still has the content that passed the datachecks. The caller must hold its lock."""
     checked = run.recall(CHECKED)
     return checked is not None and not has_changed(checked, state_of(plan.source, run.check))
 
 
 def groups_of(database_type: str) -> str:
-    """The group of datachecks for a type of database."""
+    """Returns the datacheck group that applies to a database type."""
     return "corelike" if database_type in ("rnaseq", "cdna", "otherfeatures") else database_type
 
 

@@ -1,5 +1,7 @@
-"""The third step: the metadata of what was copied. With them the target's new content stays, and without them the
-former one comes back.
+"""The third step of a handover, which loads the metadata of the copied database.
+
+This is the commit point. Once the metadata are loaded, the target keeps its new content; a failure before that restores
+the former content.
 """
 
 import json
@@ -33,14 +35,17 @@ UNDER_WAY = ("incomplete", "running", "submitted")
 
 
 def load_metadata(settings: Settings, run: Run) -> None:
-    """It has an end once the former content is dropped: what happens before that is done again after a crash."""
+    """Loads the metadata and drops the target's former content.
+
+    After a crash before that drop, the step starts over.
+    """
     plan = Plan.of(settings, run.spec)
     if not run.recall(LOADED, False):
         run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
         if not databases.is_placed(plan.target, run.job_id):
             _begin_again(settings, run, plan, f"{plan.target} was free for others meanwhile")
         elif not copy.is_verified(run, copy.COPY) and not run.recall(f"{KEY}_asked"):
-            # A job in the metadata service cannot be stopped. If there is one, `upgrading` verifies the copy later.
+            # A job in the metadata service cannot be stopped. If there is one, verify_legacy checks the copy later.
             roll_back_target(settings, run, plan)
             _begin_again(settings, run, plan, f"An earlier version of lockd did not verify its copy to {plan.target}")
         _load_and_keep(settings, run, plan)
@@ -57,7 +62,7 @@ def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
 
 
 def _begin_again(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
-    """Repeats the datachecks and the copy. While this handover was held up, the source was free to change."""
+    """Repeats the datachecks and the copy, because the source may have changed while this handover was stalled."""
     run.report(f"{reason}: datachecks and copy are done again", "WARN")
     run.unlock(plan.target.resource)
     run.remember(**forgotten(datachecks.KEY, copy.COPY, KEY))
@@ -110,7 +115,7 @@ def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
 
 def _ask_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
     service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
-    comment = f"{hidden(run.spec['comment'])} (handover {run.job_id})"  # by which the job is found again
+    comment = f"{hidden(run.spec['comment'])} (handover {run.job_id})"  # identifies the job in the service's list
     request = {
         "database_uri": shared_uri(plan.target, settings.read_only_user),
         "e_release": None,
@@ -154,8 +159,9 @@ def _why(service: Service, url: str) -> str:
 
 
 def _superseded(events: Sequence[Mapping[str, Any]], plan: Plan) -> list[str]:
-    """The former databases that events name in their details. If the new one is among them they stay, since nothing but
-    the content has changed.
+    """Returns the earlier databases of this species that the metadata service lists in the details of its events.
+
+    A list that includes the new database is ignored, because then only the content has changed.
     """
     found: dict[str, None] = {}
     for event in events:
@@ -166,7 +172,7 @@ def _superseded(events: Sequence[Mapping[str, Any]], plan: Plan) -> list[str]:
 
 
 def _details(event: Mapping[str, Any]) -> Mapping[str, Any]:
-    """They are JSON in a text."""
+    """Returns an event's `details`, which the metadata service usually encodes as a JSON string."""
     details = event.get("details") or {}
     try:
         details = json.loads(details) if isinstance(details, str) else details
@@ -176,7 +182,7 @@ def _details(event: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _is_of(species: str, name: str) -> bool:
-    """Databases of other species are never dropped, whatever the service says."""
+    """Returns whether a database name belongs to this species. Other species' databases must never be dropped."""
     try:
         return species != "" and DatabaseName.parse(name).species == species
     except BadName:
