@@ -11,8 +11,8 @@ from lockd.workflows.settings import Common, Lockd
 from lockd.workflows.steps import Run, Step, Workflow
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.proxy import Proxy
 from tests.workflows.jobs.empty import empty_database
-from tests.workflows.jobs.gate import gate
 
 SOON_S = 60.0
 
@@ -29,7 +29,7 @@ def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Clust
         run.remember(copied=True)
         run.report("copied")
 
-    with gate(mariadb.port) as way, empty_database(replace(mariadb, port=way.port).uri) as address:
+    with Proxy(mariadb.port) as proxy, empty_database(replace(mariadb, port=proxy.port).uri) as address:
         database = Database(address)
         jobs = Jobs(database)
         common = Common(jobs_uri="", lockd=Lockd(endpoints=tuple(cluster.endpoints())))
@@ -37,13 +37,13 @@ def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Clust
         workers.start()
         jobs.submit("handover", Submission({}, id="a"))
         assert reached.wait(SOON_S)
-        way.shut()
+        proxy.refuse()
         goes_on.set()
         with pytest.raises(DatabaseDown, match="does not answer|was lost") as caught:
             jobs.get("handover", "a")
         assert mariadb.password not in str(caught.value)
         eventually(lambda: "does not answer" in workers.trouble, SOON_S)
-        way.open()
+        proxy.resume()
         eventually(lambda: jobs.get("handover", "a").state is State.SUCCEEDED, SOON_S)
         assert [report.message for report in jobs.reports("handover", "a")] == ["copied"]
         assert acts == ["a"]
