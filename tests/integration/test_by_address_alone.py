@@ -1,4 +1,4 @@
-"""Clients that have nothing of lockd's but an address: reflection, health, errors, and the lines of docs/grpcurl.md."""
+"""Clients that have nothing of lockd's but an address: reflection, health, errors, and the lines of docs/api.md."""
 
 import re
 import shlex
@@ -148,12 +148,12 @@ def test_a_refusal_carries_its_details(stranger, path, fields, code, reason, sai
     assert (info.reason, info.domain) == (reason, "lockd")
 
 
-# ---- docs/grpcurl.md
+# ---- docs/api.md
 
 
 def grpcurl_lines() -> list[tuple[str, str]]:
     """What each line of the page calls, and the JSON that it sends."""
-    lines = re.findall(r"^\$? ?(grpcurl .*)$", (ROOT / "docs" / "grpcurl.md").read_text(), re.MULTILINE)
+    lines = re.findall(r"^\$? ?(grpcurl .*)$", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
     calls = []
     for line in lines:
         words = shlex.split(line)
@@ -175,7 +175,7 @@ def test_the_page_has_a_line_for_every_call(stranger):
 
 
 def test_the_page_describes_what_there_is(stranger):
-    text = (ROOT / "docs" / "grpcurl.md").read_text()
+    text = (ROOT / "docs" / "api.md").read_text()
     for name in re.findall(r"describe (\S+)", text):
         found = stranger.pool.FindFileContainingSymbol(name)
         assert name.rpartition(".")[2] in {*found.services_by_name, *found.message_types_by_name}

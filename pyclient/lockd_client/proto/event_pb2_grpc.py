@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class EventServiceStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Submits events and manages their jobs. An event has one job for each of its processes.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -77,31 +78,32 @@ class EventServiceStub(object):
 
 
 class EventServiceServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Submits events and manages their jobs. An event has one job for each of its processes.
+    """
 
     def Submit(self, request, context):
-        """Starts all processes of an event, or none.
+        """Submits an event. Either all its processes are started, or none.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """One process of one event.
+        """Returns a job.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Lists jobs, newest first. A page ends early rather than exceed 1 MiB, so follow next_page_token until it is empty.
+        """Lists jobs, newest first. A page ends before it exceeds 1 MiB, so follow `next_page_token` until it is empty.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Removes this job and nothing else.
+        """Deletes one job. The event's other jobs are not affected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -115,21 +117,21 @@ class EventServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """The job as it is, and again after each change, until it has ended.
+        """Streams a job's current state and each change, until it ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTypes(self, request, context):
-        """Which types of events there are, and which processes each starts, in order.
+        """Lists the event types and the processes that each one starts.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Status(self, request, context):
-        """Who the caller is, and how the service is.
+        """Returns the service's status and the caller's identity.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -187,7 +189,8 @@ def add_EventServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class EventService(object):
-    """Missing associated documentation comment in .proto file."""
+    """Submits events and manages their jobs. An event has one job for each of its processes.
+    """
 
     @staticmethod
     def Submit(request,

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class HandoverServiceStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Submits and manages database handovers.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -82,31 +83,32 @@ class HandoverServiceStub(object):
 
 
 class HandoverServiceServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Submits and manages database handovers.
+    """
 
     def Submit(self, request, context):
-        """Takes a database in. The answer comes once that is recorded; the work goes on without the caller.
+        """Submits a database. The call returns once the handover is recorded, and the work continues in the background.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DryRun(self, request, context):
-        """Runs all checks of a handover, datachecks included, and says what it would change. Nothing is changed or recorded.
+        """Runs all checks, including datachecks, and reports what a handover would change. Nothing is changed or recorded.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """One handover, with all that was reported of it.
+        """Returns a handover and its reports.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """The newest first, a page at a time.
+        """Lists handovers, newest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -127,21 +129,21 @@ class HandoverServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Forgets a handover. One that is under way is stopped before its next step first.
+        """Deletes a handover's record. A running handover is stopped first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """The handover as it is, and again after each change, until it has ended.
+        """Streams a handover's current state and each change, until it ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Status(self, request, context):
-        """Who the caller is, and how the service is.
+        """Returns the service's status and the caller's identity.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -204,7 +206,8 @@ def add_HandoverServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class HandoverService(object):
-    """Missing associated documentation comment in .proto file."""
+    """Submits and manages database handovers.
+    """
 
     @staticmethod
     def Submit(request,

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class LockingStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Provides exclusive locks without a TTL. The calls have no request id, so retries are not safe.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -52,22 +53,26 @@ class LockingStub(object):
 
 
 class LockingServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Provides exclusive locks without a TTL. The calls have no request id, so retries are not safe.
+    """
 
     def IsLocked(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns whether a lock is held.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Lock(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Acquires a lock without waiting. It stays held until someone unlocks it.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Unlock(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Releases a lock that was acquired through this API.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -99,7 +104,8 @@ def add_LockingServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Locking(object):
-    """Missing associated documentation comment in .proto file."""
+    """Provides exclusive locks without a TTL. The calls have no request id, so retries are not safe.
+    """
 
     @staticmethod
     def IsLocked(request,

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class LockServiceStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Acquires, releases and inspects locks.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -117,121 +118,123 @@ class LockServiceStub(object):
 
 
 class LockServiceServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Acquires, releases and inspects locks.
+    """
 
     def Lock(self, request, context):
-        """Takes a lock or a set of locks; waits for it as long as asked; or says who is in the way.
+        """Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Unlock(self, request, context):
-        """Releases a hold. Releasing what is not held changes nothing.
+        """Releases a hold. If there is no such hold, nothing changes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Cancel(self, request, context):
-        """Undoes a Lock by its request id: one that waits leaves, one that was granted is freed, and one that
-        has not arrived yet will be refused. Once this is answered no later grant of that id is to be believed.
+        """Undoes a Lock request by its request id. A waiting request leaves the queue, a granted one is released, and one
+        that has not arrived yet will be rejected. After this call succeeds, ignore any grant for that id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def IsLocked(self, request, context):
-        """Linearizable unless asked otherwise: answered by a log entry closed after the call arrived.
+        """Returns whether a lock is held. The read is linearizable unless you ask for a stale one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
-        """One lock with its holders and its waiters in order.
+        """Returns a lock's holders and its queue of waiters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Holds in name order, a page at a time. Each page is linearizable, not all of them together.
+        """Lists holds by lock name. Each page is linearizable, but different pages are read at different times.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Renew(self, request, context):
-        """Lets a hold with a ttl of its own live ttl_ms from now, never less than it would have lived anyway.
+        """Extends a hold's lease to `ttl_ms` from now. The hold must have its own TTL. A renewal never shortens a lease.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckToken(self, request, context):
-        """Whether the token is that of a present hold of this lock.
+        """Returns whether a fencing token belongs to a current holder of a lock.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListAwaited(self, request, context):
-        """Locks that somebody waits for, the longest wait first, a page at a time. Read from the node itself, which may lag
-        behind for a moment.
+        """Lists the locks that have waiters, longest wait first. The node responds from its local state, which may lag
+        briefly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OpenSession(self, request, context):
-        """A session is a lease shared by many holds and waiters.
+        """Opens a session. A session is one lease that many holds and waiting requests share.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def KeepAlive(self, request, context):
-        """Lets a session live for its ttl from now.
+        """Extends a session's lease to its full TTL.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CloseSession(self, request, context):
-        """Frees everything in the session. Answered when that is done.
+        """Closes a session. The call returns after all its waits are cancelled and all its locks are released.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListSessions(self, request, context):
-        """Sessions in the order of their ids, a page at a time. Read from the node itself, as ListAwaited. A caller with
-        prefixes sees its own.
+        """Lists sessions by id. A caller with prefixes sees only its own. The node responds from its local state, which may
+        lag briefly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def History(self, request, context):
-        """Who held a lock, when, and why it ended: the newest first, a page at a time. Read from the node itself, which
-        may lag behind for a moment.
+        """Lists the current and past holds of a lock, newest first. The node responds from its local state, which may lag
+        briefly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """What happens to locks, from a revision on. Past what a node keeps, the answer is OUT_OF_RANGE with the
-        reason COMPACTED: read with List, and watch from now on. A node whose disk hangs, or that has lost the leader,
-        ends the stream with UNAVAILABLE: continue on another node from the next revision.
+        """Streams lock events, starting at a revision. If the node no longer has that revision, the call fails with
+        OUT_OF_RANGE and the reason COMPACTED; call List, then watch from the present. If the node's disk hangs or it loses
+        the leader, the stream ends with UNAVAILABLE; resume on another node from the next revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Stream(self, request_iterator, context):
-        """All of the above but Watch, many in flight, answered as they end. A lost stream ends no session.
+        """Runs many operations concurrently on one stream. Each result is sent when its operation finishes. Sessions survive
+        the loss of the stream.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -329,7 +332,8 @@ def add_LockServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LockService(object):
-    """Missing associated documentation comment in .proto file."""
+    """Acquires, releases and inspects locks.
+    """
 
     @staticmethod
     def Lock(request,
@@ -765,7 +769,8 @@ class LockService(object):
 
 
 class ClusterServiceStub(object):
-    """Missing associated documentation comment in .proto file."""
+    """Inspects and administers the cluster.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -796,34 +801,35 @@ class ClusterServiceStub(object):
 
 
 class ClusterServiceServicer(object):
-    """Missing associated documentation comment in .proto file."""
+    """Inspects and administers the cluster.
+    """
 
     def Status(self, request, context):
-        """This node's own view, read locally.
+        """Returns the node's own view of the cluster. It works without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Transfer(self, request, context):
-        """Has another node lead. Only the leader can do that; others refuse, and name it in the trailer `lockd-leader`.
-        Takes an admin for all names.
+        """Transfers leadership to another node. Send this call to the leader; other nodes reject it and name the leader in
+        the `lockd-leader` trailer. Requires an admin without prefixes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Backup(self, request, context):
-        """A backup of all that the cluster keeps, as of one moment, while the node serves. Takes an admin for all names.
-        `data` of all messages, one after the other, is a file that `lockd restore` takes.
+        """Streams a consistent backup of the running cluster. Concatenate the `data` fields to get a file for `lockd
+        restore`. Requires an admin without prefixes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ChangeMember(self, request, context):
-        """Lets a node in that waits to be a member, or removes a member. For admins whose token has no prefixes. The answer
-        comes when the change is made; it has settled when Status says so, and then the removed node may be switched off.
+        """Adds or removes a member. Keep a removed node running until Status reports `members_settled`. Requires an admin
+        without prefixes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -861,7 +867,8 @@ def add_ClusterServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ClusterService(object):
-    """Missing associated documentation comment in .proto file."""
+    """Inspects and administers the cluster.
+    """
 
     @staticmethod
     def Status(request,
@@ -973,7 +980,7 @@ class ClusterService(object):
 
 
 class AccessServiceStub(object):
-    """Who may do what. For admins whose token has no prefixes.
+    """Manages access tokens. All calls require an admin without prefixes.
     """
 
     def __init__(self, channel):
@@ -1000,25 +1007,25 @@ class AccessServiceStub(object):
 
 
 class AccessServiceServicer(object):
-    """Who may do what. For admins whose token has no prefixes.
+    """Manages access tokens. All calls require an admin without prefixes.
     """
 
     def CreateToken(self, request, context):
-        """The secret is made by the caller and never sent: the cluster keeps its SHA-256.
+        """Creates an access token. The caller generates the secret and sends only its SHA-256 hash.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTokens(self, request, context):
-        """Tokens that were created so, in the order of their ids; those that cluster.yml declares are not among them.
+        """Lists the tokens that CreateToken created, by id. Tokens declared in cluster.yml are not included.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeToken(self, request, context):
-        """From the answer on nothing is done with this token. What was done with it stays.
+        """Revokes an access token. Once the call returns, the token cannot change anything. Its existing holds remain.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1051,7 +1058,7 @@ def add_AccessServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AccessService(object):
-    """Who may do what. For admins whose token has no prefixes.
+    """Manages access tokens. All calls require an admin without prefixes.
     """
 
     @staticmethod
@@ -1137,8 +1144,8 @@ class AccessService(object):
 
 
 class QuotaServiceStub(object):
-    """How much may be held and waited for in the whole cluster, by the names of locks or by who asks. What goes beyond a quota
-    is refused with the reason QUOTA_REACHED. What is held already stays, and can be renewed and released.
+    """Limits holds, waiters and sessions across the cluster, by lock name prefix or by caller. A request that would exceed
+    a quota is rejected with the reason QUOTA_REACHED. Existing holds can still be renewed and released.
     """
 
     def __init__(self, channel):
@@ -1165,26 +1172,27 @@ class QuotaServiceStub(object):
 
 
 class QuotaServiceServicer(object):
-    """How much may be held and waited for in the whole cluster, by the names of locks or by who asks. What goes beyond a quota
-    is refused with the reason QUOTA_REACHED. What is held already stays, and can be renewed and released.
+    """Limits holds, waiters and sessions across the cluster, by lock name prefix or by caller. A request that would exceed
+    a quota is rejected with the reason QUOTA_REACHED. Existing holds can still be renewed and released.
     """
 
     def SetQuota(self, request, context):
-        """Sets the bounds that are given, and leaves the others as they are. For admins whose token has no prefixes.
+        """Sets the given limits of a quota, and leaves the others unchanged. Requires an admin without prefixes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListQuotas(self, request, context):
-        """All quotas and their use. A caller with prefixes sees those within them, and that of its own identity.
+        """Lists quotas and their usage. A caller with prefixes sees only the quotas within those prefixes, and the quota of
+        its own identity.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveQuota(self, request, context):
-        """Takes all bounds of a prefix or an identity away. For admins whose token has no prefixes.
+        """Removes the quota of a prefix or an identity. Requires an admin without prefixes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1217,8 +1225,8 @@ def add_QuotaServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class QuotaService(object):
-    """How much may be held and waited for in the whole cluster, by the names of locks or by who asks. What goes beyond a quota
-    is refused with the reason QUOTA_REACHED. What is held already stays, and can be renewed and released.
+    """Limits holds, waiters and sessions across the cluster, by lock name prefix or by caller. A request that would exceed
+    a quota is rejected with the reason QUOTA_REACHED. Existing holds can still be renewed and released.
     """
 
     @staticmethod
@@ -1304,8 +1312,8 @@ class QuotaService(object):
 
 
 class RegistryServiceStub(object):
-    """Names and ids of what takes locks (clients: the owners of holds) and of what is locked (resources: locks), for
-    services that show them under numbers. No lock needs an entry.
+    """Assigns numeric ids to clients (owner labels) and resources (lock names), for services that refer to them by number.
+    Locks work without registry entries.
     """
 
     def __init__(self, channel):
@@ -1332,26 +1340,26 @@ class RegistryServiceStub(object):
 
 
 class RegistryServiceServicer(object):
-    """Names and ids of what takes locks (clients: the owners of holds) and of what is locked (resources: locks), for
-    services that show them under numbers. No lock needs an entry.
+    """Assigns numeric ids to clients (owner labels) and resources (lock names), for services that refer to them by number.
+    Locks work without registry entries.
     """
 
     def Register(self, request, context):
-        """The id of this name; one that has none gets one. Ids are never used again.
+        """Returns the id of a name, and assigns one if necessary. Ids are never reused.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Unregister(self, request, context):
-        """Removes an entry, unless a hold, a wait or a lock delay has its name.
+        """Removes an entry, unless a hold, a waiter or a lock delay refers to its name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRegistered(self, request, context):
-        """Entries of one kind in the order of their ids, a page at a time; or one, by its name or by its id.
+        """Lists the entries of one kind by id, or looks up one entry by its name or id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1384,8 +1392,8 @@ def add_RegistryServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RegistryService(object):
-    """Names and ids of what takes locks (clients: the owners of holds) and of what is locked (resources: locks), for
-    services that show them under numbers. No lock needs an entry.
+    """Assigns numeric ids to clients (owner labels) and resources (lock names), for services that refer to them by number.
+    Locks work without registry entries.
     """
 
     @staticmethod
