@@ -57,7 +57,9 @@ def eventually(condition: Callable[[], T], deadline_s: float, *, every_s: float 
         time.sleep(every_s)
 
 
-async def async_eventually(condition: Callable[[], T | Awaitable[T]], deadline_s: float) -> T:
+async def async_eventually(
+    condition: Callable[[], T | Awaitable[T]], deadline_s: float, *, every_s: float = POLL_S
+) -> T:
     """The same on an event loop; the condition may be a function or a coroutine function."""
     loop = asyncio.get_running_loop()
     began = loop.time()
@@ -69,4 +71,4 @@ async def async_eventually(condition: Callable[[], T | Awaitable[T]], deadline_s
             return value
         if over:
             raise missed(condition, deadline_s, value)
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(every_s)

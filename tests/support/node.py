@@ -1,49 +1,34 @@
-"""One node in this process: a real replica over a store in memory, behind a real gRPC server on loopback."""
+"""Runs the daemon's node in the test's event loop, with an in-memory store and real ports on loopback.
+
+Tests call the node through raw gRPC stubs, and can inspect its parts directly. For nodes in processes of their own, see
+`cluster.py`.
+"""
 
 import asyncio
-import random
+import socket
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import grpc
+import httpx
 
-from lockd.access.admission import Admission
-from lockd.access.audit import Refusals
-from lockd.access.authentication import Authentication
-from lockd.access.authorization import Authority
-from lockd.access.limits.per_caller import Room, Unsent
-from lockd.access.read_barrier import Freshness
-from lockd.access.watch_hub import Feed
-from lockd.clock import SystemClock
-from lockd.config import Auth, Limits
+from lockd.config import Auth, Compaction, Config, Limits, NodeAddress, Timing
+from lockd.daemon.node import Node as DaemonNode
 from lockd.machine.constants import VERSION
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.raft.replica import Replica, Settings
-from lockd.raft.settings import Timing
-from lockd.server.callers import Callers
-from lockd.server.rpc import Edge, generic_handler
-from lockd.server.services.backup import Backups
-from lockd.server.services.dispatch import ACCESS_METHODS, REGISTRY_METHODS
-from lockd.server.services.history import Histories
-from lockd.server.services.lockapi import Locking
-from lockd.server.services.locks import Service
-from lockd.server.services.members import MemberService
-from lockd.server.services.overview import Overview
-from lockd.server.services.quotas import QuotaService
-from lockd.server.services.status import ClusterService
-from lockd.server.services.stream import Streams
-from lockd.server.services.transfer import Leading
-from lockd.server.services.watch import Watches
-from lockd_client.proto import lockapi_pb2, lockapi_pb2_grpc, lockd_pb2_grpc
+from lockd_client.proto import lockapi_pb2_grpc, lockd_pb2_grpc
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
 
+HOST = "127.0.0.1"
 WITHIN_S = 10.0
+POLL_S = 0.002
 
 
 class Refusal(Exception):
-    """What a client sees of an error."""
+    """A gRPC error as the client receives it: status code, message and trailing metadata."""
 
     def __init__(self, error: grpc.aio.AioRpcError) -> None:
         self.code, self.message = error.code(), error.details() or ""
@@ -56,80 +41,30 @@ class Refusal(Exception):
 
 
 class Node:
-    """lock, unlock, …: the calls of LockService, with the fields of their requests as keywords."""
+    """Wraps a running daemon node with gRPC stubs that call it, and with shortcuts to its parts.
 
-    def __init__(
-        self, limits: Limits, *, leads: bool = True, auth: Auth | None = None, machine_version: int = VERSION
-    ) -> None:
-        """leads: else it is one of two nodes, and never sees the other."""
-        self.authority = Authority(auth, lambda: self.replica.state)
-        self.replica = Replica(
-            1,
-            frozenset({1} if leads else {1, 2}),
-            store=MemoryStore(),
-            shelf=MemoryShelf(),
-            link=None,  # type: ignore[arg-type]  # there is nobody to reach
-            clock=SystemClock(),
-            rng=random.Random(1),
-            offload=asyncio.to_thread,
-            settings=Settings(timing=Timing(), machine_version=machine_version),
-            judge=self.authority.judge,
-        )
-        self.admission = Admission(self.replica, limits, self.authority)
-        self.feed = Feed(0, limits.events_kept_max, limits.watchers_max)
-        self.replica.news.publish = self.feed.publish
-        self.refusals, self.unsent = Refusals(), Unsent(limits.unsent_bytes_max)
-        self.room = room = Room(self.unsent)
-        addresses = {1: "127.0.0.1:2080", 2: "127.0.0.1:2090"}
-        cluster = ClusterService(self.replica, addresses, "0.0.0", self.authority, self.refusals)
-        service = Service(self.admission)
-        access = Service(self.admission, ACCESS_METHODS)
-        registry = Service(self.admission, REGISTRY_METHODS)
-        self.streams = Streams(self.admission, cluster, self.refusals, room)
-        self.watches = Watches(self.feed, self.admission)
-        self.services: dict[Any, tuple[object, ...]] = {
-            pb.DESCRIPTOR.services_by_name["LockService"]: (
-                service,
-                self.streams,
-                self.watches,
-                Overview(self.admission),
-                Histories(self.admission),
-            ),
-            pb.DESCRIPTOR.services_by_name["AccessService"]: (access,),
-            pb.DESCRIPTOR.services_by_name["QuotaService"]: (QuotaService(self.admission),),
-            pb.DESCRIPTOR.services_by_name["RegistryService"]: (registry,),
-            pb.DESCRIPTOR.services_by_name["ClusterService"]: (
-                cluster,
-                Leading(self.replica, self.authority),
-                Backups(self.replica, self.authority, addresses, "0.0.0"),
-                MemberService(self.admission),
-            ),
-            lockapi_pb2.DESCRIPTOR.services_by_name["Locking"]: (Locking(self.admission),),
-        }
-        self.server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        self.authentication = Authentication(self.authority, Freshness(self.replica.calls.pass_barrier).catch_up)
-        edge = Edge(
-            Callers(self.authentication), self.refusals, lambda: cluster.leader_address, limits.message_bytes, room
-        )
-        self.server.add_generic_rpc_handlers(
-            tuple(generic_handler(service, parts, edge) for service, parts in self.services.items())
-        )
-        self.port = self.server.add_insecure_port("127.0.0.1:0")
-        self.channel: grpc.aio.Channel
+    Methods such as `lock` and `unlock` take the fields of the request as keyword arguments.
+    """
 
-    async def start(self) -> None:
-        await self.server.start()
+    def __init__(self, daemon: DaemonNode) -> None:
+        self.daemon, self.replica, self.port = daemon, daemon.replica, daemon.port
+        services = daemon.services
+        self.admission, self.authority = services.admission, services.admission.authority
+        self.feed, self.streams, self.watches = services.feed, services.streams, services.watches
+        shared = services.http_context
+        self.services, self.authentication, self.refusals = shared.services, shared.authentication, shared.refusals
+        self.room, self.unsent = shared.room, shared.room.unsent
         self.channel = self.connect()
         self.locks = lockd_pb2_grpc.LockServiceStub(self.channel)
         self.cluster = lockd_pb2_grpc.ClusterServiceStub(self.channel)
         self.lockapi = lockapi_pb2_grpc.LockingStub(self.channel)
 
     def connect(self) -> grpc.aio.Channel:
-        """Another connection than those before."""
-        return grpc.aio.insecure_channel(f"127.0.0.1:{self.port}", options=[("grpc.use_local_subchannel_pool", 1)])
+        """Opens a channel with a TCP connection of its own."""
+        return grpc.aio.insecure_channel(f"{HOST}:{self.port}", options=[("grpc.use_local_subchannel_pool", 1)])
 
     async def ask(self, method: str, *, deadline_s: float | None = None, **fields: Any) -> Any:
-        """Raises Refusal."""
+        """Makes a unary call of LockService, and raises Refusal if it fails."""
         request = getattr(pb, f"{method}Request")(**fields)
         try:
             return await getattr(self.locks, method)(request, timeout=deadline_s)
@@ -150,13 +85,13 @@ class Node:
         return session
 
     async def waiters(self, name: str, count: int) -> Any:
-        """The lock, once so many wait for it."""
+        """Waits until the lock has exactly `count` waiters, and returns its state."""
 
-        async def so_many() -> Any:
+        async def has_waiters() -> Any:
             found = await self.get(name)
             return found if found.waiters_count == count else None
 
-        return await async_eventually(so_many, WITHIN_S)
+        return await async_eventually(has_waiters, WITHIN_S)
 
     def stream(self, *operations: pb.Operation) -> "Talk":
         talk = Talk(self.locks.Stream())
@@ -168,7 +103,7 @@ class Node:
 
 
 class Talk:
-    """A stream, as its client has it."""
+    """The client's end of a Stream or Watch call. Leaving the `async with` block cancels the call."""
 
     def __init__(self, call: Any) -> None:
         self.call = call
@@ -188,7 +123,7 @@ class Talk:
         await self.call.write(pb.StreamRequest(operations=operations))
 
     async def read(self) -> Any:
-        """The next message. Raises Refusal where the stream ended with an error, EOFError where it ended well."""
+        """Returns the next message. Raises Refusal if the call ended with an error, or EOFError if it ended with OK."""
         try:
             message = await asyncio.wait_for(self.call.read(), WITHIN_S)
         except grpc.aio.AioRpcError as error:
@@ -198,7 +133,7 @@ class Talk:
         return message
 
     async def result(self) -> pb.Result:
-        """The next result, whatever message it is in."""
+        """Returns the next result. One message may carry several."""
         while not self._results:
             message = await self.read()
             self._results += message.results
@@ -206,7 +141,7 @@ class Talk:
         return self._results.pop(0)
 
     async def results(self, count: int) -> dict[int, pb.Result]:
-        """The last results of so many operations, by id."""
+        """Reads results until `count` operations have one, and returns the latest result for each operation ID."""
         found: dict[int, pb.Result] = {}
         while len(found) < count:
             result = await self.result()
@@ -216,17 +151,58 @@ class Talk:
 
 @asynccontextmanager
 async def running(
-    *, leads: bool = True, auth: Auth | None = None, machine_version: int = VERSION, **limits: int
+    *, leads: bool = True, auth: Auth | None = None, machine_version: int = VERSION, http: bool = False, **limits: int
 ) -> AsyncIterator[Node]:
-    node = Node(Limits(**limits), leads=leads, auth=auth, machine_version=machine_version)
-    replica = asyncio.ensure_future(node.replica.run())
-    await node.start()
-    try:
-        if leads:
-            await async_eventually(lambda: node.replica.reaches_leader, WITHIN_S)
-        yield node
-    finally:
-        await node.channel.close()
-        await node.server.stop(None)
-        node.replica.stop()
-        await replica
+    """Runs a node until the block ends. Further keyword arguments are fields of `Limits`.
+
+    If `leads` is false, the node is one of two members and never reaches the other, so it has no leader.
+    `machine_version` is the newest version that the node supports. With `http`, it also serves HTTP.
+    """
+    with socket.socket() as absent_peer, ThreadPoolExecutor(1) as worker:
+        absent_peer.bind((HOST, 0))  # The port is reserved, but refuses connections.
+        # The node advertises this client port, but listens on any free one.
+        nodes = [NodeAddress(id=1, host=HOST, port=0 if http else 2080, http_port=0, peer_port=0)]
+        if not leads:
+            port = absent_peer.getsockname()[1]
+            nodes.append(NodeAddress(id=2, host=HOST, port=port, http_port=0, peer_port=port))
+        config = Config(
+            me=nodes[0],
+            nodes=tuple(nodes),
+            listen_host=HOST,
+            listen_port=0,
+            http=(HOST, 0) if http else None,
+            data_dir=None,
+            persistence="memory",
+            insecure=True,
+            timing=Timing(),
+            compaction=Compaction(),
+            limits=Limits(**limits),
+            auth=auth,
+        )
+        daemon = DaemonNode(config, MemoryStore(), MemoryShelf(), worker, lambda: config)
+        daemon.replica.gate.knows = machine_version
+        task = asyncio.ensure_future(daemon.run())
+
+        def is_ready() -> bool:
+            assert not task.done(), "the node stopped by itself"
+            listens = daemon.port and (daemon.http_port or not http)
+            return bool(listens and (daemon.replica.reaches_leader or not leads))
+
+        try:
+            await async_eventually(is_ready, WITHIN_S, every_s=POLL_S)
+            node = Node(daemon)
+            async with node.channel:
+                yield node
+        finally:
+            task.cancel()  # stop() would first wait up to three seconds for calls that no leader will answer.
+            with suppress(asyncio.CancelledError):
+                await task
+
+
+@asynccontextmanager
+async def whole(**options: Any) -> AsyncIterator[tuple[DaemonNode, httpx.AsyncClient]]:
+    """Runs a node as `running` does, and yields the daemon's node together with a client of its HTTP port."""
+    async with running(http=True, **options) as node:
+        base = f"http://{HOST}:{node.daemon.http_port}"
+        async with httpx.AsyncClient(base_url=base, timeout=WITHIN_S, trust_env=False) as client:
+            yield node.daemon, client
