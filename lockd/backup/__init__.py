@@ -1,1 +1,1 @@
-"""The backup file format, and restoring a backup as a new cluster."""
+"""Defines the backup file format, and restores a backup as a new cluster."""

@@ -1,11 +1,11 @@
-"""A backup: the replicated state of one moment, in one file.
+"""Reads and writes backup files. A backup holds the replicated state at one moment:
 
-    lockd backup 1              the format
-    {"lockd": "0.3.0", …}       what people want to know of it (Head), in one line of JSON
-    records                     as in a snapshot between peers (snapshot.py)
+    lockd backup 1              the format version
+    {"lockd": "0.3.0", …}       the header, as one line of JSON
+    records                     the state, in the snapshot format (raft/snapshot.py)
     lockd backup end …          the SHA-256 of all bytes before this line
 
-So `head -n 2 FILE` says what it is, and a file that was cut or changed is known by its last line.
+So `head -n 2 FILE` describes a backup, and the last line reveals a truncated or modified file.
 """
 
 import hashlib
@@ -49,35 +49,35 @@ _QUOTA_OUTCOMES = {RECORDED.index("OverQuota"), RECORDED.index("QuotaSet")}
 
 
 class BadBackup(Exception):
-    """`is cut short: …`: what is wrong with a file, to follow its name."""
+    """A file is not a valid backup. The message is worded to follow the file's name, as in "is truncated"."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Head:
-    """What stands in a backup's second line. Later versions of lockd may add fields."""
+    """Describes a backup in the second line of its file. Later releases may add fields."""
 
     lockd: str
-    """The version that wrote it."""
+    """The lockd release that wrote the backup."""
     machine: int
-    """The machine version that a lockd must know to restore it."""
+    """The state machine version that a release must support to restore the backup."""
     taken: str
-    """UTC."""
+    """The time when the backup was taken, as text in UTC."""
     taken_unix_ms: int
     node: int
-    """That it was taken from."""
+    """The ID of the node from which the backup was taken."""
     nodes: dict[str, str] = field(default_factory=dict)
-    """The cluster: where each member served clients, by node id."""
+    """The client address of each member of the cluster, by node ID."""
     is_complete: bool = True
-    """Whether all is in it that the cluster had answered before the backup began. Without a leader nobody knows."""
+    """Whether the backup is known to contain every change acknowledged before it began. That requires a leader."""
     clock_ms: int = 0
     index: int = 0
-    """Of the last log entry whose effects are in it."""
+    """The index of the last log entry that the backup includes."""
     last_token: int = 0
     locks: int = 0
     waiters: int = 0
     leases: int = 0
     tokens: int = 0
-    """Of callers, that the cluster keeps."""
+    """The number of access tokens in the backup."""
     records: int = 0
     cluster_id: str = ""
 
@@ -89,7 +89,7 @@ class Backup:
 
 
 def measured(view: View) -> dict[str, Any]:
-    """The fields of Head that the state itself says. Blocks."""
+    """Returns the header fields that are derived from the state. This blocks while it scans the view."""
     found = {name: sum(1 for _ in view.scan(STATE + table)) for name, table in _COUNTED.items()}
     scalars = _scalars(view)
     machine = _version_needed(view) if scalars.version == IDENTITY else scalars.version
@@ -129,7 +129,7 @@ def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
 
 
 def written(head: Head, view: View) -> Iterator[tuple[bytes, int]]:
-    """A backup's bytes, in parts, each with the number of records up to its end. Blocks. The view stays open."""
+    """Yields a backup file in chunks, each with the number of records so far. It blocks, and leaves the view open."""
     done = 0
 
     def passing() -> Iterator[tuple[bytes, bytes]]:

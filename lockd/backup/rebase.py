@@ -1,9 +1,8 @@
-"""What a cluster begins with that is made from a backup.
+"""Turns a backup's state into the initial state of a new cluster.
 
-Between the backup and the end of the old cluster anything may have happened that nobody remembers: locks were granted
-and released, sessions opened, requests done. So nothing that was numbered there may be numbered so again, and nobody
-who still believes in a hold or a session of that time may find a stranger's under its number
-(docs/adr/0035-a-restored-cluster-begins-far-ahead.md).
+After the backup was taken, the old cluster may have granted locks, opened sessions and executed requests that nobody
+remembers. The new cluster must not reuse any of their numbers, or a client that still believes in an old hold or
+session could find someone else's under the same number (docs/adr/0035-a-restored-cluster-begins-far-ahead.md).
 """
 
 import secrets
@@ -26,11 +25,13 @@ starts above all numbers of an earlier one, from whichever backup of the same cl
 """
 
 IDS_AHEAD = 100_000
-"""Of callers' tokens and of the registry, which people type and programs page through."""
+"""The IDs of access tokens and registry entries skip ahead by only this much, because people type them."""
 
 GENERATION = 2**33
-"""Terms of two clusters from one backup differ by this or more. Nodes do not believe a peer that is so far ahead
-(engine.TERM_JUMP_MAX): one that comes back with an old disk has no voice in the new cluster, and no ear for it.
+"""The terms of two clusters restored from one backup are multiples of this.
+
+Nodes ignore a peer whose term is that far ahead (TERM_JUMP_MAX in raft/engine/adapter.py), so a node that returns with
+an old data directory can neither disturb the new cluster nor follow it.
 """
 
 _GENERATIONS = 2**12
@@ -42,19 +43,19 @@ class ClockBehind(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What became of the state."""
+    """Summarises how a backup's state was changed for the new cluster."""
 
     first_token: int
-    """No token of the new cluster is lower."""
+    """The lowest fencing token that the new cluster can issue."""
     longest_ttl_ms: int
-    """Of the leases: so long may somebody believe to hold what the old cluster granted last."""
+    """The longest TTL of any lease. A client may rely on a grant from the old cluster for this long."""
 
 
 def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> Change:
-    """Turn a backup's state into that of a new cluster with a new ID. Raises ClockBehind.
+    """Turns a backup's state into that of a new cluster with a new ID. Raises ClockBehind if `age_ms` is negative.
 
-    `age_ms` is the time since the backup was taken, and `now_ms` is the Unix time. What was held stays held, with its
-    token. Each lease begins anew, so that it outlives what its holder believes.
+    `age_ms` is the time since the backup was taken, and `now_ms` is the Unix time. Locks stay held with their fencing
+    tokens. Every lease restarts, so that it lasts at least as long as its holder expects.
     """
     if age_ms < 0:
         raise ClockBehind
@@ -63,7 +64,7 @@ def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> C
     by_clock = AHEAD * len(ancestors) + AHEAD_PER_S * now_ms // 1000
 
     def further(number: int) -> int:
-        """The second term is the greater one only if the clock was wrong at this restore or at an earlier one."""
+        """Returns a counter's new value. The clock decides, unless it was wrong at this restore or an earlier one."""
         return max(by_clock, number + AHEAD + AHEAD_PER_S * age_ms // 1000)
 
     state.set_scalars(
@@ -84,7 +85,7 @@ def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> C
         if not lease.ending and deadline_ms > lease.deadline_ms:
             state.put_lease(replace(lease, deadline_ms=deadline_ms))
     for node in list(state.nodes.values()):
-        state.put_node(replace(node, ending=True))  # calls that it had parked have gone with it
+        state.put_node(replace(node, ending=True))  # its waiting calls ended with the old cluster
     if not keeps_tokens:
         for credential in list(state.credentials.values()):
             state.drop_credential(credential)
@@ -93,7 +94,7 @@ def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> C
 
 
 def founding_records(state: State, blank: Store, index: int, quiet_ms: int) -> dict[bytes, bytes]:
-    """The store of the one node that brings the state into its new cluster. index: of the backup."""
+    """Returns the store contents for the node that seeds the new cluster. `index` is the backup's log index."""
     batch = OpenBatch()
     journal = Journal(blank, batch)
     term = (state.scalars.epoch // GENERATION + 1 + secrets.randbelow(_GENERATIONS)) * GENERATION

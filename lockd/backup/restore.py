@@ -1,4 +1,4 @@
-"""From a backup to the data directory of the node that brings it into a new cluster."""
+"""Creates, from a backup, the data directory of the node that seeds a new cluster."""
 
 import asyncio
 import os
@@ -18,11 +18,11 @@ _OF_THE_FILE_SYSTEM = "lost+found"
 
 
 class NotEmpty(Exception):
-    """A directory has something in it that may be a node's data."""
+    """The target directory contains files that may be a node's data."""
 
 
 def refuse_if_used(directory: Path) -> None:
-    """Raises NotEmpty and OSError."""
+    """Raises NotEmpty if the directory contains anything but lost+found or the remains of an interrupted restore."""
     found = sorted(each.name for each in directory.iterdir()) if directory.exists() else []
     if left := [name for name in found if name != _OF_THE_FILE_SYSTEM and not name.startswith(_ASIDE)]:
         what = "a node's data are there" if STORE in left else f"{left[0]} is there"
@@ -30,14 +30,15 @@ def refuse_if_used(directory: Path) -> None:
 
 
 def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int) -> None:
-    """All of it is there at the end, or no store. Raises NotEmpty, StoreError and OSError.
+    """Creates the store in `directory` atomically. Raises NotEmpty, StoreError or OSError.
 
-    It belongs to whom the folder around it belongs: root may restore for the user who runs the node.
+    When root restores, the files get the owner of the directory or its nearest existing parent, so that the node's user
+    can open them.
     """
     refuse_if_used(directory)
     owner = _owner(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for left in directory.glob(f"{_ASIDE}*"):  # of a restore that was broken off
+    for left in directory.glob(f"{_ASIDE}*"):  # left by an interrupted restore
         shutil.rmtree(left)
     aside = Path(tempfile.mkdtemp(prefix=_ASIDE, dir=directory))
     try:
@@ -56,6 +57,6 @@ def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int)
 
 
 def _owner(directory: Path) -> tuple[int, int]:
-    """User and group of the directory, or of the first folder around it that exists."""
+    """Returns the user and group IDs of the directory, or of its nearest parent that exists."""
     found = next(each for each in (directory, *directory.absolute().parents) if each.exists()).stat()
     return found.st_uid, found.st_gid

@@ -1,4 +1,4 @@
-"""How long the log is kept, and when a snapshot is made for a node that fell behind."""
+"""Compacts the log, and decides when to create a snapshot for a node that has fallen behind."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -10,15 +10,15 @@ from lockd.raft.ports import Store, View
 from lockd.raft.snapshot import Snapshots
 
 HOLD_S = 60.0
-"""How long after an offer the log is kept from the offered snapshot on."""
+"""After a snapshot was offered, the entries that follow it are retained this long, so that the peer can continue."""
 
 HOLD_FACTOR = 4
-"""But never longer than this many times its bound."""
+"""Entries are retained for a snapshot only while the log is smaller than this multiple of its size limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Whole:
-    """The state after entry index, whole. Whoever is given it closes the view."""
+    """A consistent view of the state after log entry `index`. The receiver must close the view."""
 
     view: View
     index: int
@@ -26,21 +26,23 @@ class Whole:
 
 @dataclass(slots=True)
 class Compaction:
-    """The log is cut to half of its bound when it reaches it, in entries or in bytes."""
+    """Cuts the log to half its limit whenever it exceeds the limit in entries or in bytes."""
 
     journal: Journal
     snapshots: Snapshots
     entries: int
     bytes: int
     wanted: bool = False
-    """The coming write is to have the state, and to be followed by start()."""
+    """Whether the next write must include the state, and be followed by a call to start()."""
     _is_to_make: bool = False
-    """A peer waits for a snapshot."""
+    """Whether a peer is waiting for a new snapshot."""
     _asked: list[asyncio.Future[Whole]] = field(default_factory=list)
     _offered_at: float = float("-inf")
 
     def cut(self, now: float) -> None:
-        """To be called before the write that holds the applied state: both go in one batch."""
+        """Drops old entries if the log is too long. Call this before a write, which stores the state along with the
+        cut.
+        """
         entries, size = len(self.journal), self.journal.bytes
         if entries <= self.entries and size <= self.bytes:
             return
@@ -52,7 +54,7 @@ class Compaction:
         self.journal.compact(max(index, self.journal.first))
 
     def offer(self, now: float) -> Manifest:
-        """A snapshot from which our log goes on; none yet, and one is wanted."""
+        """Returns the manifest of a snapshot that the log continues from, or requests one and returns an empty one."""
         newest = self.snapshots.newest
         self._offered_at = now
         if newest and newest.index >= self.journal.first:
@@ -61,24 +63,27 @@ class Compaction:
         return Manifest()
 
     def make(self) -> None:
-        """Has a snapshot made, unless one is under way."""
+        """Requests a new snapshot, unless one is being created."""
         if not self.snapshots.is_making:
             self.wanted = self._is_to_make = True
 
     def whole(self) -> asyncio.Future[Whole]:
-        """Of the state after all that is applied now, or after a later entry. The replica is to be woken."""
+        """Requests a view of the state that includes everything applied so far. The caller must wake the replica."""
         self.wanted = True
         asked: asyncio.Future[Whole] = asyncio.get_running_loop().create_future()
         self._asked.append(asked)
         return asked
 
     def start(self, store: Store, begin: Callable[[Coroutine[None, None, None]], None]) -> None:
-        """Right after a write: what the store holds is the state after the applied index, no more and no less."""
+        """Opens the requested views and starts the requested snapshot.
+
+        Call this right after a write that included the state, when the store holds exactly the applied state.
+        """
         self.wanted = False
         index = self.journal.applied
         asked, self._asked = self._asked, []
         for one in asked:
-            if not one.done():  # else whoever asked has gone
+            if not one.done():  # the requester may have been cancelled
                 one.set_result(Whole(store.view(), index))
         if self._is_to_make:
             self._is_to_make = False

@@ -1,4 +1,4 @@
-"""What a node has done, for those who watch and count. No caller waits for that, so it piles up until the next tick."""
+"""Buffers events and write timings for watchers and metrics. No call waits for them, so they are flushed each tick."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -6,27 +6,29 @@ from contextlib import contextmanager
 from lockd.machine.outcomes import Event
 
 Write = tuple[float, Mapping[bytes, bytes | None]]
-"""How many seconds it took, and its records."""
+"""The duration of one write to the store in seconds, and the records that it wrote."""
 
 
 def _to_nobody(*_: object) -> None:
-    """Of a node without edges."""
+    """Ignores its arguments. This is the default callback of a replica without front ends."""
 
 
 class News:
+    """Collects a replica's events and writes, and passes them to two callbacks in batches."""
+
     def __init__(self) -> None:
         self.publish: Callable[[Sequence[Event], int], None] = _to_nobody
-        """Is given events, and the revision reached. A gap in revisions means that a snapshot was installed."""
+        """Receives one entry's events and the revision after them. A gap in the revisions means a snapshot install."""
         self.count: Callable[[Sequence[Write]], None] = _to_nobody
-        """Is called each time, with or without writes."""
+        """Receives the buffered writes at every flush, even if there are none."""
         self.events: list[tuple[Sequence[Event], int]] = []
-        """Of entries that are on this node's disk, in the order of the log."""
+        """The events of entries that are on this node's disk, in log order, each with the revision reached."""
         self.writes: list[Write] = []
         self.watchers = 0
-        """While there are any, events are handed on at once."""
+        """The number of active watchers. While there are any, events are flushed immediately."""
 
     def hand_on(self) -> None:
-        """All that has piled up. Whoever is about to read the counts calls this, too."""
+        """Passes everything buffered to the callbacks. Call this before reading the metrics."""
         events, self.events, writes, self.writes = self.events, [], self.writes, []
         for of_an_entry, revision in events:
             self.publish(of_an_entry, revision)
@@ -34,7 +36,7 @@ class News:
 
     @contextmanager
     def watched(self) -> Iterator[None]:
-        """What happened before is published first."""
+        """Counts a watcher for the duration of the block, after flushing the events that preceded it."""
         self.hand_on()
         self.watchers += 1
         try:

@@ -1,4 +1,4 @@
-"""What a leader does: commands gather in lanes, and it closes them into entries that its clock stamps."""
+"""Implements the leader's role: it batches queued commands into log entries and timestamps them."""
 
 import random
 from collections.abc import Sequence
@@ -28,7 +28,7 @@ _node_of = attrgetter("call.node")
 
 
 class Leading:
-    """A node has one for all its life. It does nothing while `reign` is None."""
+    """Appends entries while this node is the leader. It lives as long as the replica, and is idle between terms."""
 
     def __init__(
         self, members: Members, gate: Gate, clock: Clock, rng: random.Random, settings: Settings, judge: Judge
@@ -39,17 +39,21 @@ class Leading:
         self.reign: Reign | None = None
         self.open = Commands(judge)
         self.closed: tuple[bytes, Entry] = (b"", Batch(epoch=0, stamp_ms=0))
-        """The entry that was closed here last, so that it need not be decoded."""
+        """The last batch that this node appended, encoded and decoded, so that applying it needs no decoding."""
         self.hands_over_to = frozenset[int]()
+        """The voters to which leadership should be transferred. It is empty if no transfer is wanted."""
         self.looks_around = False
-        """Set at each tick: before the next entry it is asked whether a newer version, or a lost disk, is due."""
+        """Whether to check for a version upgrade or a lost store before the next entry. Each tick sets it."""
         self.wants_checkpoint = False
-        """Set at each tick: whether the next entry is to be a checkpoint (safeguards/digests.py)."""
+        """Whether the next entry should be a checkpoint (safeguards/digests.py). Each tick updates it."""
         self.answered: set[int] = set()
-        """Other nodes whose callers were answered by entries since tell_commit()."""
+        """The other nodes whose calls were answered by entries applied since send_commit_index() last ran."""
 
     def follow(self, state: State) -> None:
-        """Begins a reign, or ends one, as the engine says. What was open is sent again by the nodes that wait."""
+        """Begins or ends a term of leadership to match the engine's role.
+
+        The queue is discarded when a term ends. The nodes whose callers are waiting send their commands again.
+        """
         term, reign = self._journal.term, self.reign
         if reign and not (self._engine.is_leader and reign.term == term):
             log.info("no longer leading", term=reign.term)
@@ -61,12 +65,15 @@ class Leading:
             self._engine.append(codec.encode_begin(term, max(state.scalars.version, versions.FIRST)))
 
     def take(self, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
-        """A follower's commands. One that leads no more drops them: their node sends them to the next leader."""
+        """Queues a follower's commands. A former leader drops them, and the follower sends them to the next one."""
         if self.reign and self._engine.is_leader:
             self.open.put_from(peer, proposed(commands, peer, state))
 
     def close_entry(self, state: State) -> None:
-        """Group commit: what arrived while the last round ran becomes one entry."""
+        """Appends the commands that arrived during the last replication round as one entry (group commit).
+
+        At most one entry is in flight at a time. A leadership transfer or a version upgrade takes precedence.
+        """
         reign, members, now = self.reign, self._members, self._clock.monotonic()
         if reign is None or not reign.begun:
             return
@@ -81,7 +88,7 @@ class Leading:
             log.info("a newer machine version takes effect", version=agreed)
             reign.in_flight = self._engine.append(self._version_entry(reign.term, agreed, state))
             return
-        # A learner of a busy leader has caught up only at some entries, so each entry asks.
+        # Under load a learner is fully caught up only now and then, so this is checked before every entry.
         change = members.next_change() if looks or members.roster.learners else None
         if not (self.open.lanes or change or members.is_due or self.wants_checkpoint or is_due(state, stamp_ms)):
             return
@@ -98,7 +105,9 @@ class Leading:
         return codec.encode_begin(epoch, version, self._rng.randrange(1, 2**64), self._journal.last + 1)
 
     def _decided(self, own: ChangeMember | None, taken: list[Proposal]) -> list[Proposal]:
-        """At most one change of the members is in an entry."""
+        """Validates the membership changes in a batch, and adds the leader's `own` change. An entry may make only
+        one.
+        """
         is_busy = own is not None
         for proposal in taken:
             if ChangeMember not in map(type, proposal.commands):
@@ -111,6 +120,7 @@ class Leading:
         return [Proposal(commands=[own], encoded=[codec.pack(own)]), *taken] if own else taken
 
     def note_applied(self, entry: Entry, applied: Applied, state: State) -> None:
+        """Starts the leader's clock when its BeginEpoch is applied, and records which nodes' calls were answered."""
         reign, scalars = self.reign, state.scalars
         if reign and isinstance(entry, BeginEpoch) and reign.term == entry.epoch == scalars.epoch and not reign.begun:
             reign.begin(scalars.clock_ms, self._clock.monotonic())
@@ -119,7 +129,10 @@ class Leading:
             self.answered.discard(self._members.me)
 
     def tell_commit(self, *, is_idle: bool) -> None:
-        """Followers hear with the next entry what is committed; at once if their callers wait, or if nothing comes."""
+        """Sends the commit index to the followers whose callers are waiting, or to all if the leader is idle.
+
+        The other followers learn it from the next entry.
+        """
         answered, self.answered = self.answered, set()
         if self._engine.told < self._journal.commit:
             self._engine.tell_commit(self._members.followers if is_idle else answered)
@@ -128,7 +141,7 @@ class Leading:
 def entry_of(
     taken: Sequence[Proposal], epoch: int, stamp_ms: int, wall_ms: int, version: int, *, is_checkpoint: bool = False
 ) -> tuple[bytes, Batch]:
-    """What a leader closes with these: as the log has it, and as it is applied. version: the one in force."""
+    """Returns the batch for these proposals, both encoded for the log and decoded. `version` is the one in force."""
     commands: list[Command] = []
     packed: list[bytes] = []
     for proposal in taken:

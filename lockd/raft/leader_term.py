@@ -5,42 +5,42 @@ from dataclasses import dataclass
 from lockd.machine.state import State
 
 IDLE_ENTRY_MS = 400
-"""While a lease runs, a leader lets the cluster's clock fall behind its reading by no more than this.
+"""While any lease is running, an idle leader appends an entry this often to advance the cluster's clock.
 
-When it dies so much is lost, and leases end later by it.
+If the leader dies, the cluster's clock loses up to this much time, and leases end that much later.
 """
 
 
 @dataclass(slots=True)
 class Reign:
-    """From the moment a node leads in a term until it no longer does.
+    """Holds the state of a leader from its election until it steps down.
 
-    It may close entries once its BeginEpoch has been applied here. Its reading is clock_ms at that entry plus
-    the monotonic time since; between two turns of the loop it goes on by at most `cap_s`, since a leader that
-    was stopped must not end leases whose renewals lie in its sockets.
+    The leader may append batches once it has applied its own BeginEpoch. Its clock reads the cluster's clock at that
+    entry plus the monotonic time since. The clock advances by at most `max_step_s` between two readings, because a
+    leader that was paused must not expire leases whose renewals are waiting in its sockets.
     """
 
     term: int
     cap_s: float
     begun: bool = False
     in_flight: int = 0
-    """Index of the entry that was closed last and is not applied yet; 0: none."""
+    """The index of the last entry appended in this term, or 0. The next batch waits until it is applied."""
     _reading_ms: float = 0.0
     _read_at: float = 0.0
 
     def begin(self, clock_ms: int, now: float) -> None:
-        """BeginEpoch was applied at clock_ms, now."""
+        """Starts the leader's clock at `clock_ms`. Call this when the term's BeginEpoch is applied."""
         self.begun, self._reading_ms, self._read_at = True, float(clock_ms), now
 
     def read(self, now: float) -> int:
-        """The stamp for an entry closed now, in ms. To be taken once a turn, after the commands in it arrived."""
+        """Returns the timestamp for a new entry, in ms. Call this after the entry's commands have arrived."""
         self._reading_ms += 1000 * min(max(0.0, now - self._read_at), self.cap_s)
         self._read_at = now
         return int(self._reading_ms)
 
 
 def is_due(state: State, stamp_ms: int) -> bool:
-    """Whether time alone asks for an entry."""
+    """Returns whether an entry is needed only to advance the cluster's clock, for example to expire a lease."""
     if stamp_ms - state.scalars.clock_ms < IDLE_ENTRY_MS and not state.may_end_before(stamp_ms):
         return False
     record_end = state.next_record_end_ms()

@@ -11,7 +11,7 @@ from lockd.raft.version_gate import Gate
 
 
 class Outbox:
-    """What this node has to say to its peers, kept back until the write that covers it."""
+    """Buffers messages for peers until the replica has synced the changes that they depend on."""
 
     def __init__(
         self,
@@ -22,30 +22,33 @@ class Outbox:
         origin: Callable[[], Origin],
         ignored: set[int],
     ) -> None:
-        """connected: the peers that frames can reach, as the replica knows them at any time. gate: knows this node's
-        machine version. journal: knows its disk. ignored: the peers that get nothing but a PeerStatus.
+        """Creates an outbox that shares the sets `connected` and `ignored` with their owners.
+
+        Messages to disconnected peers are dropped, and ignored peers receive only PeerStatus messages.
         """
         self._link, self._connected, self._gate = link, connected, gate
         self._journal, self._origin, self._ignored = journal, origin, ignored
         self.entries: list[tuple[int, int, Content]] = []
-        """A leader's, and its heartbeats."""
+        """The buffered AppendEntries messages, including heartbeats. They may leave before the sync."""
         self.kept: list[tuple[int, int, Content]] = []
         self._sequences: defaultdict[int, int] = defaultdict(int)
 
     def put(self, peer: int, term: int, content: Content) -> None:
-        """term: ours, at the moment to which the content belongs."""
+        """Buffers a message. `term` is this node's term at the time when the content was produced."""
         is_append = type(content) is dict and content["type"] == "append_entries"
         (self.entries if is_append else self.kept).append((peer, term, content))
 
     def send_entries(self) -> None:
-        """A leader's entries leave while it writes them itself (Ongaro, Consensus, 10.2.1).
+        """Sends the AppendEntries messages, so that followers write in parallel with the leader.
 
-        Its own copy counts in a later tick, and its term and vote were on disk before it asked for votes.
+        This is safe (Ongaro, Consensus, 10.2.1) because the leader counts its own copy only in a later tick, and
+        because its term and vote were on disk before it asked for votes.
         """
         entries, self.entries = self.entries, []
         self._send(entries)
 
     def send(self) -> None:
+        """Sends all buffered messages. Call this after the sync."""
         kept, self.entries, self.kept = [*self.entries, *self.kept], [], []
         self._send(kept)
 

@@ -1,4 +1,4 @@
-"""What peers send each other, and how it gets on the wire: a handful of fixed shapes, never a pickle."""
+"""Defines the messages that peers exchange, and encodes them as protobuf. Pickle is never used."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ from lockd.raft.errors import CodecError
 from lockd.raft.journal import NO_OP
 
 NUMBER_MAX = 2**62
-"""Of a term, an index or a sequence. They are counted on from, and stored in 64 bits."""
+"""The highest term, index or sequence number accepted from a peer. It leaves room to count on within 64 bits."""
 
 SNAPSHOT_BYTES_MAX = 2**34
 
@@ -22,39 +22,39 @@ _SHA256_BYTES = 32
 
 @dataclass(frozen=True, slots=True)
 class Propose:
-    """For the leader's next entry."""
+    """Carries commands that a follower forwards to the leader."""
 
     commands: Sequence[tuple[bytes, str]]
-    """Each encoded, with the credential by which its caller is known."""
+    """The encoded commands, each with its caller's credential."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """What do you hold? From a node whose store is blank, or that is no member."""
+    """Asks a peer for a LogReport. It is sent by a node that has an empty store or may no longer be a member."""
 
     applies: bool = False
-    """It waits for the log to name its disk."""
+    """Whether the sender is waiting to be added to the cluster by a log entry."""
     reaches: frozenset[int] = frozenset()
-    """To whom it has a connection."""
+    """The peers to which the sender is connected."""
     committed: int = 0
-    """Its commit index, of a node that is no member any more. 0: it is none that knows."""
+    """The commit index of a sender that may have been removed, and 0 for any other sender."""
     committed_term: int = 0
-    """Of the entry there."""
+    """The term of the entry at the sender's commit index."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """To a disk that is no member any more, and that nobody needs: stop."""
+    """Tells the node with this storage ID that it was removed and can stop, because its vote is no longer needed."""
 
     disk: int
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """A heartbeat to a node whose next entry was compacted away, and the snapshot it may fetch."""
+    """Describes a snapshot. A leader sends it as the heartbeat to a follower whose next entry was compacted away."""
 
     index: int = 0
-    """The last entry in the snapshot. 0: none is ready yet."""
+    """The index of the last entry in the snapshot, or 0 if no snapshot is ready yet."""
     term: int = 0
     size: int = 0
     sha256: bytes = b""
@@ -62,16 +62,16 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The answer: whether the sender is blank itself, and its last log index. Its term is the envelope's."""
+    """Answers a LogQuery with the sender's last log index, and whether it has yet to join (`blank`)."""
 
     blank: bool
     last_index: int
     restored: Manifest | None = None
-    """Where its log began, if it was made from a backup. size is 0 while there is no snapshot to be fetched."""
+    """The start of the sender's log if it was restored from a backup. Its size is 0 until a snapshot is ready."""
     is_listed: bool = False
-    """Whether the sender's log says who is a member."""
+    """Whether the sender's log contains a list of the members."""
     members: frozenset[int] = frozenset()
-    """Who votes, as the sender has it. Empty from nodes that do not say."""
+    """The voters according to the sender. Earlier releases leave this empty."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +80,9 @@ class PeerStatus:
 
     commit: int = 0
     heard_life: int = 0
-    """The receiver's process that the sender heard last."""
+    """The incarnation of the receiver that the sender last heard from."""
     is_rolled_back: bool = False
-    """Whether that process has lost writes which the sender knows of."""
+    """Whether that incarnation of the receiver has lost writes that the sender knows of."""
     is_restoring: bool = False
     """Whether the sender's store comes from a backup, and its cluster has not started yet."""
     digest_index: int = 0
@@ -101,22 +101,24 @@ class Origin(NamedTuple):
     cluster_since: int = 0
     """The log index that set the ID. It is 0 until the sender knows that this entry is committed."""
     life: int = 0
-    """A random number that tells the sender's process from its earlier and later ones."""
+    """The sender's incarnation: a random number that distinguishes its process from earlier and later ones."""
     writes: int = 0
     writes_at_start: int = 0
 
 
 class Envelope(Struct, frozen=True):
+    """Wraps every message between peers with the sender's term, versions and identity."""
+
     term: int
-    """The sender's when it sent this."""
+    """The sender's term when it sent the message."""
     sequence: int
     content: Content
     machine_version: int = 0
-    """The newest that the sender knows; 0: the first."""
+    """The newest state machine version that the sender supports. 0 means the first version."""
     disk: int = 0
-    """The sender's. 0: its node's number."""
+    """The sender's storage ID. 0 means that it equals the node ID."""
     wanted_version: int = 0
-    """Of the machine, that somebody waits for at the sender. 0: none."""
+    """The state machine version that a caller of the sender is waiting for, or 0."""
     origin: Origin = Origin()
 
 
@@ -192,7 +194,7 @@ def _put_raft(message: pb.Envelope, raft: Message) -> None:
 
 
 def decode(data: bytes) -> Envelope:
-    """Raises CodecError for anything that a node of ours does not send."""
+    """Decodes an envelope. Raises CodecError for anything that a lockd node would not send."""
     try:
         message = pb.Envelope.FromString(data)
     except DecodeError as error:

@@ -1,4 +1,6 @@
-"""This node's calls: their commands go to the leader, as often as it takes, and their answers come back."""
+"""Tracks this node's unanswered calls: it sends their commands to the leader, retries them, and delivers the
+results.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -20,19 +22,19 @@ from lockd.raft.proposals import weight as weight  # reexport
 from lockd.raft.withdrawals import Withdrawals, withdrawn_by
 
 RESEND_S = 0.7
-"""A command without an answer is sent again after this time, and at once when the leader changes."""
+"""An unanswered command is resent after this time, and immediately when the leader changes."""
 
 NODE_LEASE_S = WAIT_GRACE_MS / 3000
-"""A node that parks calls renews its lease this often."""
+"""A node whose calls are waiting for locks renews its lease this often."""
 
 LATE_S, LATE_PART = 0.02, 0.01
-"""A deadline may come late by this time, or by this part of its own if that is less. Later calls then share it."""
+"""A timeout may fire late by this time or by this fraction, whichever is less, so that calls can share a timer."""
 
 
 Done = Callable[[Outcome | RaftError], None]
 
 Told = tuple[int, Outcome | RaftError]
-"""The number of a call, and what it is answered."""
+"""A call's number and its result."""
 
 Hear = Callable[[Sequence[Told]], None]
 
@@ -40,15 +42,15 @@ _number_of: Callable[[Command], int] = attrgetter("call.number")
 
 
 class Patience(Struct, frozen=True, gc=False):
-    """How long a call may take, in seconds. None: no bound."""
+    """Specifies how long a call may take. `work_s` is in seconds, and None means no limit."""
 
     work_s: float | None
     adds_wait: bool = False
-    """Whether a call that parks gets this time anew, and the wait that it asked for on top."""
+    """Whether a call that starts waiting for a lock gets a new timeout of `work_s` plus the wait it asked for."""
 
 
 class Deadline:
-    """Of errands that have about the same one. They share a timer."""
+    """One timer shared by all pending batches whose timeouts end at about the same time."""
 
     __slots__ = ("at", "errands", "timer")
 
@@ -59,12 +61,14 @@ class Deadline:
 
 
 class Errand(Struct, eq=False):
-    """Commands that one caller gave together, on their way. They may be sent any number of times: a command's request
-    id, or its nature, acts once. A command that fares otherwise than the others goes on as an errand of its own.
+    """A pending batch holds commands that one caller sent together and that are not answered yet.
+
+    They may be resent any number of times, because each command is idempotent or has a request ID. A command that has
+    to wait or be retried is split off into a batch of its own.
     """
 
     commands: dict[int, Command]
-    """Those without an answer, by the numbers of their calls."""
+    """The unanswered commands, by call number."""
     hear: Hear
     patience: Patience
     credential: str
@@ -72,17 +76,17 @@ class Errand(Struct, eq=False):
     deadline: Deadline | None = None
     is_queued: bool = False
     is_unsure: bool = False
-    """Of what became of it while it was queued: it is sent again until that is known."""
+    """Whether this node may have missed the result of a waiting call. The call is resent until that is known."""
     was_skipped: bool = False
-    """It was sent, and then the state came as a whole: whether it was done in what was skipped is not known."""
+    """Whether a snapshot was installed after the batch was sent. The skipped entries may have executed it."""
     sent_to: tuple[int, int] | None = None
-    """(leader, term) that it was sent to last."""
+    """The (leader, term) to which the batch was last sent, or None if it has never been sent."""
     sent_at: float = 0.0
 
 
 @dataclass(slots=True)
 class Calls:
-    """Registered before their command is proposed, so that no answer can come too early."""
+    """Tracks this node's unanswered calls. Each is registered before it is proposed, so no answer can be missed."""
 
     node: int
     life: int
@@ -90,14 +94,14 @@ class Calls:
     wake: Callable[[], None]
     _number: int = 0
     errands: dict[int, Errand] = field(default_factory=dict)
-    """By the number of each of their calls."""
+    """The pending batch of each unanswered call, by call number."""
     _unsent: dict[Errand, None] = field(default_factory=dict)
     _latest: Deadline | None = None
     withdrawals: Withdrawals = field(init=False)
     _waiting: dict[Errand, None] = field(default_factory=dict)
-    """Those that are queued without a session: they need this node's lease."""
+    """The calls that are waiting for a lock without a session. They depend on this node's lease."""
     _may_wait: bool = False
-    """Whether a lock was asked for since the last turn."""
+    """Whether an Acquire was submitted since the last iteration."""
     _opened_at: float = float("-inf")
     _opening: Call | None = None
     _swept_at: float = 0.0
@@ -111,27 +115,30 @@ class Calls:
 
     @property
     def in_work(self) -> int:
-        """Those that wait for an answer, not for a lock."""
+        """The number of unanswered calls, not counting those that are waiting for a lock."""
         return sum(not errand.is_queued for errand in self.errands.values())
 
     # -- callers
 
     def new_call(self) -> Call:
-        """Given out before its command is made, which bears it."""
+        """Returns a new call ID, which the caller puts into its command."""
         self._number += 1
         return Call(self.node, self.life, self._number)
 
     def submit_all(
         self, commands: Sequence[Command], patience: Patience, hear: Hear, credential: str = "", lane: str = ""
     ) -> None:
-        """Registers commands that one caller gave together, each under a new call of its own, and sends them to the
-        leader. They stay together on their way, as far as an entry has room for them.
+        """Registers commands that one caller sent together, and schedules them to be sent to the leader.
 
-        hear: is told of a call Queued once where it parks, then its outcome, NoLeader if the command never left this
-        node, OutcomeUnknown if it did and no answer came in time, or NodeStopping. What an entry says of calls that
-        follow each other is told together: whoever leaves one of them meanwhile takes its grant back. credential: whose
-        commands they are; empty for the node's own, and where nobody is asked. lane: with whom they take turns
-        (leader.py).
+        Each command needs its own call ID. The commands stay together as far as they fit into one entry.
+
+        `on_results` receives Queued once if a call starts waiting for a lock. It then receives the call's outcome, or
+        NoLeader if the command never left this node, OutcomeUnknown if it was sent but timed out, or NodeStopping.
+        Consecutive results from one entry arrive together, so a caller that abandons one of those calls while it
+        handles the others must use abandon_answered().
+
+        `credential` is empty without authentication and for the node's own commands. `queue_key` selects the caller's
+        queue on the leader (proposal_queue.py).
         """
         numbers = list(map(_number_of, commands))
         errand = Errand(dict(zip(numbers, commands, strict=True)), hear, patience, credential, lane)
@@ -145,7 +152,7 @@ class Calls:
     def submit(
         self, command: Command, done: Done, timeout_s: float | None, credential: str = "", lane: str = ""
     ) -> None:
-        """One command: done is given what submit_all() tells of it."""
+        """Submits a single command, and passes each of its results to a callback. See submit_all()."""
 
         def hear(told: Sequence[Told]) -> None:
             for _, outcome in told:
@@ -154,9 +161,9 @@ class Calls:
         self.submit_all([command], Patience(timeout_s), hear, credential, lane)
 
     async def propose(self, command: Command, timeout_s: float | None, credential: str = "") -> Outcome:
-        """Commits a command, wherever the leader is, and returns its outcome. Raises what submit's `done` is given.
+        """Commits a command through the current leader, and returns its outcome.
 
-        A caller that is cancelled has broken off.
+        Raises NoLeader, OutcomeUnknown or NodeStopping. Cancelling the task counts as a disconnection of the caller.
         """
         future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
 
@@ -179,17 +186,17 @@ class Calls:
             raise
 
     async def pass_barrier(self, timeout_s: float | None) -> None:
-        """Returns when this node has applied all that was committed before. Raises as propose() does."""
+        """Waits until this node has applied every entry committed before the call. Raises like propose()."""
         await self.propose(Barrier(call=self.new_call()), timeout_s)
 
     def leave(self, call: Call, *, broke_off: bool) -> None:
-        """The caller has gone: `done` is not called any more, and what it asked for without a session is withdrawn."""
+        """Forgets a call whose caller has gone. If it asked for a lock without a session, the request is withdrawn."""
         errand = self.errands.get(call.number)
         if errand and (key := withdrawn_by(self._drop(errand, call.number))) and errand.sent_to:
             self.withdrawals.add(call, key, broke_off=broke_off)
 
     def take_back(self, command: Command) -> None:
-        """It was answered, and the answer was not handed on: as if its caller broke off."""
+        """Withdraws a lock request whose answer arrived but was never delivered, as if its caller had disconnected."""
         if key := withdrawn_by(command):
             self.withdrawals.add(command.call, key, broke_off=True)
 
@@ -197,9 +204,12 @@ class Calls:
         self.submit(Withdraw(call=self.new_call(), key=key, ended=ended), done, None)
 
     def send_away(self) -> None:
-        """Ends the calls that wait for locks with NodeStopping. They are not withdrawn: their clients come back."""
+        """Fails the calls that are waiting for locks with NodeStopping.
+
+        Their requests are not withdrawn, because the clients resume waiting through another node.
+        """
         for number, errand in [(number, errand) for number, errand in self.errands.items() if errand.is_queued]:
-            if errand.commands:  # else whoever was told before left this one, too
+            if errand.commands:  # an earlier callback may have abandoned this call too
                 self._drop(errand, number)
                 errand.hear([(number, NodeStopping("this node is stopping; ask another one with the same request id"))])
 
@@ -216,7 +226,7 @@ class Calls:
         self._unbound(errand)
 
     def _alone(self, errand: Errand, number: int) -> Errand:
-        """The errand of this call, and of no other."""
+        """Returns a batch that holds only this call, and splits it off from its current batch if necessary."""
         if len(errand.commands) == 1:
             return errand
         alone = self.errands[number] = replace(errand, commands={number: errand.commands.pop(number)})
@@ -226,7 +236,7 @@ class Calls:
             alone.deadline.errands[alone] = None
         return alone
 
-    # -- deadlines
+    # -- timeouts
 
     def _bound(self, errand: Errand, seconds: float) -> None:
         loop, deadline, late_s = asyncio.get_running_loop(), self._latest, min(LATE_S, LATE_PART * seconds)
@@ -249,7 +259,7 @@ class Calls:
             self._latest = None
         for errand in list(deadline.errands):
             told: list[Told] = []
-            for number, command in list(errand.commands.items()):  # none if whoever was told before left them
+            for number, command in list(errand.commands.items()):  # an earlier callback may have emptied it
                 self.leave(command.call, broke_off=False)
                 if errand.sent_to:
                     told.append((number, OutcomeUnknown("no answer came in time")))
@@ -261,7 +271,9 @@ class Calls:
     # -- answers
 
     def answer_all(self, answers: Sequence[Answer]) -> None:
-        """What an entry says to calls, in its order. Those of other nodes, and of other lives, are passed over."""
+        """Delivers an entry's answers in order, skipping those for other nodes and for earlier processes of this
+        one.
+        """
         errands, node, life = self.errands, self.node, self.life
         last: Errand | None = None
         told: list[Told] = []
@@ -271,7 +283,7 @@ class Calls:
                 continue
             errand = errands.get(number)
             if told and last and errand is not last:
-                last.hear(told)  # which may leave the call that comes next
+                last.hear(told)  # the callback may abandon the next call
                 told, errand = [], errands.get(number)
             last, outcome = errand, answer.outcome
             if errand is None:
@@ -286,7 +298,10 @@ class Calls:
             last.hear(told)
 
     def _settled(self, errand: Errand, answer: Answer) -> Outcome | RaftError | None:
-        """What the caller of an errand of one is told of Queued or a refusal. None: it is sent again, or waits on."""
+        """Handles Queued or a refusal for a single-call batch.
+
+        Returns the result for the caller, or None if the call is resent or keeps waiting.
+        """
         outcome, command = answer.outcome, errand.commands[answer.call.number]
         if type(outcome) is Queued:
             errand.is_unsure = False
@@ -300,8 +315,8 @@ class Calls:
             self._send_again(errand)
             return None
         elif outcome is Refusal.DENIED or outcome is Refusal.UNKNOWN_CALLER:
-            self.leave(command.call, broke_off=False)  # what an earlier copy of it began is undone
-            waits_on = errand.is_queued and withdrawn_by(command) is None  # in its session
+            self.leave(command.call, broke_off=False)  # undoes whatever an earlier copy of the command did
+            waits_on = errand.is_queued and withdrawn_by(command) is None  # it keeps waiting in its session
             if errand.was_skipped or waits_on:
                 return OutcomeUnknown("its caller may not do it any more; whether it was done before is not known")
         else:
@@ -321,15 +336,13 @@ class Calls:
     # -- this node's lease
 
     def tend(self) -> None:
-        """Once a turn, before anything is sent: opens the node's lease for calls that may wait, and keeps it while they
-        do.
-        """
+        """Opens or renews this node's lease if any call may wait for a lock. Call this before sending commands."""
         if self._waiting or self._may_wait:
             self._may_wait = False
             self._open_node()
 
     def _open_node(self) -> None:
-        """In the same entry as what is sent with it, and before that. One at a time is on its way."""
+        """Submits an OpenNode if one is due and none is pending. It precedes the commands that are sent with it."""
         now = self.clock.monotonic()
         if self._opening is None and now - self._opened_at >= NODE_LEASE_S:
             self._opened_at = now
@@ -339,10 +352,10 @@ class Calls:
     def _opened(self, _: Outcome | RaftError) -> None:
         self._opening = None
 
-    # -- on their way
+    # -- sending
 
     def send_all_again(self) -> None:
-        """What became of the calls here is not known: the state came as a whole."""
+        """Resends every call after a snapshot was installed, because the skipped entries may have answered it."""
         for errand in self.errands.values():
             errand.was_skipped |= errand.sent_to is not None
             self._send_again(errand)
@@ -353,9 +366,9 @@ class Calls:
         self._unsent[errand] = None
 
     def to_send(self, leader: tuple[int, int], now: float) -> list[Proposal]:
-        """What this leader has not been sent, or not answered in time; all of it counts as sent from now on.
+        """Returns the proposals that this leader has not been sent or has not answered in time, and marks them sent.
 
-        Nothing is lost on the way to this node itself, so what it leads with is sent once.
+        If this node is the leader nothing can be lost in transit, so each command is sent only once per term.
         """
         if leader != self._swept_for or now - self._swept_at >= RESEND_S / 4:
             self._sweep(leader, now)

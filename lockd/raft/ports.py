@@ -1,90 +1,93 @@
-"""What the raft room needs from outside, as small as its use. The daemon and the simulator supply it."""
+"""Defines the storage and network interfaces that a replica needs. The daemon and the simulator implement them."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Protocol
 
 
 class View(Protocol):
-    """A frozen picture of a store."""
+    """A read-only view of a store at one moment."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Every record whose key starts with prefix, from start on, in key order. May be called from another thread."""
+        """Yields the records whose keys have this prefix, in key order from `start`. Any thread may call this."""
 
     def close(self) -> None: ...
 
 
 class Store(Protocol):
-    """Ordered records under keys that do not begin with a zero byte."""
+    """An ordered key-value store. Keys must not begin with a zero byte."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Every record whose key starts with prefix, from start on, in key order."""
+        """Yields the records whose keys have this prefix, in key order from `start`."""
 
     async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
-        """Puts and deletes (None), all or nothing; on disk when this returns."""
+        """Writes a batch atomically and syncs it to disk. A value of None deletes its key."""
 
     def view(self) -> View:
-        """The store as it is now, unmoved by later writes."""
+        """Returns a view of the store that later writes do not affect."""
 
 
 class Shelf(Protocol):
-    """Snapshot files by name. Every method blocks: call it off the loop."""
+    """Stores snapshot files by name. Every method blocks, so call them outside the event loop."""
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
-        """A whole file, on disk under its name or not at all."""
+        """Writes a file atomically and syncs it to disk."""
 
     def size(self, name: str) -> int:
-        """Bytes, 0 where there is no such file."""
+        """Returns the size of a file in bytes, or 0 if it does not exist."""
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """At most size bytes from offset; empty at the end."""
+        """Returns up to `size` bytes from `offset`. The result is empty at the end of the file."""
 
     def append(self, name: str, offset: int, data: bytes) -> None:
-        """Cuts the file to offset bytes and writes data there. Makes the file if offset is 0. Not synced."""
+        """Truncates a file to `offset` bytes and appends `data`, without syncing. Offset 0 creates the file."""
 
     def names(self) -> list[str]: ...
 
     def remove(self, name: str) -> None:
-        """Gone afterwards, whether or not it was there."""
+        """Removes a file if it exists."""
 
 
 class LinkEvents(Protocol):
-    """What a link tells its node. Called on the event loop; must not raise."""
+    """Receives a link's notifications. The methods run on the event loop and must not raise."""
 
     def link_up(self, peer: int) -> None:
-        """Frames to peer can leave."""
+        """Reports that frames can now be sent to the peer."""
 
     def link_down(self, peer: int) -> None:
-        """The connection to peer ended, or never came about."""
+        """Reports that the connection to the peer was lost or could not be established."""
 
     def link_refused(self, peer: int) -> None:
-        """Peer's address answers and nothing listens there: its process is dead."""
+        """Reports that the peer's host refused the connection, which means that its process is dead."""
 
     def duplicate(self, node: int, detail: str) -> None:
-        """Two running processes claim this node ID. `detail` says where they are."""
+        """Reports that two running processes claim this node ID. `detail` says where they are."""
 
     def frame(self, peer: int, connection: int, data: bytes) -> None:
-        """A frame from peer. A later connection of the same peer has a higher number."""
+        """Delivers a frame from a peer. `connection` is higher for each later connection from the same peer."""
 
     def snapshot(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
-        """The body of a snapshot that a peer asked for, from offset; None where there is no such one."""
+        """Returns the bytes of the snapshot that a peer asked for, from `offset`, or None if it does not exist."""
 
 
 class Link(Protocol):
-    """Frames between authenticated peers: at most once, in order, nothing from an old connection after a new one."""
+    """Carries frames between authenticated peers, in order and at most once.
+
+    No frame from an old connection is delivered after a frame from a newer one.
+    """
 
     async def start(self, events: LinkEvents) -> None: ...
 
     async def stop(self) -> None: ...
 
     def send(self, peer: int, data: bytes) -> None:
-        """Drops the frame silently where there is no connection."""
+        """Sends a frame to a peer, or drops it silently if there is no connection."""
 
     def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncIterator[bytes]:
-        """The body of peer's snapshot from offset, in chunks, under flow control.
+        """Yields a peer's snapshot in chunks from `offset`, with flow control.
 
-        Raises LinkError where the peer refuses or the connection breaks.
+        Raises LinkError if the peer refuses or the connection breaks.
         """
 
 
 Offload = Callable[[Callable[[], object]], Awaitable[object]]
-"""Runs a blocking function in the node's one worker thread."""
+"""Runs a blocking function in the node's single worker thread."""

@@ -18,54 +18,55 @@ from lockd.raft.proposals import FIRST, Proposal, together
 log = structlog.get_logger("lockd.raft.leading")
 
 BATCH_BYTES, BATCH_WEIGHT = 256 * 1024, 256
-"""An entry takes no more than this. What arrives meanwhile waits until it is applied, whoever asks for it."""
+"""The maximum size and weight of one entry. They limit how long other commands wait for it to be applied."""
 
 OPEN_BYTES_MAX = 32 * 1024 * 1024
-"""Of one caller's commands that wait for the log; beyond it peers' proposals are dropped and come again."""
+"""The limit on one caller's queued commands. Forwarded proposals beyond it are dropped, and resent later."""
 
 SHARE, PRESENT_TAKES = 16, 64
-"""While there was another lane so many entries ago, or less, each gets a sixteenth of an entry."""
+"""If several callers were active within the last CONTENTION_BATCHES entries, each gets 1/SHARES of an entry."""
 
 Judge = Callable[[str, Command | None], Refusal | None]
-"""Whether whoever has this credential may give this command: UNKNOWN_CALLER, DENIED, or None where they may.
+"""Decides whether a credential may issue a command. It returns UNKNOWN_CALLER, DENIED, or None to allow it.
 
-Without a command: whether the credential is known (still); what it is good for was looked at before.
+Without a command it only checks that the credential has not been revoked.
 """
 
 _call_of: Callable[[Command], Call] = attrgetter("call")
 
 
 def allow(_credential: str, _command: Command | None) -> None:
-    """Of a cluster that asks nobody who they are."""
+    """Authorizes every command. This is the authorizer of a cluster without authentication."""
 
 
 class Commands:
-    """What waits for an entry. A command that is sent again while it waits takes no second place.
+    """Holds the proposals that wait for a log entry, in one queue per caller.
 
-    Lanes take turns. While there is more than one, none fills an entry: the others wait for its end.
+    The queues are served round-robin. While several callers are active, none may fill an entry, because the others
+    would have to wait for it. A command that is resent while it is still queued is not queued twice.
     """
 
     def __init__(self, judge: Judge = allow) -> None:
-        """judge: what a leader asks before it takes a command; whom it refuses gets Deny in its place."""
+        """Creates an empty queue. A command that the authorizer refuses is replaced by a Deny command."""
         self._judge = judge
         self.lanes: OrderedDict[str, deque[Proposal]] = OrderedDict()
-        """Those in which something waits, in the order of their turns."""
+        """The non-empty queues by key, in the order in which they are served."""
         self._bytes: dict[str, int] = {}
         self._calls: set[Call] = set()
         self._takes = 0
         self._last_lane = FIRST
         self._last_at = self._other_at = -PRESENT_TAKES
-        """In takes: when that lane had something last, and when any other one."""
+        """The numbers of the last batches in which the most recent caller, and any other caller, had proposals."""
 
     def __len__(self) -> int:
         return len(self._calls)
 
     def size(self, lane: str) -> int:
-        """Bytes that wait there."""
+        """Returns the number of bytes in one caller's queue."""
         return self._bytes.get(lane, 0)
 
     def put(self, proposal: Proposal, *, is_judged: bool = True) -> None:
-        """is_judged: by this node. Another one may know less."""
+        """Queues a proposal. Pass `is_authorized=False` for one from another node, whose state may be out of date."""
         calls = list(map(_call_of, proposal.commands))
         if not self._calls.isdisjoint(calls):
             _keep(proposal, [call not in self._calls for call in calls])
@@ -85,7 +86,7 @@ class Commands:
             self.lanes[lane].append(proposal)
 
     def put_from(self, peer: int, proposals: Iterable[Proposal]) -> None:
-        """A follower's, as far as there is room for them."""
+        """Queues a follower's proposals, and drops those whose caller's queue is full."""
         for proposal in proposals:
             if self.size(proposal.lane) > OPEN_BYTES_MAX:
                 log.warning("proposal dropped: too many wait for the log", peer=peer)
@@ -93,7 +94,10 @@ class Commands:
                 self.put(proposal, is_judged=False)
 
     def take(self, bytes_max: int, weight_max: int) -> list[Proposal]:
-        """As many as stay within both, at least one if there is one. Whose caller is unknown by now is denied."""
+        """Removes and returns the proposals for one entry: as many as fit both limits, but at least one if any wait.
+
+        Commands whose credential was revoked while they were queued are denied.
+        """
         taken: list[Proposal] = []
         lanes, size, heavy = self.lanes, 0, 0
         share = self._share(weight_max)
@@ -122,7 +126,7 @@ class Commands:
         return taken
 
     def _share(self, weight_max: int) -> int:
-        """How much each lane may give to this entry."""
+        """Returns the weight that each caller may contribute to the next entry."""
         self._takes += 1
         for lane in self.lanes:
             if lane != FIRST:
@@ -133,14 +137,14 @@ class Commands:
 
 
 def _keep(proposal: Proposal, chosen: Sequence[bool]) -> None:
-    """These of its commands. Its weight stays."""
+    """Removes from a proposal the commands that are not chosen. The proposal's weight does not change."""
     proposal.commands = list(compress(proposal.commands, chosen))
     proposal.encoded = list(compress(proposal.encoded, chosen))
     proposal.size = sum(map(len, proposal.encoded))
 
 
 def _deny(proposal: Proposal, refusals: Sequence[Refusal | None]) -> None:
-    """Each command that is refused."""
+    """Replaces each refused command of a proposal with a Deny command."""
     for place, refusal in enumerate(refusals):
         if refusal is not None:
             deny = Deny(call=proposal.commands[place].call, is_known=refusal is not Refusal.UNKNOWN_CALLER)
@@ -148,7 +152,7 @@ def _deny(proposal: Proposal, refusals: Sequence[Refusal | None]) -> None:
 
 
 def for_the_leader(proposals: Iterable[Proposal]) -> Iterator[list[tuple[bytes, str]]]:
-    """A follower's commands as peers send them, each with its credential. A list is as much as an entry takes."""
+    """Encodes a follower's proposals for the leader. Each yielded list of (command, credential) fits one entry."""
     commands = Commands()
     for proposal in proposals:
         commands.put(proposal)
@@ -158,15 +162,15 @@ def for_the_leader(proposals: Iterable[Proposal]) -> Iterator[list[tuple[bytes, 
 
 
 def proposed(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> Iterator[Proposal]:
-    """What a follower proposes, without what must not enter the log. state: what this leader has applied."""
+    """Decodes the commands that a follower forwarded, and drops those that the leader's `state` could not apply."""
     by_credential: dict[str, list[Command]] = {}
     for encoded, credential in commands:
         try:
-            command = codec.decode_proposal(encoded, peer)  # what cannot be applied must not enter the log
+            command = codec.decode_proposal(encoded, peer)  # an invalid command must not enter the log
         except CodecError as error:
             log.warning("proposal dropped", peer=peer, error=str(error))
             continue
-        if versions.is_in_force(state, type(command)):  # else this leader has yet to apply what is committed
+        if versions.is_in_force(state, type(command)):  # if not, this leader is behind, and the follower will resend
             by_credential.setdefault(credential, []).append(command)
     for credential, asked in by_credential.items():
         yield from together(asked, credential, lane=credential or f"node {peer}")

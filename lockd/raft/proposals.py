@@ -10,7 +10,7 @@ from lockd.machine.constants import NAMES_PER_PAGE, QUOTAS_MAX, SET_MAX
 from lockd.raft.codec import pack
 
 FIRST, NODES = "\0first", "\0nodes"
-"""Lanes of what nodes ask for themselves: what others rest on, and the rest."""
+"""The queue keys for a node's own commands: those that other commands depend on, and the rest."""
 
 _OF_NODES: dict[type, str] = {OpenNode: FIRST, Withdraw: NODES, Barrier: NODES}
 
@@ -19,33 +19,31 @@ _KEEPING = (c.KeepAlive, c.Renew)
 _APART = frozenset((*_OF_NODES, *_KEEPING))
 
 ROWS_A_WEIGHT = 10
-"""Rows that are read and sent."""
+"""Reading and sending this many rows counts as one unit of weight."""
 
 WEIGHT_MAX, BYTES_MAX = 16, 64 * 1024
-"""Of commands that stay together: a heavier one, or a longer one, goes alone. While there are other callers, one may
-give as much to an entry, and no more.
-"""
+"""The maximum weight and size of a proposal. A single command that exceeds them forms a proposal of its own."""
 
 
 class Proposal(Struct):
-    """What one caller asked for at a time. It stays together on its way into the log."""
+    """A proposal is a group of commands that one caller sent together. They enter the log in the same entry."""
 
     credential: str = ""
-    """By which its caller is known; empty where nobody is asked, and for the node's own."""
+    """The caller's credential. It is empty without authentication, and for a node's own commands."""
     lane: str = ""
-    """With whom it takes turns: a caller's commands with those of other callers."""
+    """The key of the queue in which the proposal waits. Each caller has its own queue."""
     keeps: bool = False
-    """These commands keep what their caller has, and go before what else that one asks for."""
+    """Whether these commands renew leases. Renewals go to the front of their caller's queue."""
     commands: list[Command] = []
     encoded: list[bytes] = []
-    """Each of them, packed."""
+    """The commands in the packed form that the log stores."""
     weight: int = 0
     size: int = 0
-    """Bytes."""
+    """The total length of the encoded commands, in bytes."""
 
 
 def together(commands: Sequence[Command], credential: str = "", lane: str = "") -> list[Proposal]:
-    """What one caller asked for at a time, packed, in pieces that stay together."""
+    """Packs the commands that one caller sent together, and splits them into proposals of limited weight and size."""
     encoded, weights = list(map(pack, commands)), list(map(weight, commands))
     if sum(weights) == len(weights) and _APART.isdisjoint(map(type, commands)) and sum(map(len, encoded)) <= BYTES_MAX:
         found = []
@@ -69,7 +67,7 @@ def together(commands: Sequence[Command], credential: str = "", lane: str = "") 
 
 
 def weight(command: Command) -> int:
-    """About how many times the work of a lock of one name it is, to apply it and to answer it."""
+    """Estimates the cost of applying and answering a command, relative to acquiring a single lock."""
     if type(command) is Acquire:
         return len(command.wants)
     if type(command) is Release:

@@ -1,4 +1,4 @@
-"""What a replica can be told to do otherwise."""
+"""Defines the tunable settings of a replica."""
 
 import time
 from collections.abc import Callable
@@ -10,7 +10,7 @@ from lockd.raft.history.pruning import Bounds
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Seconds. heartbeat * 3 < election_min < election_max."""
+    """Raft's timeouts in seconds. They must satisfy 3 * heartbeat < election_min < election_max."""
 
     election_min: float = 0.4
     election_max: float = 1.0
@@ -26,7 +26,7 @@ class Settings:
     """The shortest time between two comparisons of the replicas' state."""
     history: Bounds = field(default_factory=Bounds)
     wall: Callable[[], float] = time.time
-    """For people who read the history. Nothing is decided by it."""
+    """The wall clock. It only labels the history for people, and no decision depends on it."""
 
     machine_version: int = VERSION
-    """The newest that this node knows."""
+    """The newest state machine version that this node supports."""

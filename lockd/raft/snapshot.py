@@ -1,7 +1,8 @@
-"""Snapshots: made from a store's view in the worker thread, offered by manifest, fetched as a stream.
+"""Creates, serves and fetches snapshots of the state.
 
-A snapshot is one file: a header, then each record of the state as two lengths, key and value. Its manifest
-carries the file's SHA-256, and nothing of it is installed before the whole file matches.
+A snapshot is one file: a header, then each record as two lengths, the key and the value. It is written from a view of
+the store in the worker thread. Its manifest carries the file's SHA-256, and nothing is installed until the whole file
+matches.
 """
 
 import hashlib
@@ -27,7 +28,7 @@ _LENGTHS = struct.Struct(">II")
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """A snapshot that was fetched, verified and decoded."""
+    """Holds a snapshot that has been fetched, verified and decoded, and is ready to install."""
 
     manifest: Manifest
     state: State
@@ -35,7 +36,7 @@ class Body:
 
 
 class Snapshots:
-    """This node's snapshot files: the newest that it made, and the one that it is fetching."""
+    """Manages this node's snapshot files: the newest one that it created, and the one that it is fetching."""
 
     def __init__(self, shelf: Shelf, offload: Offload) -> None:
         self._shelf, self._offload = shelf, offload
@@ -43,23 +44,23 @@ class Snapshots:
         self._making = False
         self._fetching: bytes | None = None
         self._partial: Manifest | None = None
-        """The snapshot whose fetch broke off. Its file is kept so that the next fetch can resume."""
+        """The snapshot whose fetch was interrupted. Its file is kept so that the next fetch can resume."""
 
     def tidy(self) -> None:
-        """Removes what an earlier life of this process left. Blocks."""
+        """Removes the snapshot files that an earlier process left behind. This blocks."""
         for name in self._shelf.names():
             self._shelf.remove(name)
 
-    # -- making
+    # -- creating
 
     @property
     def is_making(self) -> bool:
         return self._making
 
     def make(self, view: View, index: int, term: int) -> Coroutine[None, None, None]:
-        """Writes the state in view, which is that after entry index, and closes the view. One at a time."""
+        """Returns a coroutine that writes the state after entry `index` to a snapshot, and then closes the view."""
         assert not self._making
-        self._making = True  # from this call on, not from the task's first step
+        self._making = True  # set here because the task starts later
         return self._make(view, index, term)
 
     async def _make(self, view: View, index: int, term: int) -> None:
@@ -94,10 +95,10 @@ class Snapshots:
                 self._shelf.remove(name)
 
     async def body(self, manifest: Manifest, offset: int) -> AsyncIterator[bytes]:
-        """A snapshot's bytes from offset, for as long as it is the newest: a short body makes the peer ask again.
+        """Yields a snapshot's bytes from `offset`. It stops early if a newer one replaces it, and the peer asks again.
 
-        The one worker thread does things in order: a read that it was given while the snapshot was the newest
-        comes before the file's removal.
+        The single worker thread runs jobs in order, so a read that was submitted while the snapshot was the newest runs
+        before its file is removed.
         """
         name = _made_name(manifest.index, manifest.term)
         while offset < manifest.size and self.newest == manifest:
@@ -117,7 +118,10 @@ class Snapshots:
         return self._fetching is not None
 
     def fetch(self, link: Link, peer: int, manifest: Manifest) -> Coroutine[None, None, Body | None]:
-        """Fetches what is missing of the snapshot. None: it broke off, and the next call goes on from there."""
+        """Returns a coroutine that downloads and verifies a snapshot.
+
+        Its result is None if the download failed. The next call resumes an interrupted download.
+        """
         assert self._fetching is None
         self._fetching = manifest.sha256
         return self._fetch(link, peer, manifest)
@@ -166,7 +170,7 @@ class Snapshots:
             raise LinkError(f"{offset} of {manifest.size} bytes came")
 
     def _read(self, manifest: Manifest, name: str) -> Body:
-        """Decodes the file and removes it. Raises CodecError for one that is not what its manifest says."""
+        """Decodes a fetched file and removes it. Raises CodecError if it does not match its manifest."""
         data = self._shelf.read(name, 0, manifest.size + 1)
         self._shelf.remove(name)
         if len(data) != manifest.size or hashlib.sha256(data).digest() != manifest.sha256:
@@ -180,7 +184,7 @@ class Snapshots:
 
 
 def stored_state(store: Store) -> State:
-    """Raises JournalCorrupt."""
+    """Loads the state from the store. Raises JournalCorrupt if it is damaged."""
     try:
         return State.restored(decode_records(store.scan(STATE)))
     except (CodecError, ValueError) as error:
@@ -188,12 +192,12 @@ def stored_state(store: Store) -> State:
 
 
 def framed(records: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Records in the form of a snapshot."""
+    """Encodes records in the snapshot format."""
     return b"".join(chunks(iter(records)))
 
 
 def unframed(data: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Raises CodecError."""
+    """Yields the records of data in the snapshot format. Raises CodecError if it is malformed."""
     return _records(data)
 
 
@@ -206,7 +210,7 @@ def _made_name(index: int, term: int) -> str:
 
 
 def chunks(records: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """Records in the form of a snapshot, in parts of about CHUNK_BYTES."""
+    """Encodes records in the snapshot format, and yields the result in chunks of about CHUNK_BYTES."""
     buffer = bytearray(_MAGIC)
     for key, value in records:
         buffer += _LENGTHS.pack(len(key), len(value)) + key + value

@@ -1,4 +1,4 @@
-"""What goes on beside a replica's turns."""
+"""Runs background tasks and heartbeats alongside a replica's main loop."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
@@ -8,11 +8,11 @@ from typing import Any
 from lockd.raft.settings import Timing
 
 PULSE_TIMEOUTS = 3
-"""For so many of the longest election timeouts a leader that waits for its disk stays one."""
+"""A leader that is waiting for its disk keeps sending heartbeats for this many maximum election timeouts."""
 
 
 class Tasks:
-    """failure: what one of them raised. The replica is woken, and stops with it."""
+    """Runs a replica's background tasks. If one fails, it wakes the replica, which stops with that `failure`."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self.failure: BaseException | None = None
@@ -33,7 +33,10 @@ class Tasks:
 
 @contextmanager
 def pulse(beat: Callable[[], None], timing: Timing) -> Iterator[None]:
-    """Calls `beat` with each heartbeat while the block waits. Not for ever: a leader whose disk hangs has to go."""
+    """Calls `beat` at every heartbeat interval while the block runs.
+
+    The heartbeats stop after a while, so that a leader whose disk hangs is replaced.
+    """
     loop = asyncio.get_running_loop()
     end = loop.time() + PULSE_TIMEOUTS * timing.election_max
     timer: asyncio.TimerHandle

@@ -7,43 +7,48 @@ from contextlib import contextmanager
 from lockd.clock import Clock
 
 TICK_S = 0.02
-"""A node looks after everything this often: elections and heartbeats are late by at most this."""
+"""The interval between full iterations. Elections and heartbeats are late by at most this time."""
 
 GATHER_TURNS = 4
-"""Of the loop. So many a leader lets pass between answering an entry and closing the next, if commands wait already."""
+"""A busy leader waits this many iterations before it appends the next batch, so that replies leave first and more
+commands join the batch.
+"""
 
 
 class Pace:
-    """A quick turn moves commands and entries on, and nothing else. A full turn looks after everything."""
+    """Decides when the replica runs its next iteration, and whether that is a quick or a full one.
+
+    A quick iteration only moves commands and entries along. A full one also does the periodic work.
+    """
 
     def __init__(self, clock: Clock, still_after_s: float) -> None:
-        """still_after_s: a node that takes no turn for so long has stood still."""
+        """Creates a ticker that reports a stall when two iterations are more than `stall_after_s` apart."""
         self._clock, self._still_after_s = clock, max(TICK_S, still_after_s)
         self.is_woken = False
         self.is_idle = False
-        """Whether the last tick found that no quick turn was taken for TICK_S."""
+        """Whether the last tick found that no quick iteration had run for TICK_S."""
         self.still_from: float | None = None
-        """If the next turn comes later than this, the node has stood still since then."""
+        """The time by which the next iteration is expected. Any delay beyond it counts as a stall."""
         self.stood_still_s = 0.0
-        """Before the present turn."""
+        """The length of the stall that preceded the current iteration, or 0."""
         self._wants_full, self._gathers = True, 0
         self._busy_at = clock.monotonic()
         self._alarm: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle
 
     def wake(self) -> None:
-        """For a full turn."""
+        """Requests a full iteration."""
         self._wants_full = True
         self.nudge()
 
     def nudge(self) -> None:
-        """For a quick turn."""
+        """Requests an iteration, which may be a quick one."""
         self.is_woken = True
         if self._alarm is not None and not self._alarm.done():
             self._alarm.set_result(None)
 
     def begin(self, now: float) -> bool:
-        """A turn. Returns whether it is a full one."""
+        """Records the start of an iteration, and returns whether it must be a full one."""
         self.stood_still_s = now - self.still_from if self.still_from is not None and now > self.still_from else 0.0
         self.still_from = now + self._still_after_s
         is_full, self.is_woken, self._wants_full = self._wants_full or self.stood_still_s > 0, False, False
@@ -52,15 +57,17 @@ class Pace:
         return is_full
 
     def gathers(self, *, has_answers: bool) -> bool:
-        """Whether the next entry waits for another turn. Meanwhile the answers leave, which would wait for its write,
-        and what has arrived is read. So a busy leader makes fewer entries, and no timer is waited for.
+        """Returns whether the leader should wait another iteration before it appends the next batch.
+
+        Waiting lets replies leave that would otherwise be held up by the batch's write, and lets more commands arrive.
+        A busy leader therefore makes fewer entries without waiting for a timer.
         """
         self._gathers = GATHER_TURNS if has_answers else max(0, self._gathers - 1)
         self.is_woken |= self._gathers > 0
         return self._gathers > 0
 
     def rest(self, loop: asyncio.AbstractEventLoop) -> "asyncio.Future[None]":
-        """Done when another turn is wanted."""
+        """Returns a future that completes when the next iteration is requested."""
         self._alarm = loop.create_future()
         return self._alarm
 
@@ -73,8 +80,8 @@ class Pace:
             self._timer.cancel()
 
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
-        """At least every TICK_S, and so long after the last quick turn."""
+        """Requests a full iteration. This runs at least every TICK_S, and also TICK_S after the last quick one."""
         left_s = self._busy_at + TICK_S - self._clock.monotonic()
-        self.is_idle = left_s < TICK_S / 20  # timers are not more exact
+        self.is_idle = left_s < TICK_S / 20  # allows for the timer's imprecision
         self._timer = loop.call_later(TICK_S if self.is_idle else left_s, self._tick, loop)
         self.wake()

@@ -1,12 +1,11 @@
-"""Which machine version is in force: what the entries of this log may say, and what they mean.
+"""Decides when a new state machine version takes effect. The version defines what log entries may contain and mean.
 
-A member with an older lockd does not know what a newer one brings. So a leader raises the version once every member has
-said that it knows the next one, with a BeginEpoch of its own epoch that names it. A member that does not know it stops
-there, and says why. Until then any member may go back to the older release.
+A leader raises the version only when every member has announced that it supports the new one. It does so with a
+BeginEpoch entry for its current epoch. Until then any member can be downgraded. Afterwards, a node that does not
+support the version stops at that entry and explains why.
 
-A version in ON_DEMAND also waits until a caller needs it. A follower tells the leader so in its envelopes.
-
-Each envelope says which version its sender knows. Releases that know only the first version say nothing.
+A version in ON_DEMAND also waits until a caller needs it. Each envelope carries the newest version that its sender
+supports and the version that its callers need. Releases that support only the first version send neither.
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,32 +18,35 @@ from lockd.raft.errors import Fatal
 
 
 class Gate:
+    """Tracks which state machine versions this node and its peers support and need."""
+
     def __init__(self, knows: int) -> None:
-        """knows: the newest version that this node knows."""
         self.knows = knows
+        """The newest version that this node supports."""
         self.said: dict[int, tuple[int, int]] = {}
-        """By peer, over its present connection: the newest version that it knows (0: the first), and the one that
-        somebody waits for there (0: none).
+        """The (supported, wanted) versions that each connected peer has announced.
+
+        A supported version of 0 means the first one, and a wanted version of 0 means none.
         """
         self._wanted: list[int] = []
         self.wanted = 0
-        """The version that somebody waits for at this node; 0: none."""
+        """The newest version that a caller of this node is waiting for, or 0."""
 
     def forget(self, peer: int) -> None:
-        """Its connection ended: it may come back with another release."""
+        """Forgets a disconnected peer's versions, because it may come back with another release."""
         self.said.pop(peer, None)
 
     def known_by(self, peer: int) -> int:
-        """The newest version that this peer knows; 0: it has not said so over its present connection."""
+        """Returns the newest version that a peer supports, or 0 if it has not announced one since it connected."""
         return (self.said[peer][0] or FIRST) if peer in self.said else 0
 
     def older(self, version: int, others: Iterable[int]) -> list[int]:
-        """Which of the others have said that they do not know this version."""
+        """Returns the peers that have announced that they do not support this version."""
         return [peer for peer in sorted(others) if 0 < self.known_by(peer) < version]
 
     @contextmanager
     def wanting(self, version: int) -> Iterator[None]:
-        """Meanwhile somebody waits for this version to take effect."""
+        """Asks the leader to enable an on-demand version, for the duration of the block."""
         self._wanted.append(version)
         self.wanted = max(self._wanted)
         try:
@@ -54,8 +56,9 @@ class Gate:
             self.wanted = max(self._wanted, default=0)
 
     def agreed(self, others: Iterable[int]) -> int:
-        """The newest version that may take effect: this node and all the others know it, and it does so by itself or is
-        wanted. 0 while one of them has not said what it knows.
+        """Returns the newest version that all these members support and that is either automatic or wanted.
+
+        The result is 0 while any member has not announced its version.
         """
         known = min([self.knows, *map(self.known_by, others)])
         wanted = max([self.wanted, *[wanted for _, wanted in self.said.values()]])
@@ -64,12 +67,12 @@ class Gate:
         return known
 
     def check_entry(self, index: int, entry: c.Entry) -> None:
-        """Raises Fatal for one that raises the version to a newer one than this node knows."""
+        """Raises Fatal if the entry enables a version that this node does not support."""
         if isinstance(entry, c.BeginEpoch) and entry.version > self.knows:
             raise Fatal(f"log entry {index} begins an epoch of machine version {entry.version}; {self._knows_up_to}")
 
     def check_state(self, state: State) -> None:
-        """Raises Fatal for one to which the rules of a newer version apply."""
+        """Raises Fatal if the state uses a version that this node does not support."""
         if state.scalars.version > self.knows:
             raise Fatal(f"this state is of machine version {state.scalars.version}; {self._knows_up_to}")
 

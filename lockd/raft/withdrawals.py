@@ -1,4 +1,4 @@
-"""What is done about requests for locks whose callers have gone before they were answered."""
+"""Withdraws lock requests whose callers went away before they were answered."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,41 +10,43 @@ from lockd.machine.constants import RECORD_KEEP_MS
 from lockd.machine.outcomes import Answer, Queued
 
 COME_BACK_S = 2.0
-"""A call that broke off is withdrawn after this time, so that its client can come back through another node."""
+"""After a disconnection, a request is withdrawn this much later, so that its client can retry on another node."""
 
 FORGET_S = RECORD_KEEP_MS / 1000
-"""A call that ended is remembered this long: by then a late copy of its command is too old to act."""
+"""An abandoned call is remembered this long. After that, a delayed copy of its command is too old to take effect."""
 
 Propose = Callable[[Key, Call, Callable[[object], None]], None]
-"""Sends the withdrawal of this request, and of this call of it, to the log. The last argument is told of its end."""
+"""Proposes the withdrawal of one call of a request, and invokes the callback when that has been applied."""
 
 
 def withdrawn_by(command: Command) -> Key | None:
-    """The id by which it is withdrawn when its caller goes: of an Acquire without a session."""
+    """Returns the request key for withdrawing a command, or None unless it is an Acquire without a session."""
     return command.request.key if isinstance(command, Acquire) and not command.session else None
 
 
 @dataclass(slots=True)
 class Gone:
-    """An Acquire whose caller has gone before it was answered."""
+    """Tracks an Acquire whose caller went away before it was answered."""
 
     key: Key
     since: float
     is_withdrawing: bool = True
-    """A withdrawal is on its way, or waits for its time."""
+    """Whether a withdrawal has been proposed or scheduled, and is not applied yet."""
     is_waiting: bool = False
-    """For its client to come back."""
+    """Whether the withdrawal is being delayed so that the client can reconnect."""
     was_seen: bool = False
-    """Parked or granted, meanwhile: the withdrawal on its way may come before that."""
+    """Whether the call was queued or granted during a withdrawal, which may therefore have come too early."""
 
 
 class Withdrawals:
+    """Proposes withdrawals for abandoned calls, and repeats them if a delayed copy of a call takes effect later."""
+
     def __init__(self, clock: Clock, propose: Propose) -> None:
         self._clock, self._propose = clock, propose
         self._gone: dict[Call, Gone] = {}
 
     def add(self, call: Call, key: Key, *, broke_off: bool) -> None:
-        """broke_off: its client may come back."""
+        """Withdraws an abandoned call. If its client has disconnected, it first gets some time to come back."""
         now = self._clock.monotonic()
         while self._gone:
             oldest = next(iter(self._gone))
@@ -58,10 +60,10 @@ class Withdrawals:
             self._withdraw(call)
 
     def see_again(self, answer: Answer) -> None:
-        """A call whose caller has gone was parked or granted: only a withdrawal that is applied later undoes that.
+        """Handles a Queued or Granted answer for a call that is no longer pending. Only a later withdrawal undoes it.
 
-        A call that parks after it was answered was taken over by another attempt, and then by a late copy of itself:
-        nobody waits for it, and nobody was told of a grant.
+        A call can be queued after it was answered, if another attempt took it over and a delayed copy of the call then
+        took it back. Nobody is waiting for that call, and nobody was told of a grant.
         """
         gone = self._gone.get(answer.call)
         if gone is None:
@@ -73,12 +75,12 @@ class Withdrawals:
             self._withdraw(answer.call)
 
     def flush(self) -> None:
-        """Before the node stops: those that wait for their clients to come back are proposed now."""
+        """Proposes all delayed withdrawals now. Call this before the node stops."""
         for call in self._gone:
             self._withdraw_waiting(call)
 
     def repeat(self) -> None:
-        """The state came as a whole: what was withdrawn may have been parked or granted since."""
+        """Withdraws all abandoned calls again after a snapshot, whose entries may have queued or granted them."""
         for call, gone in self._gone.items():
             if not gone.is_withdrawing:
                 self._withdraw(call)

@@ -1,6 +1,6 @@
 """An operator who makes mistakes, and corrects each of them a little later as the manual says.
 
-Some defences need a running peer that can tell (docs/snapshots-and-clones.md). Mistakes of that kind are made during a
+Some defences need a running peer that can tell (docs/backup.md). Mistakes of that kind are made during a
 *truce*, in which no other trouble begins and the network loses nothing. The others mix freely with all other troubles.
 """
 

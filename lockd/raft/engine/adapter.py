@@ -1,8 +1,8 @@
-"""PySyncObj 0.3.17, driven. Only this module imports it.
+"""Drives PySyncObj 0.3.17 as a Raft engine without I/O.
 
-PySyncObj keeps the elections, the replication of the log and the commit rule. Everything it does with the outside is
-taken from it: its sockets, clock, dice, pickles, files and snapshots (docs/engine.md lists the faults that each
-replacement stands against). It is ticked from outside, and what it sends gathers in an outbox.
+PySyncObj provides elections, log replication and the commit rule. lockd replaces its sockets, clock, random numbers,
+pickles, files and snapshots. The replica ticks the engine, and collects its messages from an outbox. "Fault N" refers
+to the table in docs/engine.md, which explains what each replacement defends against.
 """
 
 import math
@@ -27,37 +27,40 @@ from lockd.rate_limited_log import Complaints
 log = get_logger("lockd.raft.engine")
 
 REGULAR = b"\x00"
-"""First byte of an entry that carries one of ours."""
+"""The first byte of a log entry that carries lockd's data, as opposed to one of PySyncObj's own kinds."""
 
 ENTRY_BYTES_MAX = 2 * 1024 * 1024
-"""Fault 14: an entry this large would go out in chunks that PySyncObj's own receiver refuses."""
+"""The size limit of an entry. Entries are sent whole, because PySyncObj's chunking is broken (fault 14)."""
 
 APPLY_PER_TICK, APPLY_BYTES_PER_TICK, APPLY_S_PER_TICK = 512, 256 * 1024, 0.05
-"""What one tick applies, so that a backlog does not hold up the heartbeats. A few bytes may end a thousand locks."""
+"""The limits on the entries, bytes and seconds that one iteration applies, so that heartbeats are not delayed.
+
+The time limit is needed because a tiny entry can expire thousands of locks.
+"""
 
 TERM_JUMP_MAX = 2**32
-"""A peer that is further ahead is not believed: terms rise one by one, and the last one would end the cluster."""
+"""A peer whose term is further ahead than this is ignored. Terms rise by one, and must never reach their maximum."""
 
 TRANSFER_EVERY_S = 0.3
-"""How long a follower that was asked to stand is given, before another one is asked."""
+"""The time that a follower gets to take over leadership before another one is asked."""
 
 _FOLLOWER, _LEADER = 0, 2
-"""PySyncObj's numbers for these states."""
+"""PySyncObj's numbers for the follower and leader roles."""
 
 _SENT = {"append_entries", "next_node_idx", "request_vote", "response_vote", "timeout_now"}
 
 
 class _Peer(int, Node):  # type: ignore[misc]  # pysyncobj has no types
-    """A node is its number. The library's own compare and hash in Python, which it does some hundred times an entry."""
+    """Represents a node as an int. PySyncObj's own class compares and hashes in Python, hundreds of times per entry."""
 
     __slots__ = ()
     id = property(int)
 
-    __init__ = object.__init__  # int has the number already
+    __init__ = object.__init__  # int.__new__ has already stored the ID
 
 
 class Engine:
-    """One node's Raft."""
+    """Runs the Raft protocol for one node."""
 
     def __init__(
         self,
@@ -70,26 +73,27 @@ class Engine:
         timing: Timing,
         apply: Callable[[int, int, bytes], None],
     ) -> None:
-        """apply(index, term, data) is called for each committed entry of ours, in order, once."""
+        """Creates the engine. It calls `apply(index, term, data)` once for each committed entry, in order."""
         self.journal = journal
         self.outbox: list[tuple[int, int, Message]] = []
-        """(peer, our term when it was sent, message), in order."""
+        """The messages to send, in order, as (peer, this node's term at the time, message)."""
         self._clock, self._apply = clock, apply
         self._ballot = Ballot()
         self._complaints = Complaints(log)
         self.hears_leaders = journal.joined
-        """False in a blank node that does not know yet which leaders were deposed."""
+        """Whether AppendEntries messages are accepted. A node with an empty store must first learn the highest term."""
         self.may_stand = True
-        """False in a node that is no voter, as far as it has applied."""
+        """Whether this node is a voter, according to the entries that it has applied."""
         self.abstains = False
         """While this is true, the node neither campaigns nor votes."""
         self.uses_pre_vote = False
         """Whether all members are known to answer a pre-vote."""
         self._pre_vote, self._timing = PreVote(me, journal, timing), timing
         self._vouched: int | None = None
+        """The index to acknowledge for the AppendEntries message that is being delivered."""
         self.is_leader = False
         self.told = 0
-        """The commit index that this leader sent last to all."""
+        """The commit index that this leader last sent to all followers."""
         self._transfer_asked_at, self._transfers = -math.inf, 0
         self._asked_to_stand_in = 0
         """The term of the leader that last asked this node to take over from it."""
@@ -98,7 +102,7 @@ class Engine:
         with self._seat:
             self._raft = _Raft(self, _Peer(me), [_Peer(other) for other in sorted(others)], timing)
 
-    # -- what it is
+    # -- state
 
     @property
     def term(self) -> int:
@@ -106,7 +110,7 @@ class Engine:
 
     @property
     def leader(self) -> int | None:
-        """The leader that this node last heard of in this term."""
+        """The ID of the leader that this node last heard from in the current term, or None."""
         node = self._raft._SyncObj__raftLeader
         return None if node is None else int(node)
 
@@ -118,31 +122,31 @@ class Engine:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether committed entries wait to be applied."""
+        """Whether any committed entries have not been applied yet."""
         return self.journal.commit > self.journal.applied
 
     @property
     def is_due_to_stand(self) -> bool:
-        """Whether this node's time to stand for election has come, and nothing has to be applied first."""
+        """Whether the election timeout has passed, and no backlog keeps this node from campaigning."""
         if self.is_leader or self.has_backlog or self.abstains:
             return False
         return bool(self._raft._SyncObj__raftElectionDeadline <= self._clock.monotonic())
 
     def match_index(self, peer: int) -> int:
-        """What peer has acknowledged to this leader."""
+        """Returns the highest index that a peer has acknowledged, or 0 if this node is not the leader."""
         return int(self._raft._SyncObj__raftMatchIndex.get(peer, 0)) if self.is_leader else 0
 
-    # -- what happens to it
+    # -- inputs
 
     def tick(self) -> None:
-        """Elects, commits, and sends heartbeats."""
+        """Lets PySyncObj start an election, advance the commit index and send heartbeats, as far as each is due."""
         raft = self._raft
         if not self.is_leader and self.journal.joined and not self.abstains:
             self._grant_pre_votes()
         is_kept_back = not self.is_leader and not self._may_campaign()
         stands_at = raft._SyncObj__raftElectionDeadline
         if is_kept_back:
-            raft._SyncObj__raftElectionDeadline = math.inf  # any other time may be over before the library looks
+            raft._SyncObj__raftElectionDeadline = math.inf  # a finite deadline could pass during the tick
         with self._seat:
             raft.doTick(0.0)
         if is_kept_back:
@@ -180,7 +184,7 @@ class Engine:
             raft._SyncObj__raftElectionDeadline = max(deadline, now + self._timing.heartbeat)
 
     def apply(self) -> None:
-        """Applies what is committed, as much of it as one turn takes. Raises what apply raises."""
+        """Applies committed entries up to the limits of one iteration. Errors from the callback propagate."""
         journal, size, until = self.journal, 0, self._clock.monotonic() + APPLY_S_PER_TICK
         for index in range(journal.applied + 1, min(journal.commit, journal.applied + APPLY_PER_TICK) + 1):
             data, _, term = journal.entry(index)
@@ -194,11 +198,11 @@ class Engine:
             journal.applied = self._raft._SyncObj__raftLastApplied = index
 
     def _may_lag(self) -> bool:
-        """Who stands counts votes by the members that it has applied, so it applies first what it knows committed."""
+        """Returns whether committed entries must be applied before campaigning, since they may change the voters."""
         return self.has_backlog
 
     def set_members(self, voters: Iterable[int], learners: Iterable[int], renewed: Iterable[int]) -> None:
-        """Who counts from now on, and who only gets the log. renewed: nodes whose number now means another disk."""
+        """Sets the voters and the learners. `replaced` lists the nodes whose storage ID has changed."""
         raft, now = self._raft, self._clock.monotonic()
         others = {_Peer(node) for node in voters} - {raft.selfNode}
         learning = {_Peer(node) for node in learners} - {raft.selfNode}
@@ -210,18 +214,18 @@ class Engine:
         raft._SyncObj__otherNodes, raft._SyncObj__readonlyNodes = others, learning
 
     def forget(self, peer: int) -> None:
-        """What the peer has acknowledged to this leader counts no more."""
+        """Discards what a peer has acknowledged, so that it no longer counts towards a commit."""
         if peer in self._raft._SyncObj__raftMatchIndex:
             self._raft._SyncObj__raftMatchIndex[peer] = 0
 
     def lay_down(self) -> None:
-        """Makes a follower of a leader or a candidate that would go on counting a node that is no voter any more."""
+        """Makes this node a follower, so that it stops counting the vote of a node that is no longer a voter."""
         with self._seat:
             self._raft._SyncObj__setState(_FOLLOWER)
         self._raft._SyncObj__raftLeader = None
 
     def tell_commit(self, peers: Iterable[int]) -> None:
-        """Of a leader: sends these peers its commit index, which otherwise goes with the next entry or heartbeat."""
+        """Sends the leader's commit index to these peers now, instead of with the next entry or heartbeat."""
         connected = self._raft.reached
         told = [peer for peer in sorted(peers) if peer in connected]
         if len(told) == len(connected):
@@ -231,10 +235,10 @@ class Engine:
                 self._raft._send_entries(_Peer(peer))
 
     def append(self, data: bytes) -> int:
-        """Appends data to the log and sends it. Returns its index. Only for a leader, and after the tick.
+        """Appends an entry to the leader's log, sends it to the followers, and returns its index.
 
-        PySyncObj's own way queues, and what a deposed leader queued goes to the next one (fault 12). After the
-        tick, since a tick counts the leader's own copy, which is not synced yet (fault 9).
+        This bypasses PySyncObj's queue, which would pass a deposed leader's commands to its successor (fault 12). Call
+        it after tick(), because a tick counts the leader's own copy, which is not synced yet (fault 9).
         """
         assert self.is_leader
         if len(data) >= ENTRY_BYTES_MAX:
@@ -245,7 +249,7 @@ class Engine:
         return index
 
     def deliver(self, peer: int, term: int, message: Message) -> None:
-        """A message from peer, which was in `term` when it sent it. Raises Diverged."""
+        """Handles a message that a peer sent in `term`. Raises Diverged if it contradicts a committed entry."""
         if term - self.journal.term > TERM_JUMP_MAX:
             self._complaints.say(
                 "peer ignored: its term is too far ahead. It belongs to a cluster that was restored from a backup, and "
@@ -264,6 +268,7 @@ class Engine:
         self._vouched = None
 
     def _admit(self, peer: int, term: int, message: Message) -> Message | None:
+        """Returns the message in a form that is safe for PySyncObj, or None if PySyncObj must not see it."""
         if message["type"] == "append_entries" and message["term"] > self._asked_to_stand_in:
             self._raft._SyncObj__transferInProgress = False  # fault 17
         match message["type"]:
@@ -305,23 +310,26 @@ class Engine:
             self.mailbox._onNodeDisconnected(_Peer(peer))
 
     def stand_at(self, delay: float) -> None:
-        """The leader's process is known dead: this node stands in `delay` seconds unless it votes before."""
+        """Moves the election deadline forward to `delay` seconds from now, because no leader is alive."""
         if not self.is_leader:
             self._pre_vote.forget_leader()
             deadline = self._clock.monotonic() + delay
             self._raft._SyncObj__raftElectionDeadline = min(self._raft._SyncObj__raftElectionDeadline, deadline)
 
     def stand_later(self, seconds: float) -> None:
-        """Fault 19: this node stood still for so long. That it heard no leader meanwhile says nothing of the leader."""
+        """Postpones the election deadline by the time that this process was stalled.
+
+        Heartbeats missed during a stall do not show that the leader is dead (fault 19).
+        """
         raft = self._raft
         latest = self._clock.monotonic() + raft.conf.raftMaxTimeout
         raft._SyncObj__raftElectionDeadline = min(raft._SyncObj__raftElectionDeadline + seconds, latest)
 
     def vote_no_more_below(self, term: int) -> None:
-        """Takes part in no election up to and including term: this node may have voted in it before.
+        """Gives up this node's vote in all terms up to and including `term`, and starts accepting leaders.
 
-        From now on leaders are heard: until a blank node knows the highest term, one that was deposed without
-        its knowledge could have it acknowledge what contradicts what it acknowledged in its former life.
+        A node with an empty store may have voted in those terms before it lost its data. Until it knows the highest
+        term, a deposed leader could also make it acknowledge entries that contradict its earlier acknowledgements.
         """
         self.hears_leaders = True
         if term >= self.journal.term:
@@ -329,7 +337,9 @@ class Engine:
                 self._raft._SyncObj__setCurrentTerm(term, self._raft.selfNode.id)
 
     def hear_of(self, term: int) -> None:
-        """A peer is in this term. PySyncObj ignores a deposed leader, which then never learns that it is one."""
+        """Adopts a peer's higher term. PySyncObj ignores a deposed leader, which otherwise never learns of that
+        term.
+        """
         if 0 < term - self.journal.term <= TERM_JUMP_MAX:
             with self._seat:
                 self._raft._SyncObj__setCurrentTerm(term, None)
@@ -337,14 +347,14 @@ class Engine:
             self._raft._SyncObj__raftLeader = None
 
     def hear_committed(self, index: int, term: int) -> None:
-        """A peer knows that the entry of this index and term is committed. So it is here, if this log has it."""
+        """Advances the commit index to an entry that a peer knows to be committed, if this log contains that entry."""
         raft = self._raft
         if index > raft.raftCommitIndex and self.journal.holds(index) and self.journal.term_of(index) == term:
             raft._SyncObj__raftCommitIndex = index
             self.journal.setRaftCommitIndex(index)
 
     def join(self) -> None:
-        """From now on this node votes and stands, and hears leaders: the log names it, or it knows the highest term."""
+        """Marks this node as joined. From now on it votes, campaigns and accepts leaders."""
         self.journal.set_joined()
         self.hears_leaders = True
         with self._seat:
@@ -352,17 +362,17 @@ class Engine:
         self._raft._SyncObj__raftElectionDeadline = self._clock.monotonic() + timeout
 
     def installed(self) -> None:
-        """The journal was restarted at a snapshot."""
+        """Updates PySyncObj's indices after a snapshot was installed in the journal."""
         self._raft._SyncObj__raftLastApplied = self.journal.applied
         self._raft._SyncObj__raftCommitIndex = self.journal.commit
 
     def acknowledge(self, peer: int, next_index: int, *, success: bool) -> None:
-        """Tells a leader our position, in answer to what PySyncObj itself would not answer."""
+        """Reports this node's log position to a leader, in reply to a message that PySyncObj does not answer."""
         message = {"type": "next_node_idx", "next_node_idx": next_index, "reset": True, "success": success}
         self.outbox.append((peer, self.journal.term, message))
 
     def transfer(self, heirs: frozenset[int]) -> bool:
-        """Asks one of these that holds our whole log to stand at once, another one each time. False: there is none."""
+        """Asks an up-to-date transferee to campaign now, trying each in turn. Returns False if none is up to date."""
         now = self._clock.monotonic()
         if now - self._transfer_asked_at < TRANSFER_EVERY_S:
             return True
@@ -374,7 +384,7 @@ class Engine:
             self._raft.transferLeadership(_Peer(able[self._transfers % len(able)]))
         return True
 
-    # -- what it does
+    # -- callbacks from PySyncObj
 
     def _changed(self, _before: int, state: int) -> None:
         self.is_leader = state == _LEADER
@@ -389,7 +399,7 @@ class Engine:
 
 
 class _Mailbox(Transport):  # type: ignore[misc]  # pysyncobj has no types
-    """PySyncObj's transport: an outbox of ours."""
+    """Implements PySyncObj's transport by putting its messages into the engine's outbox."""
 
     def __init__(self, engine: Engine) -> None:
         super().__init__(None, None, None)
@@ -402,7 +412,7 @@ class _Mailbox(Transport):  # type: ignore[misc]  # pysyncobj has no types
 
 
 class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
-    """PySyncObj with four private methods of the pinned version replaced."""
+    """Subclasses PySyncObj to replace four private methods of the pinned version."""
 
     def __init__(self, engine: Engine, me: _Peer, others: list[_Peer], timing: Timing) -> None:
         self._engine = engine
@@ -416,13 +426,13 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             raftMaxTimeout=timing.election_max,
             appendEntriesPeriod=timing.heartbeat,
             leaderFallbackTimeout=timing.election_max,
-            connectionTimeout=timing.election_max,  # of its own transport; it must not be below the one above
+            connectionTimeout=timing.election_max,  # unused, but must be at least leaderFallbackTimeout
         )
         super().__init__(me, others, conf, nodeClass=_Peer, transport=engine.mailbox)
         self._SyncObj__raftLastApplied = engine.journal.applied
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - PySyncObj's name
-        """Faults 5 and 14: one message a node and call, never chunks; no loop until a time is over."""
+        """Sends one AppendEntries message to each member, without chunks or snapshots (faults 5 and 14)."""
         self._SyncObj__newAppendEntriesTime = self._engine._clock.monotonic() + self.conf.appendEntriesPeriod
         self._engine.told = self._engine.journal.commit
         for node in sorted(self.reached):
@@ -430,15 +440,15 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     @property
     def reached(self) -> set[_Peer]:
-        """Members with a connection."""
+        """The voters and learners to which this node is connected."""
         members = self._SyncObj__otherNodes | self._SyncObj__readonlyNodes
         reached: set[_Peer] = members & self._SyncObj__connectedNodes
         return reached
 
     def hear_position(self, node: _Peer, answer: Message) -> None:
-        """The node answered: what it was not sent yet goes on at once instead of with the next heartbeat.
+        """Handles a follower's response, and sends it any further entries without waiting for the next heartbeat.
 
-        Fault 20: what is still on its way is not sent again. A node that misses something asks for it (reset).
+        Entries that are still in transit are not resent unless the follower asks for them with `reset` (fault 20).
         """
         journal, next_index = self._engine.journal, self._SyncObj__raftNextIndex
         unsent = next_index.get(node, 0)
@@ -459,14 +469,14 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._engine.outbox.append((int(node), journal.term, message))
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - PySyncObj's name
-        """Faults 1 and 11: entries are bytes, never pickles, and what fails stops the node (Engine.apply).
+        """Does nothing, because Engine.apply() applies entries without pickle and stops on errors (faults 1 and 11).
 
-        No message goes out for a new commit index: the replica says who has to hear of it before the next entry.
+        Returning False keeps PySyncObj from broadcasting the new commit index. The leader decides who needs it early.
         """
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802 - PySyncObj's name
-        """Faults 7 and 8: the replica cuts the log in the batch that holds the applied state."""
+        """Does nothing, because the replica compacts the log in the batch that stores the state (faults 7 and 8)."""
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:  # noqa: N802, N803 - PySyncObj's names
-        """Fault 5: snapshots are installed by the replica, whole and verified."""
+        """Does nothing, because the replica verifies and installs snapshots itself (fault 5)."""

@@ -1,7 +1,7 @@
-"""What may reach PySyncObj from a peer: pure rules over a message and our log.
+"""Filters the peers' messages before PySyncObj sees them.
 
-PySyncObj 0.3.17 trusts its peers' messages to be in order, of its own term and about its own log. Each rule
-here names the fault (docs/engine.md) that it stands against.
+PySyncObj 0.3.17 assumes that messages arrive in order, belong to its current term and match its log. Each filter names
+the fault in docs/engine.md that it defends against.
 """
 
 from dataclasses import dataclass, field
@@ -13,12 +13,12 @@ from lockd.raft.errors import Diverged
 from lockd.raft.journal import Journal
 
 Message = dict[str, Any]
-"""A message in PySyncObj's own form."""
+"""A Raft message in PySyncObj's format."""
 
 
 @dataclass(slots=True)
 class Inbox:
-    """At most once, in order, nothing of an old connection after a new one. Faults 3, 4, 10."""
+    """Drops messages that are duplicated, reordered, or from a superseded connection (faults 3, 4 and 10)."""
 
     newest: dict[int, tuple[int, int]] = field(default_factory=dict)
 
@@ -31,7 +31,7 @@ class Inbox:
 
 @dataclass(slots=True)
 class Ballot:
-    """One vote a peer and term. Fault 10."""
+    """Counts at most one vote per peer and term (fault 10)."""
 
     term: int = 0
     voters: set[int] = field(default_factory=set)
@@ -46,20 +46,23 @@ class Ballot:
 
 
 class Shaped(Struct, frozen=True):
-    """An append_entries message that PySyncObj may be given."""
+    """Holds an AppendEntries message that is safe to pass to PySyncObj."""
 
     message: Message
     vouched: int | None
-    """The last index that the message vouches for and that we hold once it is handled: what we acknowledge.
-    None: PySyncObj will ask for another position instead."""
+    """The last index known to match the leader's log once the message is handled, which this node acknowledges.
+
+    It is None if the message does not fit the log, in which case PySyncObj asks for an earlier position.
+    """
 
 
 def shape_append(message: Message, journal: Journal) -> Shaped:
-    """Fault 3: PySyncObj cuts everything after prevLogIdx, matching or not, and so forgets what was acknowledged.
+    """Rewrites an AppendEntries message so that PySyncObj truncates the log only at a real conflict.
 
-    Without a conflict it is given only what lies beyond our log; with one, the entries from there on. A
-    position that we compacted away counts as our commit index, which every leader shares (fault 14).
-    Raises Diverged for a conflict at or below the commit index.
+    PySyncObj drops everything after prevLogIdx, including entries that it has acknowledged (fault 3). So it gets only
+    the entries beyond the end of the log, or those from the first conflict onwards. A position that was compacted away
+    counts as the commit index, up to which every leader's log matches (fault 14). Raises Diverged for a conflict at or
+    below the commit index.
     """
     commit = journal.commit
     prev, prev_term, entries = message["prevLogIdx"], message["prevLogTerm"], message["entries"]
@@ -106,12 +109,16 @@ def _must_be_uncommitted(index: int, commit: int) -> None:
 
 
 def without_position(message: Message, journal: Journal) -> Message:
-    """Fault 6: a message without prevLogIdx would commit our tail unvouched. It may move no commit index."""
+    """Keeps a message without prevLogIdx from moving the commit index over unverified entries (fault 6)."""
     return {**message, "commit_index": journal.commit}
 
 
 def admits_acknowledgement(message: Message, *, term: int, journal: Journal) -> Message | None:
-    """Fault 4: PySyncObj counts an acknowledgement of any term. Fault 14: a longer log may ask for what we lack."""
+    """Returns an AppendEntries response that is safe for PySyncObj, or None to drop it.
+
+    PySyncObj would count a response from any term (fault 4), and a follower with a longer log may ask for entries that
+    the leader does not have (fault 14).
+    """
     if term != journal.term:
         return None
     if message["success"] and message["next_node_idx"] - 1 > journal.last:
@@ -120,7 +127,7 @@ def admits_acknowledgement(message: Message, *, term: int, journal: Journal) -> 
 
 
 def is_late(content: object, journal: Journal) -> bool:
-    """Whether it acknowledges the end of a log that is committed without it: nobody waits for that."""
+    """Returns whether a message only acknowledges a log that is already fully committed, so that it can wait."""
     if not isinstance(content, dict) or content["type"] != "next_node_idx" or not content["success"]:
         return False
     return bool(content["next_node_idx"] - 1 == journal.last == journal.commit)

@@ -17,7 +17,7 @@ from lockd.raft.errors import Fatal
 from lockd.raft.journal import Journal
 
 logging.getLogger("pysyncobj").setLevel(logging.ERROR)
-socket.inet_ntop = inet_ntop  # the library puts a function in its place that works on Windows alone
+socket.inet_ntop = inet_ntop  # importing PySyncObj replaced it with a Windows-only function (fault 18)
 
 _seated: list["Seat"] = []
 _PATCHED = ("monotonicTime", "random", "createJournal", "createPoller", "PipeNotifier", "pickle")
@@ -25,7 +25,7 @@ _plain: dict[str, Any] = {name: getattr(library, name) for name in _PATCHED}
 
 
 class Seat:
-    """A context in which the library works for one engine."""
+    """A context manager within which PySyncObj uses one engine's clock, random numbers and journal."""
 
     __slots__ = ("clock", "journal", "rng")
 
@@ -42,12 +42,14 @@ class Seat:
 
 
 class _Dice:
+    """Replaces the `random` module in PySyncObj with the active engine's random number generator."""
+
     def __getattr__(self, name: str) -> Any:
         return getattr(_seated[-1].rng if _seated else _plain["random"], name)
 
 
 class _NoPickle:
-    """Fault 1: nothing of ours is ever pickled, so a call is a fault."""
+    """Replaces `pickle` in PySyncObj, and stops the node if an engine ever uses it (docs/engine.md, fault 1)."""
 
     def __getattr__(self, name: str) -> Any:
         if _seated:
@@ -56,7 +58,7 @@ class _NoPickle:
 
 
 class _Silent:
-    """Stands in for the poller and its notifier: the replica knows what happens, nothing is polled."""
+    """Replaces PySyncObj's poller and notifier with no-ops, because the replica drives the engine itself."""
 
     def poll(self, timeout: float) -> None:
         pass
@@ -65,7 +67,7 @@ class _Silent:
         pass
 
 
-def _monotonic() -> float:  # while no engine is seated
+def _monotonic() -> float:  # used while no engine is active
     return float(_plain["monotonicTime"]())
 
 

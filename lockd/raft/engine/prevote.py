@@ -1,7 +1,7 @@
-"""Pre-vote (Ongaro, Consensus: Bridging Theory and Practice, section 9.6).
+"""Implements pre-vote (Ongaro, Consensus: Bridging Theory and Practice, section 9.6).
 
-Before a node raises its term and campaigns, it asks the voters whether they would elect it. They say no while they hear
-a leader. So a node that is cut off, or that can send but not receive, cannot depose a healthy leader.
+Before a node raises its term and campaigns, it asks the voters whether they would elect it. They refuse while they hear
+from a leader. So a node that is cut off, or that can send but not receive, cannot depose a healthy leader.
 
 A pre-vote promises nothing and is never stored. Safety rests on the real election alone.
 """
@@ -22,7 +22,7 @@ class _Request(NamedTuple):
 
 
 class PreVote:
-    """Holds this node's own pre-vote, and the requests of its peers."""
+    """Tracks this node's own pre-vote round, and answers the pre-vote requests of its peers."""
 
     def __init__(self, me: int, journal: Journal, timing: Timing) -> None:
         self._me, self._journal, self._timing = me, journal, timing
@@ -31,7 +31,7 @@ class PreVote:
         self._requests: dict[int, _Request] = {}
         self._leader_heard_at = float("-inf")
         self.is_running = False
-        """Whether this node is waiting for answers."""
+        """Whether this node is waiting for answers to its own pre-vote."""
 
     @property
     def _log_end(self) -> tuple[int, int]:

@@ -1,0 +1,1 @@
+"""Records past holds and waits beside the replicated state, and queries, prunes and backfills them."""

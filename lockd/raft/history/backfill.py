@@ -1,7 +1,7 @@
-"""How a node gets the part of the history that it has not seen, because a snapshot brought its state.
+"""Fetches the part of the history that a node missed because it installed a snapshot.
 
-It fetches a peer's whole history over the connection on which snapshots are fetched. Rows that both have are the same,
-so it does no harm to write them again. A peer that keeps no history refuses, as it refuses an unknown snapshot.
+The node downloads a peer's whole history over a snapshot connection. Rows are identical on all nodes, so writing one
+again does no harm. A peer that keeps no history refuses the request like one for an unknown snapshot.
 """
 
 import struct
@@ -22,13 +22,13 @@ from lockd.raft.snapshot import framed, unframed
 log = structlog.get_logger("lockd.raft.history.inheriting")
 
 ASKED_FOR = b"history"
-"""In place of a snapshot's SHA-256."""
+"""A node sends this in place of a snapshot's SHA-256 to request the history."""
 
 RECORDS_A_PART = 500
 
 
 async def handed_on(history: History) -> AsyncIterator[bytes]:
-    """For a peer: the head, then all other records."""
+    """Yields this node's history for a peer in checksummed chunks: first the head, then all other records."""
     with Picture(history) as picture:
         yield _sealed([(HEAD, picture.head.encoded())])
         records = (record for table in (WALL, SIZES, WAITS, TIMES, ROWS) for record in picture.scan(table))
@@ -54,9 +54,9 @@ def _unsealed(part: bytes) -> dict[bytes, bytes]:
 
 
 async def inherit(history: History, link: Link, peer: int) -> AsyncIterator[bool]:
-    """Takes what a peer has. Each step is to be written before the next one begins. False: the peer lags behind.
+    """Copies a peer's history, yielding True after each chunk so that the caller can write it.
 
-    Raises LinkError, CodecError.
+    Yields False and stops if the peer is too far behind to fill the gap. Raises LinkError or CodecError.
     """
     head: Head | None = None
     async for part in link.fetch(peer, ASKED_FOR, 0):
@@ -74,7 +74,7 @@ async def inherit(history: History, link: Link, peer: int) -> AsyncIterator[bool
         history.put(dict(records), history.head)
         yield True
     mine = history.head
-    if head is not None and head.revision + 1 >= mine.begin:  # else the state has come as a whole meanwhile
+    if head is not None and head.revision + 1 >= mine.begin:  # unless another snapshot was installed meanwhile
         inherited = mine._replace(
             begin=head.begin,
             begin_ms=head.begin_ms,

@@ -1,4 +1,4 @@
-"""What is done for the history in the background, one thing at a time."""
+"""Prunes and backfills the history in the background, one job at a time."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -15,13 +15,15 @@ from lockd.raft.ports import Link
 log = structlog.get_logger("lockd.raft.history.upkeep")
 
 PAUSE_S = 0.01
-"""After each step, so that it is written, and that others have their turn."""
+"""The pause after each step of a job, during which its changes are written and other tasks run."""
 
 ASK_EVERY_S = 5.0
 LOOK_EVERY_S = 0.1
 
 
 class Upkeep:
+    """Schedules the history's background jobs, and has the replica write their changes."""
+
     def __init__(
         self,
         history: History,
@@ -30,18 +32,17 @@ class Upkeep:
         batch: OpenBatch,
         wake: Callable[[], None],
     ) -> None:
-        """batch and wake: of the replica, which writes what the history has to write with what else there is."""
         self._history, self._link = history, link
         self._batch, self._wake = batch, wake
         self._pruning = Pruning(history, bounds)
         self._busy = False
         self._gaps = history.gaps
         self._asked: set[int] = set()
-        """Peers that have nothing more to give."""
+        """The peers whose history has already been copied."""
         self._ask_at = self._look_at = 0.0
 
     def next(self, now: float, connected: set[int]) -> Coroutine[None, None, None] | None:
-        """What is to be done now, if anything."""
+        """Returns a coroutine for the job that is due now, or None."""
         if self._busy or now < self._look_at:
             return None
         self._look_at = now + LOOK_EVERY_S
@@ -59,7 +60,7 @@ class Upkeep:
         return self._inherit(min(connected - self._asked))
 
     def serve(self, asked_for: bytes) -> AsyncIterator[bytes] | None:
-        """For a peer that asks for this in place of a snapshot."""
+        """Returns the history's chunks if a peer's snapshot request asks for the history, and otherwise None."""
         return handed_on(self._history) if asked_for == ASKED_FOR else None
 
     async def _prune(self) -> None:
@@ -86,4 +87,4 @@ class Upkeep:
         self._batch.urgent = True
         self._wake()
         await asyncio.sleep(PAUSE_S)
-        await self._history.at_rest.wait()  # whatever holds a write up would hold up the loop that asks for a view
+        await self._history.at_rest.wait()  # opening a view during a slow write would block the event loop

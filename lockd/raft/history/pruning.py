@@ -1,10 +1,10 @@
-"""What the history forgets.
+"""Removes old rows from the history.
 
-Revisions are cut into windows. The last ones stay whole. An older one is thinned: of each name the newest few rows of
-the window stay, so that a lock that is taken all the time does not push out one that is taken once a day. Of thinned
-windows the newest stay that have a number of rows together, and nothing stays for longer than KEPT_MS.
+Revisions are grouped into windows, and the most recent windows are kept complete. An older window is thinned to the
+newest few rows of each lock, so that a busy lock does not push out one that is taken once a day. The oldest thinned
+windows are dropped when they exceed a total number of rows, and no row is kept for longer than KEPT_MS.
 
-What stays follows from the rows alone, so that all nodes keep the same. When it is done does not matter.
+The result depends only on the rows and not on when pruning runs, so all nodes keep the same history.
 """
 
 from collections import Counter
@@ -33,9 +33,7 @@ KEPT_MS = 30 * 24 * 3_600_000
 DAY_MS = 24 * 3_600_000
 
 AT_ONCE = 1_000
-"""A write takes the rows of no further entry once so many records change in it. Also the rows of a step of
-the worker.
-"""
+"""The approximate number of records that one write changes, and of rows that one step in the worker examines."""
 
 T = TypeVar("T")
 Changes = dict[bytes, bytes | None]
@@ -43,31 +41,35 @@ Changes = dict[bytes, bytes | None]
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """The same on all nodes."""
+    """Sets how much history is retained. All nodes must use the same values."""
 
     window: int = 50_000
-    """Revisions. A hold makes two of them, and two more if it had to wait."""
+    """The number of revisions in a window. A hold takes two revisions, and two more if it had to wait."""
     recent: int = 4
-    """Windows that are whole, beside the present one."""
+    """The number of windows that are kept complete, in addition to the current one."""
     a_name: int = 10
-    """Rows of a name that stay of a thinned window."""
+    """The number of rows per lock that a thinned window keeps."""
     rows: int = 100_000
-    """In thinned windows."""
+    """The maximum number of rows in all thinned windows together."""
 
 
 IN_MEMORY = Bounds(window=2_000, recent=1, rows=2_000)
-"""Of a node that has no disk."""
+"""The smaller retention limits of a node that keeps its data in memory."""
 
 
 @dataclass(frozen=True, slots=True)
 class Thinned:
+    """Holds the changes that thin one window, split into writes."""
+
     window: int
     changes: list[Changes]
     rows: int
-    """That are left."""
+    """The number of rows that remain in the window."""
 
 
 class Pruning:
+    """Prunes the history whenever a new window or a new day begins."""
+
     def __init__(self, history: History, bounds: Bounds) -> None:
         self._history, self._bounds = history, bounds
         self._done = self._now if history.head.revision == 0 else None
@@ -77,7 +79,7 @@ class Pruning:
         return self._done != self._now
 
     def begin_again(self) -> None:
-        """Older rows came, and are as good as new."""
+        """Makes pruning due again, because a backfill has added old rows."""
         self._done = None
 
     @property
@@ -86,7 +88,7 @@ class Pruning:
         return head.revision // self._bounds.window, head.clock_ms // DAY_MS
 
     async def changes(self) -> AsyncIterator[None]:
-        """Prunes. Each step is to be written before the next one begins."""
+        """Prunes the history, yielding after each step so that the caller can write its changes."""
         self._done = self._now
         history = self._history
         while thinned := await self._thinned():
@@ -108,10 +110,10 @@ class Pruning:
             return cast(T, await self._history.offload(partial(work, picture)))
 
     async def _thinned(self) -> Thinned | None:
-        """The next window that has rows and is no longer recent.
+        """Computes the thinning of the next non-empty window that is no longer recent, or returns None.
 
-        The worker gets it in short steps. A write gives up Python's lock for each record, and may stand still for as
-        long as the worker computes.
+        The worker runs it in short steps. A write to the store releases the GIL for each record, and could otherwise
+        stall for as long as the worker computes.
         """
         with Picture(self._history) as picture:
             steps = self._thin(picture)
@@ -121,7 +123,7 @@ class Pruning:
                     return found
 
     def _thin(self, picture: Picture) -> Iterator[int | Thinned]:
-        """Yields the number of rows of each step, and last the result. Nothing where no window is to be thinned."""
+        """Yields the row count of each step and then the result, or nothing if no window needs thinning."""
         size, head = self._bounds.window, picture.head
         start = next(picture.scan(TIMES, number_key(TIMES, head.thinned * size)), None)
         if start is None or number_of(start[0]) // size >= head.revision // size - self._bounds.recent:
@@ -148,7 +150,9 @@ class Pruning:
         yield Thinned(window, changes, left)
 
     def _kept(self, rows: list[tuple[int, bytes]], seen: Counter[bytes]) -> list[tuple[int, bytes]]:
-        """Of one entry's rows those of names that were seldom seen in later ones. A set stays whole."""
+        """Returns the rows of one entry whose locks are still under the per-lock limit. A set is kept or dropped
+        whole.
+        """
         kept: list[tuple[int, bytes]] = []
         for _, same in reversed([(event, list(rows)) for event, rows in groupby(rows, lambda row: row[1][-8:])]):
             names = [key[:-8] for _, key in same]
@@ -158,7 +162,7 @@ class Pruning:
         return kept[::-1]
 
     def _first(self, picture: Picture) -> tuple[int, Changes]:
-        """The lowest revision that stays, by the number of rows; and the sizes of windows that are gone."""
+        """Returns the lowest revision that the row limit keeps, and deletions for the sizes of dropped windows."""
         size, left, first = self._bounds.window, self._bounds.rows, 1
         sizes = list(picture.scan(SIZES))
         for key, data in reversed(sizes):
@@ -172,7 +176,7 @@ class Pruning:
 
 
 def _outdated(picture: Picture) -> Changes:
-    """What goes next; nothing: that was all."""
+    """Returns the next batch of deletions for rows that are too old. It is empty when none remain."""
     head = picture.head
     since_ms = head.clock_ms - KEPT_MS
     gone: Changes = {}
@@ -188,7 +192,7 @@ def _outdated(picture: Picture) -> Changes:
 
 
 def _without(picture: Picture, rows: Sequence[tuple[int, bytes]]) -> Changes:
-    """The keys of these rows, and of what is kept for their tokens."""
+    """Returns the deletions for these rows and for the wait records of their fencing tokens."""
     gone: Changes = {key: None for _, key in rows}
     tokens = {token for token, _ in rows if token}
     if tokens:

@@ -1,4 +1,4 @@
-"""Pages of the history, read in parts in the worker thread."""
+"""Reads pages of the history in the worker thread."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
@@ -34,10 +34,10 @@ from lockd.raft.history.records import (
 from lockd.raft.history.view import Picture
 
 ROWS_A_PART = 100
-"""Between two parts others have their turn in the worker thread."""
+"""A query reads this many rows at a time, and then lets other jobs use the worker thread."""
 
 LOOKED_AT_MAX = 5_000
-"""Rows, and names of what is held, that a page looks at, whether or not they are asked for."""
+"""The maximum number of rows, and of held locks, that one page examines, including those that are filtered out."""
 
 PAGE_BYTES = 512 * 1024
 
@@ -47,7 +47,7 @@ _MODES = {pb.EXCLUSIVE: Mode.EXCLUSIVE, pb.SHARED: Mode.SHARED}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ask:
-    """name: of one lock; else of all with this prefix. after: where the page before ended."""
+    """Selects a page of the history of the lock `name`, or of all locks with `prefix`, starting `after` a cursor."""
 
     name: str = ""
     prefix: str = ""
@@ -55,13 +55,14 @@ class Ask:
     limit: int = 100
     from_wall_ms: int = 0
     until_wall_ms: int = 0
-    """What ended before, or began after, is left out. 0: nothing is."""
+    """Rows that ended before `from_wall_ms` or began after `until_wall_ms` are left out. 0 disables a limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Past:
-    """One hold of one lock, or one wait for it without a grant. Times are on the cluster's clock; a wall clock's are 0
-    where it is not known.
+    """Describes one hold of a lock, or one wait that ended without a grant.
+
+    Times are on the cluster's clock, except for the `*_wall_ms` fields, which are 0 if unknown.
     """
 
     place: Place
@@ -75,7 +76,7 @@ class Past:
     waited_ms: int = 0
     ended_ms: int = 0
     end: What | None = None
-    """None: it is held."""
+    """How the hold or wait ended, or None if the lock is still held."""
     why: str = ""
     by: str = ""
     by_identity: str = ""
@@ -86,16 +87,18 @@ class Past:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page:
+    """Holds one page of history rows."""
+
     rows: list[Past]
     next: Place | None
-    """Where the next page begins: after this. None: there is none."""
+    """The cursor after which the next page begins, or None if this is the last page."""
     complete_since_ms: int
-    """Nothing is missing that ended later. 0: nothing is missing."""
+    """No row that ended after this time is missing. It is 0 if the history is complete."""
     complete_since_wall_ms: int
 
 
 async def read(history: History, state: State, ask: Ask) -> Page:
-    """Of this moment."""
+    """Returns a page of the history as of now, including the current holds."""
     held, end = _held(state, ask)
     with Picture(history) as picture:
         reading = _Reading(picture, ask, held, end)
@@ -105,12 +108,12 @@ async def read(history: History, state: State, ask: Ask) -> Page:
 
 
 def _held(state: State, ask: Ask) -> tuple[list[Past], Place | None]:
-    """Present holds in the order of their places, and where that ends; None: these are all."""
+    """Returns the current holds in cursor order, and the cursor at which the list was cut off, or None."""
     after, held = ask.after, list[Past]()
     names: Iterable[str] = (ask.name,)
     if not ask.name:
         names = chain((after.name,) if after else (), state.names_after(ask.prefix, after.name if after else ""))
-    for looked_at, name in enumerate(names, 0 if after else 1):  # the page before has looked at after.name
+    for looked_at, name in enumerate(names, 0 if after else 1):  # the previous page has counted after.name
         for token in reversed(state.lock(name).holders):
             place = place_of_hold(name, token)
             if after is None or place > after:
@@ -136,7 +139,7 @@ def _present(hold: Hold, place: Place) -> Past:
 
 
 class _Reading:
-    """In the worker thread."""
+    """Builds one page by merging the current holds with the stored rows. It runs in the worker thread."""
 
     def __init__(self, picture: Picture, ask: Ask, held: list[Past], end: Place | None) -> None:
         self._picture, self._ask, self._end = picture, ask, end
@@ -148,7 +151,7 @@ class _Reading:
         self._stream = merge(present, self._ended(), key=itemgetter(0))
 
     def go_on(self) -> bool:
-        """Reads a part. False: the page is done."""
+        """Reads the next rows, and returns False when the page is complete."""
         for place, past in islice(self._stream, ROWS_A_PART):
             if self._end and place > self._end:
                 break
@@ -180,7 +183,10 @@ class _Reading:
         return not self._ask.until_wall_ms or past.began_wall_ms <= self._ask.until_wall_ms
 
     def _ended(self) -> Iterator[tuple[Place, Past | None]]:
-        """What is stored, from the page's beginning on. None: a row that is too old, as the next of its name are."""
+        """Yields the stored rows from the start of the page.
+
+        A row that is too old is yielded as None, and the remaining rows of its lock are skipped because they are older.
+        """
         ask, head = self._ask, self._picture.head
         prefix = ROWS + (ask.name.encode() + b"\0" if ask.name else ask.prefix.encode())
         start: bytes | None = ask.after.key + b"\0" if ask.after else b""

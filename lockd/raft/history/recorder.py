@@ -1,8 +1,8 @@
-"""Who held a lock, when, and why it ended: what each entry adds.
+"""Records who held each lock, when, and why the hold ended.
 
-An entry's rows are written in the batch that has its effects on the state. They follow from the log alone, so that all
-nodes have the same ones. Nothing is decided by them: they are no part of the state, and snapshots do without them. A
-node that lacks older rows asks its peers (backfill.py). pruning.py says what is forgotten.
+An entry's rows are written in the same batch as its changes to the state. They are derived from the log alone, so all
+nodes have the same rows. They are not part of the state or of snapshots, and no decision depends on them. A node that
+lacks older rows gets them from a peer (backfill.py), and pruning.py removes old ones.
 """
 
 import asyncio
@@ -16,18 +16,21 @@ from lockd.raft.history.records import HEAD, TIMES, WAITS, WALL, Head, encode_nu
 from lockd.raft.ports import Offload, Store
 
 WALL_EVERY_MS = 3_600_000
-"""How often the wall clock is noted, beside each time that it does not go with the cluster's."""
+"""The wall clock is recorded this often, and also whenever it jumps relative to the cluster's clock."""
 
 WALL_APART_MS = 2_000
 
 
 class History:
+    """Turns applied entries into history records, and buffers the records until the replica writes them."""
+
     def __init__(self, store: Store, state: State, offload: Offload) -> None:
-        """Raises JournalCorrupt."""
+        """Loads the history's head from the store. Raises JournalCorrupt if it is damaged."""
         self.store, self.offload = store, offload
         self.noted: list[tuple[Applied, Scalars, int]] = []
-        """What entries did that counted, each with the scalars after it and its leader's wall clock. Their rows are
-        made at the node's next tick, or when somebody asks.
+        """The applied entries that have no rows yet, as (result, scalars after it, the leader's wall clock).
+
+        Their rows are made at the next tick, or when the history is read.
         """
         self._fresh: dict[bytes, bytes | None] = {}
         self._on_its_way: dict[bytes, bytes | None] = {}
@@ -37,16 +40,16 @@ class History:
         except struct.error as error:
             raise JournalCorrupt(f"the history's head is damaged: {error}") from error
         self._taken = self._head
-        """The last one that was to be written."""
+        """The last head that was handed to a write."""
         self.gaps = 0
-        """How often the state has come as a whole."""
+        """The number of times that the state has skipped ahead of the history, as it does with a snapshot."""
         self.is_pressing = False
-        """Whoever put something waits until it is written."""
+        """Whether a background job has added records and is waiting for them to be written."""
         self.at_rest = asyncio.Event()
-        """Set while nothing of the history is being written."""
+        """An event that is set while no write of history records is in progress."""
         self.at_rest.set()
         if self.head.revision != state.scalars.revision:
-            self.begin_again(state)  # a lockd that keeps no history was at work here
+            self.begin_again(state)  # a release without history has used this store
 
     # -- records
 
@@ -57,7 +60,7 @@ class History:
 
     @property
     def unwritten(self) -> dict[bytes, bytes | None]:
-        """What the store has not got yet."""
+        """The records that are not in the store yet."""
         self.work_in()
         return {**self._on_its_way, **self._fresh}
 
@@ -68,7 +71,7 @@ class History:
         self.is_pressing = True
 
     def take(self) -> dict[bytes, bytes | None]:
-        """For the write that begins now, which has the state too: a restart applies the entries after it again."""
+        """Returns the records for the next write. That write must include the state, so that both stay at one index."""
         self.work_in()
         self.is_pressing = False
         if self._head is not self._taken:
@@ -82,10 +85,10 @@ class History:
         self._on_its_way = {}
         self.at_rest.set()
 
-    # -- what happens
+    # -- recording
 
     def work_in(self) -> None:
-        """Makes the rows of what was noted."""
+        """Creates the rows for all pending entries."""
         for applied, scalars, wall_ms in self.noted:
             self._add(applied, scalars, wall_ms)
         self.noted.clear()
@@ -115,7 +118,7 @@ class History:
         )
 
     def begin_again(self, state: State) -> None:
-        """The state came as a whole: what happened on the way is not known here (yet)."""
+        """Continues the history from a state that has skipped entries, leaving a gap for backfill to close."""
         self.gaps += 1
         scalars = state.scalars
         begin = self.head._replace(

@@ -1,12 +1,13 @@
-"""The records of the history in the store, under HISTORY.
+"""Defines the keys and values of the history's records. All keys start with HISTORY.
 
-ROWS   name, 0, number      one hold, or one wait, that ended: number is 2^64 - 1 - the revision of the event with which
-                            it ended, so that the newest comes first
-TIMES  revision             one entry: the clock, and the keys of the rows that it left
-WAITS  token                when the wait for this grant began
-WALL   clock                what the leader's wall clock said then; 0: not known
-SIZES  window               how many rows are left of a window of revisions that was thinned
-HEAD                        how far the history goes
+table  key              value
+ROWS   name, 0, number  One hold or wait that has ended. The number is 2^64 - 1 minus the revision of its last event, so
+                        that the newest row sorts first.
+TIMES  revision         The cluster's clock at one entry, and the keys of the rows that the entry added.
+WAITS  fencing token    The time when the wait for this grant began.
+WALL   cluster's clock  The leader's wall clock at that time, or 0 if unknown.
+SIZES  window           The number of rows that remain in a thinned window.
+HEAD                    The range that the history covers (see Head).
 """
 
 import struct
@@ -31,34 +32,38 @@ _ENDS = {What.RELEASED: pb.RELEASED, What.EXPIRED: pb.EXPIRED, What.BROKEN: pb.B
 
 
 class Head(NamedTuple):
+    """Describes the range of revisions that this node's history covers."""
+
     revision: int
-    """Of the last event that is in the history."""
+    """The revision of the last event in the history."""
     begin: int
-    """Nothing is missing that ended with this revision or a later one."""
+    """This node has recorded every row that ended at or after this revision."""
     begin_ms: int
-    """The clock before that revision."""
+    """The cluster's clock just before revision `begin`."""
     epoch: int = 0
     clock_ms: int = 0
     wall_ms: int = 0
-    """These three: of the last entry."""
+    """The leader's wall clock at the last entry. `epoch` and `clock_ms` describe the same entry."""
     thinned: int = 0
-    """The first window that was not thinned."""
+    """The number of the first window that has not been thinned."""
     whole: int = 1
-    """Thinning took nothing that ended with this revision or a later one."""
+    """Thinning has removed no row that ended at or after this revision."""
     first: int = 1
-    """What ended before this revision is forgotten."""
+    """All rows that ended before this revision have been dropped."""
 
     def encoded(self) -> bytes:
         return _HEAD.pack(*self)
 
     @classmethod
     def decoded(cls, data: bytes) -> "Head":
-        """Raises struct.error."""
+        """Decodes a stored head. Raises struct.error if it has the wrong size."""
         return cls(*_HEAD.unpack(data))
 
 
 class Place(NamedTuple):
-    """Where a row stands among all: by name, what is held first, then the newest first."""
+    """A cursor is a row's position in the history. Rows sort by lock name, then current holds first, then newest
+    first.
+    """
 
     name: str
     number: int
@@ -77,11 +82,12 @@ class Place(NamedTuple):
 
 
 def place_of_end(name: str, revision: int) -> Place:
+    """Returns the cursor of the row that ended at this revision."""
     return Place(name, _LAST - revision)
 
 
 def place_of_hold(name: str, token: int) -> Place:
-    """Of one that has not ended. No revision is so high that its number were below these."""
+    """Returns the cursor of a current hold, which sorts before all ended rows of the same lock."""
     return Place(name, _TOKENS - token)
 
 
@@ -90,7 +96,7 @@ def number_key(table: bytes, number: int) -> bytes:
 
 
 def number_of(key: bytes) -> int:
-    """Of a key of TIMES, WAITS or WALL."""
+    """Returns the number in a key that number_key() built."""
     number: int = _NUMBER.unpack(key[-8:])[0]
     return number
 
@@ -100,15 +106,15 @@ def encode_number(number: int) -> bytes:
 
 
 def decode_number(data: bytes) -> int:
-    """Raises struct.error."""
+    """Decodes a 64-bit number. Raises struct.error if the data has the wrong size."""
     number: int = _NUMBER.unpack(data)[0]
     return number
 
 
 def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> list[tuple[int, bytes]]:
-    """Puts the rows of what one entry ended, and returns the token and the key of each.
+    """Adds to `records` a row for each hold or wait that one entry ended, and returns each row's token and key.
 
-    A set has its row under the first of its names, and a pointer to it under each other.
+    The row of a set of locks is stored under its first name, with a pointer under each of the others.
     """
     keys: list[tuple[int, bytes]] = []
     past, before, exclusive, broken = pb.Past(), None, Mode.EXCLUSIVE, What.BROKEN
@@ -117,7 +123,7 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
         name, mode = row.wants[0]
         is_plain = len(row.wants) == 1 and mode is exclusive and event.what is not broken
         alike = row.owner, row.key.caller, row.session, row.reason, event.what, event.reason, ended.with_session
-        if not is_plain or alike != before:  # rows that follow each other mostly differ in two numbers
+        if not is_plain or alike != before:  # consecutive rows usually differ only in token and start time
             past, before = _past(ended), alike if is_plain else None
         past.token, past.since_ms = event.token, event.since_ms
         key = _ROW_KEY % (name.encode(), _NUMBER.pack(_LAST - event.revision))
@@ -131,7 +137,7 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
 
 
 def _past(ended: Ended) -> pb.Past:
-    """Without its token and its beginning."""
+    """Builds the stored row for an ended hold or wait, except for its token and start time."""
     row, event = ended.row, ended.event
     past = pb.Past(
         owner=row.owner,
@@ -150,7 +156,7 @@ def _past(ended: Ended) -> pb.Past:
 
 
 def encode_time(clock_ms: int, rows: list[tuple[int, bytes]]) -> bytes:
-    """rows: the token and the key of each."""
+    """Encodes a TIMES record from an entry's clock and the (token, key) of each of its rows."""
     parts = [_NUMBER.pack(clock_ms)]
     for token, key in rows:
         parts += (_NUMBER.pack(token), key[len(ROWS) :])
@@ -158,7 +164,7 @@ def encode_time(clock_ms: int, rows: list[tuple[int, bytes]]) -> bytes:
 
 
 def decode_time(data: bytes) -> tuple[int, list[tuple[int, bytes]]]:
-    """Raises struct.error, ValueError."""
+    """Decodes a TIMES record. Raises struct.error or ValueError if it is malformed."""
     return _NUMBER.unpack_from(data)[0], list(_rows_in(data))
 
 

@@ -1,4 +1,4 @@
-"""The history at one moment: what the store has, and what is on its way there. It may be read in another thread."""
+"""Provides a consistent view of the history, including unwritten records, that any thread may read."""
 
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from lockd.raft.history.recorder import History
 
 
 class Picture:
-    """A context: at its end the store may forget the moment."""
+    """A view of the history at one moment. Use it as a context manager, which releases the store's view."""
 
     def __init__(self, history: History) -> None:
         self.head = history.head
@@ -21,11 +21,11 @@ class Picture:
 
     @cached_property
     def _unwritten_keys(self) -> list[bytes]:
-        """Sorted once: there may be thousands, and thinning scans once for each entry."""
+        """The sorted keys of the unwritten records. There may be thousands, and thinning scans once per entry."""
         return sorted(self._unwritten)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """As a store's."""
+        """Yields the records whose keys have this prefix, in key order from `start`."""
         keys = self._unwritten_keys
         first = bisect_left(keys, max(prefix, start))
         end = bisect_left(keys, True, first, key=lambda key: not key.startswith(prefix))

@@ -1,1 +1,1 @@
-"""Cluster membership: how nodes join, catch up, become voters and leave."""
+"""Manages cluster membership: how nodes join, catch up, become voters and leave."""

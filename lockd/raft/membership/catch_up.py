@@ -1,4 +1,4 @@
-"""How a node gets what it lacks of the log, and tells others what it has: questions, reports and snapshots."""
+"""Handles the messages by which a node catches up outside of log replication: queries, reports and snapshots."""
 
 from collections.abc import Coroutine
 
@@ -14,6 +14,8 @@ from lockd.raft.tasks import Tasks
 
 
 class CatchingUp:
+    """Routes queries, reports and snapshot manifests, and fetches a snapshot when the leader offers a newer one."""
+
     def __init__(
         self,
         members: Members,
@@ -25,13 +27,12 @@ class CatchingUp:
         tasks: Tasks,
         now: float,
     ) -> None:
-        """say and tasks: the replica's."""
         self._members, self._engine, self._journal = members, members.engine, members.journal
         self._entering, self._snapshots = entering, compaction.snapshots
         self._link, self._say, self._tasks = link, say, tasks
         self.founding = Founding(members, entering.reports, compaction, monitor, now)
         self.fetched: Body | None = None
-        """A snapshot that waits for the replica to install it."""
+        """A fetched snapshot that is waiting for the replica to install it."""
 
     def step(self, now: float, connected: set[int]) -> None:
         """Advance the join of a node that does not vote yet, and remove an obsolete download. Called every tick."""
@@ -41,7 +42,7 @@ class CatchingUp:
             self._entering.step(now, connected)
 
     def hear(self, peer: int, term: int, content: Content | None, now: float) -> None:
-        """term: the peer's."""
+        """Handles a LogQuery, LogReport or SnapshotManifest that a peer sent in `term`."""
         match content:
             case Report() if self._journal.joined:
                 self._engine.hear_of(term)
@@ -55,9 +56,9 @@ class CatchingUp:
                 self._consider(peer, term, content)
 
     def _consider(self, peer: int, term: int, manifest: Manifest) -> None:
-        """A leader whose log begins after our end: it counts as a heartbeat, and may offer a snapshot.
+        """Treats a leader's manifest as a heartbeat, and fetches the snapshot if it is ahead of the commit index.
 
-        The answer is our commit index: whatever is committed here, every leader holds.
+        The reply acknowledges this node's commit index, because every leader has all committed entries.
         """
         self._engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
         if term < self._journal.term or not self._engine.hears_leaders:

@@ -1,4 +1,4 @@
-"""How a node with a blank store takes part: it founds a cluster, rejoins by its number, or waits to be let in."""
+"""Brings a node with an empty store into a cluster: it bootstraps one, rejoins by its node ID, or waits to be added."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -16,6 +16,8 @@ log = structlog.get_logger("lockd.raft.entering")
 
 
 class Entering:
+    """Queries the peers on behalf of a node with an empty store, and joins the cluster as soon as that is safe."""
+
     def __init__(
         self,
         members: Members,
@@ -33,17 +35,19 @@ class Entering:
 
     @property
     def missing(self) -> list[int]:
-        """Those in cluster.yml that this node has not heard from."""
+        """The IDs of the peers whose LogReport this node is still waiting for."""
         return [] if self.waits else self.reports.missing
 
     @property
     def waits(self) -> bool:
-        """Whether this blank disk waits for the log to name it: from then on its number is not enough any more."""
+        """Whether this node must be added by a log entry, because it cannot join by its node ID alone."""
         return not self._journal.joined and (self._is_no_voter or self._members.roster.is_listed)
 
     def heeds(self, peer: int, report: Report) -> bool:
-        """Whether it counts what a peer holds. One that cluster.yml does not name may be new and wait itself: of that
-        one, only what it knows of the log counts.
+        """Learns the voters from a peer's report, and returns whether the report counts towards joining.
+
+        A peer that cluster.yml does not name may be new itself. Its report only shows whether the log lists the
+        members.
         """
         self._is_no_voter |= report.is_listed
         if peer not in self.reports.others:
@@ -51,19 +55,19 @@ class Entering:
         if report.members and self._members.me not in report.members:
             self._is_no_voter = True
         elif report.members:
-            self.reports.others |= report.members - {self._members.me}  # each may be the one that remembers
+            self.reports.others |= report.members - {self._members.me}  # any of them may be the only one with an entry
             if not report.blank:
                 self._voters = report.members
         return True
 
     def step(self, now: float, connected: set[int]) -> None:
-        """Once a turn."""
+        """Queries the peers, and joins if their reports allow it. The replica calls this at every tick."""
         if self._journal.joined:
             return
         reports = self.reports
         if now - self._asked_at >= ASK_EVERY_S:
             self._asked_at = now
-            for peer in sorted(connected.union(reports.missing)):  # some are reached before this leaves
+            for peer in sorted(connected.union(reports.missing)):  # missing peers may connect before this is sent
                 self._say(peer, Ask(self.waits, frozenset(connected)))
         if self.waits:
             self._engine.hears_leaders = True
@@ -76,7 +80,7 @@ class Entering:
             self._start(self._catch_up(reports.highest_term))
 
     async def _catch_up(self, highest_term: int) -> None:
-        """This node's store was lost: it votes again once it has everything that it may have acknowledged."""
+        """Rejoins after this node lost its store, once it has every entry that it may have acknowledged before."""
         self._is_searching = True
         for peer in sorted(self.reports.begin_search()):
             self._say(peer, Ask())
@@ -84,11 +88,11 @@ class Entering:
             await self._calls.pass_barrier(5.0)
         except (NoLeader, OutcomeUnknown):
             self.reports.end_search()
-            return  # the next turn begins again
+            return  # the next tick tries again
         finally:
             self._is_searching = False
         if self._journal.joined or self.waits:
-            return  # the log names this disk, or has to
+            return  # a log entry has added this store, or must do so
         if self._members.epoch >= highest_term:
             self._members.found(self._voters)
             log.info("rejoined with an empty store", applied=self._journal.applied)

@@ -1,24 +1,25 @@
-"""Who counts, as far as this node has applied the log; who asks to be let in; and a leader's next change.
+"""Tracks the cluster's members and the nodes that ask to join, and decides a leader's next membership change.
 
-Rules, each with what went wrong without it:
+A member is a node ID together with a storage ID, which identifies one data directory. Until the first change the log
+lists no members, and nodes vote by their node IDs alone. Each rule below prevents a specific failure:
 
-- A change counts once it is applied, and names the count of changes before it (machine/members.py): else two run at
-  once.
-- Votes and acknowledgements count from the disk that the table names, not from the number: else a node that lost its
-  disk helps a deposed leader, or votes twice.
-- A leader forgets what a disk acknowledged once another one speaks for its node: else a caller is told of an entry that
-  is on no majority's disks any more.
-- A disk that takes over a number learns first, and counts once it has acknowledged all that is applied: else commits
-  wait for a node that copies.
-- A change needs the answers of more than half of those that would vote after it: else the majority is voted away.
-- A removed node votes on until it is told Gone, by who has applied an entry that was committed without it: else the
-  others may wait for its vote for ever.
-- It tells the others what is committed. Its log may be longer than theirs, and then they cannot have its vote: so they
-  learn that they do without it.
-- A candidate gives up when it applies a change of the voters: else it wins by the vote of a node that was removed,
-  which may be itself.
-- Once a disk is gone it is answered nothing else: else it deposes leaders.
-- Disks that are not in the table are heard: a node that lags must be able to vote for a newer member.
+- A change takes effect when it is applied, and carries the number of earlier changes (machine/members.py). Otherwise
+  two changes could overlap.
+- Votes and acknowledgements count only from the listed storage ID. Otherwise a node that lost its data could vote twice
+  or help a deposed leader.
+- A leader discards a node's acknowledgements when another storage ID appears under its node ID. Otherwise it could
+  answer a call whose entry is no longer stored on a quorum.
+- A replacement store joins as a learner, and votes once it has acknowledged every applied entry. Otherwise commits
+  would wait for a node that is still copying the state.
+- A change requires that a quorum of the resulting voters is responsive. Otherwise it could remove the quorum.
+- A removed node keeps voting until it gets a RemovalNotice from a node that has applied an entry committed without it.
+  Otherwise the others could wait for its vote forever.
+- A removed node reports its commit index to the others. Its log may be longer than theirs, so that they cannot get its
+  vote, and this is how they learn that they no longer need it.
+- A candidate steps down when it applies a change of the voters. Otherwise it could win with the vote of a removed node,
+  possibly its own.
+- A removed storage ID gets no reply except the RemovalNotice. Otherwise it could depose leaders.
+- Messages from unlisted storage IDs are handled, because a lagging node must be able to vote for a newer member.
 """
 
 import random
@@ -44,22 +45,22 @@ from lockd.raft.settings import Timing
 log = structlog.get_logger("lockd.raft.members")
 
 APPLICATION_S = 1.0
-"""Who has not asked again for so long does not wait any more."""
+"""A join request expires unless the node repeats it within this time."""
 
 UNLED_S = 1.0
-"""A node that learns, and has heard no leader for so long, may have been removed."""
+"""A learner that has not heard from a leader for this long asks its peers whether it was removed."""
 
 HAND_OVER_S = 2.0
-"""For so long a leader that is to be removed closes no entry while a follower can take over."""
+"""A leader that is asked to remove itself tries to transfer leadership for this long."""
 
 BUSY = "another change is under way"
 
 REPLACED_AFTER_S = 10.0
-"""A member that is silent for so long, while another disk asks in its name, has lost its own."""
+"""A member's store is considered lost if it is silent this long while another store asks to join in its place."""
 
 
 class Applicant(NamedTuple):
-    """A disk that waits for the log to name it."""
+    """Records a node's latest request to be added to the cluster."""
 
     disk: int
     asked_at: float
@@ -67,6 +68,8 @@ class Applicant(NamedTuple):
 
 
 class Members:
+    """Tracks the members according to the applied state, filters their messages, and validates membership changes."""
+
     def __init__(
         self,
         me: int,
@@ -78,36 +81,36 @@ class Members:
         timing: Timing,
         say: Callable[[int, Content], None],
     ) -> None:
-        """file: whom cluster.yml names."""
         self.me, self.file = me, file
+        """This node's ID, and the IDs of all nodes in cluster.yml."""
         self.journal, self.engine, self._clock, self._say = engine.journal, engine, clock, say
         self._answers_within_s = timing.election_min
         if not self.journal.joined and not self.journal.disk:
             self.journal.set_disk(chance.getrandbits(61) | DRAWN)
         self._heard_at: dict[int, float] = {}
-        """By disk."""
+        """The time of the last message from each storage ID."""
         self._founders: dict[int, int] = {}
-        """While there is no table: the voters' disks, by node, as this leader heard them in its own term.
+        """The storage ID that each voter has used in this leader's term. It is used until the log lists the members.
 
-        A node that rejoins without the table does so through this leader, which hears its new disk first.
+        A node that rejoins before then must do so through this leader, which therefore sees its new storage ID first.
         """
         self._applicants: dict[int, Applicant] = {}
-        """By node."""
+        """The latest join request of each node, by node ID."""
         self._told_gone = 0
         self._is_file_checked = False
         self.settled = Roster({})
-        """The members by whom an entry was committed last: most of them know it, and need nobody who left."""
+        """The configuration that committed the last applied batch. A quorum knows it, and needs no removed node."""
         self.hands_over_until = float("-inf")
-        """Any voter may take over until then, since this leader is to be removed."""
+        """The time until which this leader tries to transfer leadership to any other voter."""
         self._asked_at = self._leads_since = float("-inf")
         self.roster = Roster({})
         self.others: frozenset[int]
-        """Who votes, but for this node."""
+        """The IDs of all voters except this node."""
         self.followers: frozenset[int]
-        """To whom a leader here sends the log."""
+        """The nodes to which this node replicates the log when it leads: the other voters and the learners."""
         self.follow(state)
 
-    # -- who counts
+    # -- the configuration
 
     @property
     def disk(self) -> int:
@@ -115,21 +118,21 @@ class Members:
 
     @property
     def epoch(self) -> int:
-        """The one that is applied."""
+        """The epoch of the applied state."""
         return self._state.scalars.epoch
 
     @property
     def scalars(self) -> Scalars:
-        """The scalars of the applied state."""
+        """The single values of the applied state, such as its clock, version and cluster ID."""
         return self._state.scalars
 
     @property
     def is_member(self) -> bool:
-        """Whether the log names this disk, or this node while there is no table."""
+        """Whether this node, with its current storage ID, is a voter or a learner."""
         return self._is(self.me, self.disk, self.roster.voters) or self._is(self.me, self.disk, self.roster.learners)
 
     def follow(self, state: State) -> None:
-        """The applied state says who counts from now on."""
+        """Updates the configuration from the applied state."""
         self._state = state
         self._set(Roster.of(state, voters_at_first(self.journal, self.file)))
 
@@ -153,12 +156,13 @@ class Members:
             self.engine.lay_down()
 
     def _is(self, node: int, disk: int, among: Iterable[int]) -> bool:
+        """Returns whether a node is in `among`, and uses the storage ID that the configuration expects of it."""
         if node not in among:
             return False
         return self.roster.disk_of(node) == disk if self.roster.is_listed else disk < DRAWN
 
     def found(self, voters: frozenset[int]) -> None:
-        """This blank node begins to vote by its number: there is no table yet."""
+        """Makes a node with an empty store a voter by its node ID alone, while the log does not list the members."""
         self.journal.set_founders(voters)
         self.journal.set_disk(self.disk % DRAWN | DRAWN >> 1)
         self.engine.join()
@@ -166,7 +170,7 @@ class Members:
 
     @property
     def complaint(self) -> str:
-        """Where cluster.yml and the log disagree about the members. Empty: they do not."""
+        """A warning that describes how cluster.yml and the log disagree about the members, or an empty string."""
         members = self.roster.voters.keys() | self.roster.learners.keys()
         if not self.roster.is_listed and (unnamed := members - self.file):
             return (
@@ -182,7 +186,7 @@ class Members:
         )
 
     def read(self, file: frozenset[int]) -> None:
-        """cluster.yml names these nodes now. Who votes does not change by that before the next start."""
+        """Records the nodes in a reloaded cluster.yml. This does not change the voters before the next start."""
         self.file = file
         if self.complaint:
             log.warning(self.complaint)
@@ -206,10 +210,10 @@ class Members:
         elif joined := {peer for peer in voters - founders if voters_of_peers.get(peer)}:
             self.journal.set_founders(founders | joined)
 
-    # -- what peers say
+    # -- messages from peers
 
     def admit(self, peer: int, envelope: Envelope) -> Content | None:
-        """What of it is to be handled. None: nothing."""
+        """Returns the content of a peer's envelope if the rules of membership allow it to be handled, or None."""
         content, disk, now = envelope.content, envelope.disk or peer, self._clock.monotonic()
         self._heard_at[disk] = now
         if disk < DRAWN and envelope.term == self.journal.term:
@@ -224,7 +228,7 @@ class Members:
             self._told_gone = content.disk
             return None
         if disk in self.roster.gone:
-            if disk in self.settled.gone:  # else the others may still need its vote
+            if disk in self.settled.gone:  # until then the others may need its vote
                 self._say(peer, Gone(disk))
             return None
         if isinstance(content, Ask) and content.applies:
@@ -235,15 +239,18 @@ class Members:
             return content
         if content["type"] == "response_vote" or self.roster.is_listed or peer not in self.roster.voters:
             return None
-        return {**content, "success": False, "reset": True}  # a voter that rejoins says where it is
+        return {**content, "success": False, "reset": True}  # a rejoining voter may only report its position
 
     def report(self) -> Report:
+        """Returns this node's answer to a LogQuery."""
         journal, roster = self.journal, self.roster
         return Report(not journal.joined, journal.last, is_listed=roster.is_listed, members=frozenset(roster.voters))
 
     def ask_around(self, now: float, led_at: float, connected: Iterable[int]) -> None:
-        """A node that is no member any more votes on until the others can do without it. One that learns stands in no
-        election, in which it would hear that it was removed: it asks. led_at: when a leader was heard last.
+        """Sends a LogQuery to the peers if this node may have been removed, so that they can confirm it.
+
+        A removed node keeps voting until the others no longer need it. A learner never campaigns, so it would not find
+        out about its removal without asking. `leader_contact_at` is when this node last heard from a leader.
         """
         if self.engine.may_stand or not self.journal.joined or now - self._asked_at < ASK_EVERY_S:
             return
@@ -256,7 +263,7 @@ class Members:
             self._say(peer, Ask(applies, committed=commit, committed_term=self.journal.term_of(commit)))
 
     def check(self) -> None:
-        """Raise Removed if the others said that this disk is gone, and VotersDropped for a wrong cluster.yml."""
+        """Raises Removed if a peer has confirmed this node's removal, and VotersDropped for a wrong cluster.yml."""
         if self._told_gone == self.disk:
             raise Removed(
                 f"node {self.me} was removed from the cluster, or another disk took its place. "
@@ -289,11 +296,11 @@ class Members:
 
     @property
     def is_due(self) -> bool:
-        """Whether the last change waits for an entry that is committed by the members after it."""
+        """Whether the last membership change still needs an entry to be committed by the new configuration."""
         return self.roster.is_listed and self.settled != self.roster
 
     def next_change(self) -> c.ChangeMember | None:
-        """What this leader changes by itself: lost disks are replaced, and who has learned the state votes."""
+        """Returns the change that the leader should make unasked, if any: replace a lost store or promote a learner."""
         if not self.roster.is_listed:
             return None
         return next((change for change in self._wanted() if not change.refused), None)
@@ -308,16 +315,22 @@ class Members:
             yield self.decide(c.ChangeMember(call=call, part=VOTES, node=ready[0]))
 
     def _may_vote(self, ready: list[int]) -> bool:
-        """An even number of voters is passed, not kept: it bears no more losses than the odd one below it."""
+        """Returns whether to promote a ready learner.
+
+        An even number of voters tolerates no more failures than one voter fewer, so it is only passed through.
+        """
         return len(self.roster.voters) % 2 == 0 or len(ready) > 1
 
     def _silence_s(self, node: int) -> float:
-        """How long nothing was heard from this member's own disk, as far as this leader can know."""
+        """Returns how long a member's listed store has been silent, counting at most from this leader's election."""
         heard_at = self._heard_at.get(self.roster.disk_of(node), self._leads_since)
         return self._clock.monotonic() - max(heard_at, self._leads_since)
 
     def decide(self, ask: c.ChangeMember, *, is_busy: bool = False) -> c.ChangeMember:
-        """What this leader, which has begun its epoch, makes of it. is_busy: its entry has another change."""
+        """Returns a requested change with the leader's fields filled in, or with the reason for refusing it.
+
+        The leader must have begun its epoch. `is_busy` means that the same entry already contains a change.
+        """
         if is_busy:
             return replace(ask, refused=BUSY, is_passing=True)
         node, part, roster = ask.node, ask.part, self.roster
@@ -336,6 +349,7 @@ class Members:
         )
 
     def _objection(self, node: int, part: int, disk: int, founders: Mapping[int, int]) -> str:
+        """Returns the reason why a change must be refused, or an empty string if it is safe."""
         roster = self.roster
         if part == LEARNS and node in self.followers | {self.me} and self.answers(node):
             return f"node {node} is a member, and answers on its disk"
@@ -359,24 +373,24 @@ class Members:
         return f"of the {len(after)} that would remain to vote {named} answers: nothing could be decided any more"
 
     def applicant(self, node: int) -> int:
-        """The disk that asks to be let in under this number. 0: none does at present."""
+        """Returns the storage ID that is currently asking to join under this node ID, or 0."""
         found = self._applicants.get(node)
         return found.disk if found and self._clock.monotonic() - found.asked_at < APPLICATION_S else 0
 
     @property
     def waiting(self) -> list[int]:
-        """Nodes that ask to be let in."""
+        """The IDs of the nodes that are currently asking to be added."""
         return sorted(node for node in self._applicants if self.applicant(node))
 
     def answers(self, node: int) -> bool:
-        """Whether this member itself, on its own disk, was heard a moment ago."""
+        """Returns whether a member's listed store has sent a message within the minimum election timeout."""
         if node == self.me:
             return True
         heard_at = self._heard_at.get(self._disk_of(node), float("-inf"))
         return self._clock.monotonic() - heard_at < self._answers_within_s
 
     def _disk_of(self, node: int) -> int:
-        """A member's. 0: it is none, or there is no table and its disk was not heard."""
+        """Returns a member's storage ID, or 0 if the node is not a member or its storage ID is not known yet."""
         if self.roster.is_listed:
             return self.roster.disk_of(node)
         if node not in self.roster.voters:
@@ -385,15 +399,16 @@ class Members:
 
 
 def voters_at_first(journal: Journal, file: frozenset[int]) -> frozenset[int]:
-    """Return who votes while the log does not list the members.
+    """Returns the voters to use while the log does not list the members.
 
-    cluster.yml may add voters as long as most of the nodes that it names have voted before. The new nodes ask all of
-    them, and join by their numbers. If it names more new nodes than that, the old voters go on and the new ones wait.
+    cluster.yml may add voters as long as most of the nodes that it names have voted before. The new nodes query all the
+    others, and join by their node IDs. If it names more new nodes than that, the old voters continue and the new nodes
+    wait.
 
     It may drop one voter of three or more, because any quorum of the rest overlaps any quorum of all. If it drops more,
-    the voters that the store remembers still count: otherwise two of five nodes could form a quorum of their own.
+    the voters that the store remembers still count. Otherwise two of five nodes could form their own quorum.
 
-    It cannot bring back a voter that it has dropped. That node may still be running, with its old idea of the voters.
+    It cannot bring back a voter that it has dropped. That node may still be running with its old list of voters.
     """
     file -= journal.dropped
     known = journal.founders & file

@@ -1,15 +1,15 @@
-"""How a node with a blank store comes to vote.
+"""Decides from the peers' reports when a node with an empty store may vote.
 
-Such a node is new, or it lost its store, and then it may have voted in terms and acknowledged entries that it
-knows nothing of. It neither votes nor stands until one of two things holds:
+Such a node is either new or has lost its store. In the second case it may have cast votes and acknowledged entries that
+it has forgotten. So it neither votes nor campaigns until one of two conditions holds:
 
-- All other members said that their logs are empty. Then nobody ever acknowledged anything. It gives up its vote
-  in every term that they named, since it may have voted in those.
-- It applied an entry that a leader of the highest term that they named, or of a later one, closed after they
-  answered: a Barrier that it proposed itself. Whatever it once acknowledged lies before that entry
+- All other members have reported empty logs, so nothing was ever acknowledged. The node gives up its vote in every term
+  that they reported, because it may have voted in those.
+- It has applied a Barrier that it proposed after all members answered, and that a leader of at least the highest
+  reported term appended. Everything that it once acknowledged precedes that entry
   (docs/adr/0012-rejoining-through-a-barrier.md has the argument).
 
-All of them are asked: the one that is missing may be the one that remembers.
+Every member must answer, because the missing one may be the only one that remembers.
 """
 
 from dataclasses import dataclass, field
@@ -22,14 +22,16 @@ ASK_EVERY_S = 0.2
 
 @dataclass(slots=True)
 class Joining:
+    """Collects the other members' LogReport messages for a node with an empty store."""
+
     others: frozenset[int]
     terms: dict[int, int] = field(default_factory=dict)
     empty_logs: dict[int, bool] = field(default_factory=dict)
     are_blank: dict[int, bool] = field(default_factory=dict)
-    """By the latest answers, since begin_search()."""
+    """Whether each peer has yet to join, according to its latest report in the current search for a leader."""
 
     def note(self, peer: int, term: int, report: Report) -> None:
-        """A report counts for the rest of this life: logs that were empty after this node began are enough."""
+        """Records a peer's report. A log that was empty at any time since this process started counts as empty."""
         self.terms[peer] = max(self.terms.get(peer, 0), term)
         self.empty_logs.setdefault(peer, report.last_index <= 1)
         self.are_blank[peer] = report.blank
@@ -44,12 +46,12 @@ class Joining:
         return max(self.terms.values(), default=0)
 
     def begin_search(self) -> frozenset[int]:
-        """For a leader, to catch up. Returns who is to be asked again."""
+        """Starts a search for a leader to catch up from, and returns the peers to query again."""
         self.are_blank.clear()
         return self.others
 
     def end_search(self) -> None:
-        """Without a leader. Raises Fatal where there will never be one: those who may vote are no majority."""
+        """Ends a search that found no leader. Raises Fatal if too few members have data to ever elect one."""
         members, new = len(self.others) + 1, 1 + sum(self.are_blank.values())
         if len(self.are_blank) == len(self.others) and 2 * (members - new) <= members:
             raise Fatal(
@@ -66,7 +68,7 @@ class Joining:
 
     @property
     def may_found(self) -> bool:
-        """Whether nothing was ever acknowledged in this cluster."""
+        """Whether all peers have reported empty logs, so that a new cluster can be bootstrapped."""
         return not self.missing and all(self.empty_logs.values())
 
     @property

@@ -1,12 +1,11 @@
-"""How a cluster begins that was made from a backup.
+"""Starts a cluster that was restored from a backup.
 
-`lockd restore` makes the store of one node (restored.py). The others start with empty ones, and fetch the state from
-it. Nobody votes before all members hold that state and nothing beyond it: then nobody ever acknowledged anything in
-this cluster. It is the rule for a new cluster (joining.py), with another beginning. Who finds that the others have gone
-on since joins as a node does that lost its store.
+`lockd restore` creates the store of one node (lockd/backup). The other nodes start empty, and fetch the state from it.
+No node votes until all members have that state and nothing newer, which proves that nothing was ever acknowledged in
+the new cluster. This is the rule for a new cluster (peer_reports.py) with another starting point. A node that finds
+that the others have already moved on joins like a node that lost its store.
 
-A restored node never takes part where members have a log of their own: their locks would give way to those of the
-backup.
+A restored node never joins members that have a log of their own, because the backup would overwrite their locks.
 """
 
 from collections.abc import Callable
@@ -30,6 +29,8 @@ Fetch = Callable[[int, Manifest], None]
 
 
 class Founding:
+    """Distributes a backup's state to all members, and starts the cluster once they all have it."""
+
     def __init__(
         self, members: Members, joining: Joining, compaction: Compaction, monitor: PeerMonitor, now: float
     ) -> None:
@@ -40,11 +41,13 @@ class Founding:
         self._ready_at = now + (journal.restored.quiet_ms / 1000 if journal.restored else 0.0)
         self._asked_at = float("-inf")
         self._reports: dict[int, tuple[int, Report]] = {}
-        """The latest of each, with its term."""
+        """The latest (term, report) from each peer."""
         self._told = ""
 
     def answer(self, peer: int, report: Report, now: float, say: Say) -> None:
-        """What this node holds, to a peer that asks. Nothing, while it waits in silence."""
+        """Answers a peer's LogQuery, adding the restore point if there is one. A node in its quiet period stays
+        silent.
+        """
         journal, restored, origin = self._journal, self._journal.restored, None
         if restored:
             if now < self._ready_at and not journal.joined:
@@ -55,15 +58,15 @@ class Founding:
         say(peer, replace(report, restored=origin))
 
     def note(self, peer: int, term: int, report: Report) -> None:
-        """A blank node that looks for members to join waits for a restored one: that has joined nobody itself."""
+        """Records a peer's report. A restored peer that has not started does not count as a cluster to join."""
         self._reports[peer] = term, report
         if self._journal.restored or not _waits(report):
             self._joining.note(peer, term, report)
 
     def decides(self, now: float, say: Say, fetch: Fetch) -> bool:
-        """For a node that does not vote yet: whether it begins with a backup's state, or waits for that.
+        """Advances the bootstrap, and returns whether it governs this node, so that the ordinary join must not run.
 
-        Raises Fatal where it never can.
+        Raises Fatal if the restored cluster can never start.
         """
         for peer in self._monitor.identity.foreign:
             self._reports.pop(peer, None)
@@ -84,7 +87,10 @@ class Founding:
         return self._follows(fetch) if restored is None else self._begins(restored)
 
     def installed(self, manifest: Manifest) -> None:
-        """A snapshot was. To be called before the write that has it."""
+        """Marks this node as restored if the snapshot just installed is the backup's state.
+
+        Call this before the write that stores the snapshot.
+        """
         origins = {_origin(report) for _, report in self._reports.values() if _waits(report)}
         if not self._journal.joined and origins == {(manifest.index, manifest.term)}:
             self._journal.set_restored(Restored(manifest.term, manifest.index))
@@ -92,7 +98,7 @@ class Founding:
             self._reports.clear()
 
     def _follows(self, fetch: Fetch) -> bool:
-        """A blank node fetches the state once all others have said that they have that one, or nothing."""
+        """Fetches the backup's state for an empty node, once every peer has reported either that state or nothing."""
         if any(not _waits(report) and not _is_empty(report) for _, report in self._reports.values()):
             return False
         waiting = {peer: report.restored for peer, (_, report) in self._reports.items() if _waits(report)}
@@ -107,6 +113,7 @@ class Founding:
 
     def _begins(self, restored: Restored) -> bool:
         # Only a peer that has heard this node counts, so that two restored nodes both stop.
+        """Starts the cluster on a node with the backup's state, once every peer has reported the same state."""
         foreign = self._monitor.identity.foreign & self._others & self._monitor.statuses.keys()
         if foreign and not any(not report.blank and _origin(report) for _, report in self._reports.values()):
             raise Fatal(self._why_not(sorted(foreign)))
@@ -117,7 +124,7 @@ class Founding:
         ours = restored.index, restored.term
         same = {peer for peer, (_, report) in self._reports.items() if _origin(report) == ours}
         if any(self._reports[peer][1].last_index > restored.index for peer in same):
-            return False  # they have begun without this node
+            return False  # the cluster has started without this node
         empty = {peer for peer in self._others - same if _is_empty(self._reports[peer][1])}
         if strangers := sorted(self._others - same - empty):
             raise Fatal(self._why_not(strangers))
@@ -143,14 +150,14 @@ class Founding:
         )
 
     def _tell(self, text: str, about: str = "") -> None:
-        """Once, until there is something else to say."""
+        """Logs a message unless the previous one had the same topic, which defaults to its text."""
         if self._told != (about or text):
             self._told = about or text
             log.info(text)
 
 
 def _waits(report: Report) -> bool:
-    """Of a node that was restored and has not begun."""
+    """Returns whether a report comes from a restored node whose cluster has not started yet."""
     return report.blank and report.restored is not None
 
 

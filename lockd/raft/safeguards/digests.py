@@ -26,10 +26,10 @@ SLICE_RECORDS, SLICE_PAUSE_S = 500, 0.005
 """The worker hashes this many records at a time, and then leaves the interpreter to the event loop for a while."""
 
 RECORDS_PER_GAP_S = 20_000
-"""A large state is compared less often: checkpoints are at least one second apart for each so many records."""
+"""A large state is compared less often: the minimum gap between checkpoints is one second per this many records."""
 
 ROUTINE_GAPS = 6
-"""If all followers have answered the last checkpoint, the next one comes after this many of the shortest gaps."""
+"""If all followers have answered the last checkpoint, the next one comes after this many minimum gaps."""
 
 DIGESTS_KEPT = 4
 """A node keeps its last digests, so that it can compare them with those of a slower peer."""
@@ -57,7 +57,7 @@ class Digests:
         self._checkpoint, self._checkpoint_at = 0, now
         self._is_hashing = False
         self.latest = Digest()
-        """This node's newest digest."""
+        """The digest of this node's state at the most recent checkpoint that it has hashed."""
         self.mismatches: dict[int, Digest] = {}
         """The peers whose digest differed from this node's at the last comparison, each with that digest."""
 

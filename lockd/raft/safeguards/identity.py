@@ -1,4 +1,4 @@
-"""The cluster ID, and the rules that keep nodes of different clusters apart.
+"""Uses the cluster ID to keep nodes of different clusters apart.
 
 A leader draws the ID when machine version 5 takes effect, and commits it in a BeginEpoch entry. From then on it is part
 of the replicated state, and so of every store, snapshot and backup. Each envelope carries its sender's ID.
@@ -45,7 +45,7 @@ def format_id(cluster_id: int) -> str:
 
 
 class Claim(NamedTuple):
-    """A claim is a node's statement of which cluster it belongs to."""
+    """States which cluster a node believes that it belongs to."""
 
     cluster_id: int
     since: int
@@ -67,7 +67,7 @@ class Identity:
 
     @property
     def own(self) -> Claim:
-        """This node's claim."""
+        """The cluster ID that this node claims, taken from its state or else from the entries not yet applied."""
         scalars = self._members.scalars
         if scalars.cluster_id:
             return Claim(scalars.cluster_id, scalars.cluster_since)
@@ -125,7 +125,7 @@ class Identity:
         return counts.pop(claim.cluster_id) <= max(counts.values(), default=0)
 
     def confirmed(self, peers: set[int]) -> set[int]:
-        """Return those of the peers that are known to be of this cluster, or all if nobody has an ID."""
+        """Returns the given peers that are known to belong to this cluster, or all of them if no node has an ID."""
         own = self.own.cluster_id
         return {peer for peer in peers - self.foreign if self._claims.get(peer, Claim(0, 0)).cluster_id == own}
 

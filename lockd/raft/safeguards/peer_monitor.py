@@ -22,7 +22,7 @@ log = structlog.get_logger("lockd.raft.peer_monitor")
 STATUS_EVERY_S = 1.0
 
 LOG_AGAIN_S = 60.0
-"""A problem that lasts is logged again after this time."""
+"""A problem that persists is logged again after this time."""
 
 DUPLICATE_FOR_S = 5.0
 """A second process with a node's ID counts as gone if it has not tried to connect for this long."""
@@ -39,17 +39,17 @@ class PeerMonitor:
         life: int,
         timing: Timing,
     ) -> None:
-        """`life` is a random number that identifies this process."""
+        """Creates the monitor. `incarnation` is a random number that identifies this process."""
         self._members, self._journal, self._timing = members, members.journal, timing
         self._life = life if gate.knows >= IDENTITY else 0
         self.identity, self.digests, self._rollbacks = Identity(members), digests, RollbackDetector()
         self.statuses: dict[int, PeerStatus] = {}
-        """The last status of each peer that has heard this process."""
+        """The last status from each peer that has received a message from this process."""
         self.ignored = set[int]()
         """The peers that are foreign or rolled back. This node exchanges only status messages with them."""
         self.problems: list[Problem] = []
         self.is_quarantined = False
-        """Whether this node is the one that is wrong, so that it must not answer clients."""
+        """Whether this node has diverged or belongs to another cluster, so that it must not answer clients."""
         self._started_at: float | None = None
         self._hearing: dict[int, int] = {}
         """For each peer, the process that gets this node's messages. A clone at another address gets none."""
@@ -58,7 +58,7 @@ class PeerMonitor:
         self._logged_at: dict[Problem, float] = {}
 
     def origin(self) -> Origin:
-        """Return what this node's envelopes say about it."""
+        """Returns the cluster ID, incarnation and write counts that this node puts into its envelopes."""
         own, journal = self.identity.own, self._journal
         return Origin(own.cluster_id, own.since, self._life, journal.writes, journal.writes_at_start)
 
@@ -106,7 +106,7 @@ class PeerMonitor:
             self._members.note_voters({node: each.voters for node, each in self.statuses.items()})
 
     def link_up(self, peer: int) -> None:
-        """Send this peer a status at the next step."""
+        """Schedules a status message to this peer for the next tick."""
         self._status_at.pop(peer, None)
 
     def note_duplicate(self, node: int, detail: str, now: float) -> None:

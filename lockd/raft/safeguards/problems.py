@@ -1,4 +1,4 @@
-"""Mistakes that a node notices in itself or in a peer, and that an operator has to correct."""
+"""Describes problems that a node detects in itself or in a peer, and that an operator has to correct."""
 
 from collections.abc import Iterable
 from enum import StrEnum
@@ -15,7 +15,7 @@ class Kind(StrEnum):
 
 
 class Problem(NamedTuple):
-    """One thing that is wrong with one node. The message says what it is and what to do."""
+    """Describes one problem with one node. The message says what is wrong and what to do."""
 
     kind: Kind
     node: int

@@ -16,17 +16,17 @@ from lockd.raft.peer_messages import Origin
 @dataclass(slots=True)
 class _Peer:
     life: int = 0
-    """The process that was heard last."""
+    """The peer's most recently seen incarnation."""
     disk: int = 0
-    """The last disk that voted by the node's number, which disks do until the log lists the members."""
+    """The last storage ID that voted by node ID alone, as stores do until the log lists the members."""
     writes: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """For each disk, the process that announced the highest count of writes, and that count."""
+    """For each storage ID, the incarnation that announced the highest write count, and that count."""
     replaced_disks: set[int] = field(default_factory=set)
     rolled_back_life: int = 0
 
 
 class RollbackDetector:
-    """Remembers how far each peer's store has come."""
+    """Remembers the highest write count of each peer's store, and flags a peer that announces a lower one."""
 
     def __init__(self) -> None:
         self._peers: dict[int, _Peer] = {}
@@ -34,7 +34,7 @@ class RollbackDetector:
         """The peers whose current process runs on a store that has lost writes."""
 
     def life_of(self, node: int) -> int:
-        """Return the peer's process that was heard last, or 0."""
+        """Returns the peer's most recently seen incarnation, or 0."""
         return self._peers[node].life if node in self._peers else 0
 
     def note_foreign(self, node: int, life: int) -> None:

@@ -1,28 +1,27 @@
-"""Frames between peers over TCP, and the defences that stand before them.
+"""Carries authenticated frames between peers over TCP.
 
-Every node dials every other one. A raft connection carries frames one way, from the node that dialled it, so
-two nodes are joined by two connections and neither has to agree with the other on which one counts. A snapshot
-is fetched on a connection of its own, so that its bulk never stands before a heartbeat.
+Every node dials every other node. A Raft connection carries frames in one direction, from the node that dialled it. Two
+nodes therefore have two connections, and never need to agree on which one to use. A snapshot is fetched on a separate
+connection, so that it cannot delay a heartbeat.
 
-On the wire a frame is its length (4 bytes, big-endian) and its body. A connection opens with three of them:
+A frame is a 4-byte big-endian length followed by the body. Every connection opens with three frames:
 
-    dialled node    Challenge   a nonce
-    dialler         Hello       who, to whom, what for, a nonce, proof of the secret over all of it and both nonces
-    dialled node    Welcome     proof of the secret, under another tag; or why not
+    acceptor    Challenge   a nonce
+    dialler     Hello       both node IDs, the purpose, a nonce, and an HMAC of the secret over these and both nonces
+    acceptor    Welcome     an HMAC of the secret with a different tag, or the reason for a refusal
 
-Until the Hello has been checked, a stranger costs one socket, at most a kilobyte of parsing and two seconds.
-The proofs say who opened the connection. They do not cover what comes after: on a network where others can
-write into a TCP stream, that is TLS's work (`Security`). With TLS both ends show a certificate before the Challenge,
-and each must name the member that its owner says it is: who has a certificate and no secret stays out, and so does
-who has the secret and no certificate, or another member's.
+Until its Hello is verified, a connection can cost one socket, a kilobyte of parsing and two seconds. The HMACs prove
+who opened the connection, but do not protect later frames. On a network where others can write into a TCP stream, that
+requires TLS (`Security`). With TLS both ends present a certificate before the Challenge, and it must name the member
+that its owner claims to be. A peer then needs both the secret and its own certificate.
 
-Both ends also name their process by a random number. While a node is connected to the process at a peer's address, it
-refuses every other process that dials under that peer's ID.
+Both ends also identify their process by a random number. While a node is connected to the process at a peer's address,
+it refuses any other process that dials with that peer's ID.
 
-Order: TCP keeps frames of one connection in order and delivers none twice. A peer's new raft connection closes
-its previous one at the moment it is authenticated, and whatever of the old one was still unread is dropped. One
-that takes over (`RAFT_NEXT`) is not read before the previous one has ended: its dialler has sent the rest there and
-closed it. An empty frame from the node that was dialled asks the dialler to make such a one.
+TCP delivers the frames of one connection in order and only once. A peer's new Raft connection closes its previous one
+as soon as it is authenticated, and unread frames of the old one are dropped. The exception is a planned replacement
+(`RAFT_NEXT`), which is not read until the dialler has finished sending on the old connection and closed it. An acceptor
+requests such a replacement by sending an empty frame.
 """
 
 from lockd.raft.transport.context import Address, Limits

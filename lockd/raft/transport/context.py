@@ -1,4 +1,4 @@
-"""What every connection of one node shares: its bounds, its complaints, the options of its sockets."""
+"""Holds what all connections of one node share: limits, settings and socket options."""
 
 import asyncio
 import contextlib
@@ -22,38 +22,41 @@ Address = tuple[str, int]
 
 @dataclass(frozen=True, kw_only=True)
 class Limits:
-    """Bounds of a link. `_s` are seconds, `_bytes` bytes."""
+    """Sets the size limits and timeouts of a link."""
 
     frame_bytes_max: int = 16 * 1024 * 1024
-    """A longer frame closes its connection. All nodes of a cluster need the same."""
+    """The maximum size of a frame. A larger one closes the connection, so all nodes need the same value."""
     queue_bytes_max: int = 64 * 1024 * 1024
-    """A peer that lets more than this wait to be sent loses its connection. At least one frame_bytes_max."""
+    """A connection is closed if more than this is waiting to be sent. It must be at least frame_bytes_max."""
     handshake_bytes_max: int = 1024
-    """The longest frame from somebody who has not proved anything yet."""
+    """The maximum size of a frame on an unauthenticated connection."""
     handshake_s: float = 2.0
-    """From dialling, or from being dialled, to the last frame of the handshake, TLS's included."""
+    """The timeout for connecting and completing the handshake, including that of TLS."""
     tls_bytes_max: int = 64 * 1024
-    """What may arrive in TLS from somebody who has not proved anything yet: certificates above all."""
+    """The maximum number of TLS bytes, mostly certificates, accepted on an unauthenticated connection."""
     renewal_grace_s: float = 10.0
-    """How long connections made before a renewal may live, and those to peers that are not believed after it."""
+    """After a certificate reload, old connections and those to untrusted peers may stay open this long."""
     strangers_max: int = 64
-    """Accepted connections before authentication; one more closes the oldest, so that a flood keeps nobody out."""
+    """The maximum number of unauthenticated connections. A new one closes the oldest, so a flood blocks no peer."""
     redial_s_min: float = 0.02
     redial_s_max: float = 0.5
-    """The pause between two attempts doubles from min to max, jittered down by up to a half."""
+    """The delay between connection attempts doubles up to this maximum. Jitter shortens it by up to half."""
     silence_s: float = 3.0
-    """A peer whose kernel has acknowledged nothing for this long is gone (half-open connections)."""
+    """A connection is considered dead if the peer's kernel acknowledges nothing for this long."""
     fetch_silence_s: float = 5.0
-    """A snapshot that is being fetched and brings not one byte for this long has broken off."""
+    """A snapshot download fails if no data arrives for this long."""
     serve_stall_s: float = 30.0
-    """A peer that fetches and takes nothing for this long loses its connection."""
+    """A snapshot upload is aborted if the peer reads nothing for this long."""
     snapshots_per_peer_max: int = 2
-    """Snapshots served to one peer at once. Two, so that one whose end is not noticed yet blocks no retry."""
+    """The maximum number of concurrent uploads to one peer. Two allow a retry while a dead one lingers."""
 
 
 @dataclass(kw_only=True)
 class Node:
-    """What every connection of one link knows. Only `security` changes, for connections that are made afterwards."""
+    """Holds the settings and callbacks that all connections of a link share.
+
+    When `security` is replaced, only later connections use the new value.
+    """
 
     me: int
     addresses: Mapping[int, Address]
@@ -71,12 +74,13 @@ class Node:
 
 
 def tune(sock: socket.socket, silence_s: float) -> None:
+    """Sets the TCP options that disable Nagle's algorithm and detect a dead peer within `silence_s`."""
     options = {
         "TCP_NODELAY": 1,
         "TCP_KEEPIDLE": 1,
         "TCP_KEEPINTVL": 1,
         "TCP_KEEPCNT": max(1, round(silence_s) - 1),
-        # Keepalive looks at idle connections only; this one at those with unacknowledged data too. Linux.
+        # Keepalive covers only idle connections. This Linux option covers those with unacknowledged data.
         "TCP_USER_TIMEOUT": round(silence_s * 1000),
     }
     with contextlib.suppress(OSError):  # some systems refuse options on a connection that has just ended
@@ -91,6 +95,6 @@ def describe(error: OSError) -> str:
 
 
 def report_failure(task: asyncio.Task[None]) -> None:
-    """A task that nobody awaits must not fail in silence."""
+    """Logs the exception of a background task that nobody awaits."""
     if not task.cancelled() and (error := task.exception()):
         log.error("peer task failed", task=task.get_name(), exc_info=error)

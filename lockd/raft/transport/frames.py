@@ -1,4 +1,4 @@
-"""The byte stream of a peer's connection as frames, and frames as messages."""
+"""Splits a connection's byte stream into length-prefixed frames, and parses frames as protobuf messages."""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -15,7 +15,7 @@ HEADER_BYTES: Final = 4
 
 M = TypeVar("M", bound=Message)
 
-_TLS_RECORDS: Final = (0x1503, 0x1603)  # how an alert and a handshake begin; as a length, above any frame's
+_TLS_RECORDS: Final = (0x1503, 0x1603)  # the start of a TLS alert or handshake; too large as a frame length
 
 
 def framed(body: bytes) -> bytes:
@@ -23,7 +23,7 @@ def framed(body: bytes) -> bytes:
 
 
 class Splitter:
-    """Cuts a byte stream into frames. `bytes_max`, the longest body it accepts, may be moved between two frames."""
+    """Splits a byte stream into frames of at most `bytes_max` bytes. The limit may be changed between frames."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -31,11 +31,11 @@ class Splitter:
         self._missing = HEADER_BYTES
 
     def frames(self, data: bytes) -> Iterator[bytes]:
-        """The frames that data completes. Raises LinkError at a length above bytes_max."""
+        """Yields the frames that `data` completes. Raises LinkError if a frame exceeds `bytes_max`."""
         self._parts.append(data)
         self._missing -= len(data)
         if self._missing > 0:
-            return  # pieces of a large frame are joined once, when the last is here
+            return  # the pieces of a large frame are joined only once, at the end
         data = data if len(self._parts) == 1 else b"".join(self._parts)
         start, end = 0, HEADER_BYTES
         while end <= len(data):
@@ -55,18 +55,18 @@ class Splitter:
 
 
 class Framed(asyncio.Protocol, ABC):
-    """A connection that carries frames."""
+    """The base class of connections that send and receive frames."""
 
     _transport: asyncio.Transport
 
     def __init__(self, limits: Limits, first: Callable[[bytes], None]) -> None:
-        """first: is given the first frame, and says what takes the next."""
+        """Creates a connection whose first frame goes to `first`. Each handler selects the next by setting `_next`."""
         self._limits, self._next = limits, first
         self._splitter = Splitter(limits.handshake_bytes_max)
         self._over = False
-        """Nothing more is delivered."""
+        """Whether the connection has ended, so that no more frames are delivered."""
         self.open = False
-        """Whether send() sends."""
+        """Whether frames can be sent. While this is false, send() drops them."""
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -78,8 +78,9 @@ class Framed(asyncio.Protocol, ABC):
             self._refuse(error)
 
     def send(self, data: bytes) -> None:
-        """Leaves at once: whoever sends may write to its disk next, and hold up the loop. Raises ValueError for a frame
-        that no peer would accept.
+        """Writes a frame to the socket immediately, because the caller may block the event loop on a disk write next.
+
+        Raises ValueError if the frame is larger than any peer accepts.
         """
         if len(data) > self._limits.frame_bytes_max:
             raise ValueError(f"frame of {len(data)} bytes, at most {self._limits.frame_bytes_max} may be sent")
@@ -92,19 +93,19 @@ class Framed(asyncio.Protocol, ABC):
 
     @abstractmethod
     def _refuse(self, error: LinkError) -> None:
-        """Ends the connection."""
+        """Ends the connection because of an error."""
 
 
 C = TypeVar("C", bound=Framed)
 
 
 class Outlets(dict[int, C]):
-    """By peer, the connection on which frames leave for it."""
+    """Maps each peer to the connection on which frames are sent to it."""
 
     def send(self, peer: int, data: bytes) -> None:
-        """Drops the frame silently where there is no connection.
+        """Sends a frame to a peer, or drops it silently if there is no connection.
 
-        Raises ValueError for a frame above Limits.frame_bytes_max: no retry would bring it over.
+        Raises ValueError if the frame exceeds `frame_bytes_max`, because no retry could deliver it.
         """
         if (connection := self.get(peer)) is not None:
             connection.send(data)

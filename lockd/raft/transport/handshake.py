@@ -1,4 +1,4 @@
-"""How two nodes prove to each other that they know the secret. Nothing here reads or writes."""
+"""Implements the handshake in which two nodes prove that they know the shared secret. It does no I/O."""
 
 import hashlib
 import hmac
@@ -13,19 +13,19 @@ from lockd.raft.transport.frames import framed, parse
 PROTOCOL: Final = 1
 RAFT: Final = "raft"
 RAFT_NEXT: Final = "raft, next"
-"""Takes over from a raft connection that the dialler is about to end."""
+"""The purpose of a connection that replaces a Raft connection which the dialler is about to close."""
 SNAPSHOT: Final = "snapshot"
 
 _NONCE_BYTES: Final = 32
-# One tag for each direction: a proof that was sent to us is never one that we would accept.
+# Each direction has its own tag, so a proof cannot be reflected back to its sender.
 _DIALLER_TAG: Final = b"lockd/peers/hello"
 _ACCEPTOR_TAG: Final = b"lockd/peers/welcome"
 
 
 class RefusedError(LinkError):
-    """What a dialler is told before the connection closes. Says nothing that depends on the secret's value.
+    """The acceptor refuses a dialler. The message is sent to it, and reveals nothing about the secret.
 
-    node is the member that it claims to be; None where it claims to be none.
+    `node` is the member that the dialler claims to be, or None if it named no member.
     """
 
     def __init__(self, reason: str, node: int | None) -> None:
@@ -39,7 +39,7 @@ class DuplicateError(LinkError):
 
 @dataclass(frozen=True, kw_only=True)
 class Claim:
-    """What a dialler says about itself. Both proofs of a handshake cover all of it except `process`."""
+    """Holds what a dialler states about itself. Both HMACs of a handshake cover every field except `process`."""
 
     from_node: int
     to_node: int
@@ -60,17 +60,17 @@ class Claim:
             self.acceptor_nonce,
             self.dialler_nonce,
         )
-        # Each with its length: two different claims never have the same encoding.
+        # Each field is prefixed with its length, so two different claims never have the same encoding.
         return hmac.digest(secret, b"".join(map(framed, fields)), hashlib.sha256)
 
 
 class Dialling:
-    """The dialler's half of one handshake. Both methods raise LinkError at what they cannot accept."""
+    """Runs the dialler's side of one handshake. Both methods raise LinkError for an unacceptable frame."""
 
     def __init__(self, *, me: int, peer: int, secret: bytes, purpose: str, process: int = 0) -> None:
         self._me, self._process = me, process
         self.peer_process = 0
-        """The process that answered, once verify() has passed."""
+        """The random number that identifies the peer's process. It is set by a successful verify()."""
         self._peer = peer
         self._secret = secret
         self._purpose = purpose
@@ -111,7 +111,7 @@ class Dialling:
 
 
 class Accepting:
-    """The dialled node's half of one handshake."""
+    """Runs the acceptor's side of one handshake."""
 
     def __init__(self, *, me: int, members: frozenset[int], secret: bytes, process: int = 0) -> None:
         self._me, self._process = me, process

@@ -1,4 +1,4 @@
-"""Connections that others dialled: strangers, peers' raft connections, snapshots being served."""
+"""Accepts connections from peers, authenticates them, and delivers their frames or serves them snapshots."""
 
 import asyncio
 import itertools
@@ -18,7 +18,7 @@ from lockd.raft.transport.tls_stream import Secured, certified, trust
 
 
 class Accepted(Framed):
-    """A connection that somebody dialled."""
+    """Handles one incoming connection, from the handshake until it closes."""
 
     def __init__(self, door: "Door") -> None:
         node = door.node
@@ -36,12 +36,12 @@ class Accepted(Framed):
         self._host = "?"
         self._is_duplicate = False
         self.claim: Claim | None = None
-        """Who it is, once that is proven."""
+        """The dialler's identity, or None until it has been verified."""
         self.security = node.security
-        """What this node proved itself with."""
+        """The TLS settings that were current when this connection was accepted."""
         self.number = 0
         self.previous: Accepted | None = None
-        """The connection of the same peer that is read to its end before this one."""
+        """The same peer's earlier connection, which must be read to its end before this one."""
         self.closed: asyncio.Future[None] = self._loop.create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -80,7 +80,7 @@ class Accepted(Framed):
         return self._over
 
     def end(self) -> None:
-        """Nothing of it is delivered from here on, whatever has already arrived."""
+        """Aborts the connection. No further frames are delivered, even if they have already arrived."""
         self._over = True
         self._transport.abort()
         if self.previous is not None:
@@ -92,7 +92,7 @@ class Accepted(Framed):
         self.end()
 
     def begin(self) -> None:
-        """Its frames are delivered from here on."""
+        """Starts delivering this connection's frames."""
         self.previous = None
         self._stop_deadline()
         assert self.claim is not None
@@ -101,7 +101,7 @@ class Accepted(Framed):
         self._transport.resume_reading()
 
     def wait_for(self, previous: "Accepted") -> None:
-        """Reads nothing before the previous connection has ended, for which it has as long as a handshake."""
+        """Pauses reading until the previous connection ends, and aborts that one after the handshake timeout."""
         self.previous = previous
         self._transport.pause_reading()
         self._stop_deadline()
@@ -112,8 +112,11 @@ class Accepted(Framed):
             self._transport.write(framed(b""))
 
     def _half_time(self) -> None:
+        """Runs halfway through the handshake timeout, and refuses a dialler that has not started TLS if it is
+        required.
+        """
         if isinstance(self._transport, Secured) and not self._transport.received:
-            self._complain(NO_TLS)  # whoever dials in TLS speaks first
+            self._complain(NO_TLS)  # a TLS client would have sent its first message by now
             self._over = True
             self._transport.refuse_plaintext()
             return
@@ -130,7 +133,7 @@ class Accepted(Framed):
         self._node.complaints.say("peer refused", peer=error.node, host=self._host, reason=str(error))
         self._over = True
         self._write(peers_pb2.Welcome(refused=str(error), duplicate=self._is_duplicate))
-        self._transport.close()  # the handshake's deadline ends one who does not read it
+        self._transport.close()  # the handshake timeout aborts it if the dialler does not read
 
     def _write(self, message: Message) -> None:
         self._transport.write(framed(message.SerializeToString()))
@@ -175,7 +178,7 @@ class Accepted(Framed):
         asked = parse(peers_pb2.FetchSnapshot, frame)
         self._next = self._uninvited
         self._stop_deadline()
-        self._tune(self._node.limits.serve_stall_s)  # one who fetches may stop to write to its disk
+        self._tune(self._node.limits.serve_stall_s)  # the peer may pause to write to its disk
         body = self._node.events.snapshot(asked.sha256, asked.offset)
         if body is None:
             self._write(peers_pb2.SnapshotChunk(refused="no such snapshot"))
@@ -194,11 +197,11 @@ class Accepted(Framed):
         try:
             async for chunk in body:
                 if not chunk:
-                    continue  # an empty one would say that this is the end
+                    continue  # an empty chunk marks the end
                 self._write(peers_pb2.SnapshotChunk(data=chunk))
                 async with asyncio.timeout(stall_s):
                     await self._writable.wait()
-                await asyncio.sleep(0)  # frames of others go before the next chunk
+                await asyncio.sleep(0)  # lets other frames go before the next chunk
             self._write(peers_pb2.SnapshotChunk())
             self._close_within(stall_s)
         except OSError as error:
@@ -211,14 +214,14 @@ class Accepted(Framed):
                 await close()
 
     def _close_within(self, seconds: float) -> None:
-        """Closes when what was written has left, or then."""
+        """Closes the connection once its buffer is sent, or aborts it after `seconds`."""
         self._over = True
         self._deadline = self._loop.call_later(seconds, self._transport.abort)
         self._transport.close()
 
 
 class Door:
-    """All accepted connections of one link."""
+    """Tracks all incoming connections of one link."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -239,7 +242,7 @@ class Door:
         return Secured(accepted, security, server=True, host="", bytes_max=self.node.limits.tls_bytes_max)
 
     def enter(self, stranger: Accepted) -> bool:
-        """False when the link is stopping."""
+        """Registers an unauthenticated connection. Returns False if the link is stopping."""
         self._strangers[stranger] = None
         if len(self._strangers) > self.node.limits.strangers_max:
             oldest = next(iter(self._strangers))
@@ -261,7 +264,7 @@ class Door:
             if previous is not None:
                 previous.end()
             connection.begin()
-        if connection.security is not self.node.security:  # it was a stranger at the renewal
+        if connection.security is not self.node.security:  # certificates were reloaded during its handshake
             connection.ask_to_dial_anew()
 
     def leave(self, connection: Accepted) -> None:
@@ -285,11 +288,14 @@ class Door:
         return now - since > 1.5 * self.node.limits.silence_s
 
     def served(self, peer: int) -> int:
+        """Returns the number of snapshot connections that a peer has open."""
         claims = (connection.claim for connection in self._admitted)
         return sum(claim is not None and claim.from_node == peer and claim.purpose == SNAPSHOT for claim in claims)
 
     def renew(self) -> None:
-        """The node has other certificates: whoever dialled before is asked to dial anew, and is closed in the end."""
+        """Asks all peers to reconnect after a certificate reload, and closes their old connections after a grace
+        period.
+        """
         outdated = [*self._strangers, *self._admitted]
         for connection in self._raft.values():
             connection.ask_to_dial_anew()

@@ -1,4 +1,4 @@
-"""The link itself: started, stopped, and asked to send and fetch."""
+"""Implements the Link interface over TCP."""
 
 import asyncio
 import random
@@ -16,14 +16,12 @@ from lockd.rate_limited_log import Complaints
 
 
 class TcpLink:
-    """Link (see ports) over TCP. Started once and stopped once; nothing is told to its events after stop.
+    """Connects this node to its peers over TCP. It is started and stopped once, and reports no events after stop().
 
-    addresses are all members' peer addresses, this node's own among them. Every node knows the same secret.
-    link_down is told once for each loss, and once if the first attempt finds nobody.
+    `addresses` holds the peer address of every member, including this node. `listen` overrides the address that this
+    node binds to. All nodes must share the same `secret`, and either all or none must use TLS (`security`).
 
-    listen: where this node listens for the others, if that is not its own address among the addresses.
-
-    security: without it peers speak in plain. All nodes of a cluster have it or none has.
+    link_down is reported once for each lost connection, and once if the first attempt to connect fails.
     """
 
     def __init__(
@@ -59,7 +57,7 @@ class TcpLink:
         self._fetches: set[Fetch] = set()
 
     async def start(self, events: LinkEvents) -> None:
-        """Listens and begins to dial. Raises OSError, naming host and port, where it cannot listen."""
+        """Starts listening and dialling. Raises OSError, with the host and port, if it cannot listen."""
         self._node = node = Node(
             me=self._me,
             addresses=self._addresses,
@@ -79,8 +77,8 @@ class TcpLink:
         if self._server is None or self._door is None:
             return
         self._node = None
-        # asyncio accepts in one turn of its loop and makes the transport in the next: a server that is closed between
-        # the two leaves the socket open (CPython 3.11). A timer fires after the one and wakes us after the other.
+        # asyncio accepts a socket in one loop iteration and creates its transport in the next. Closing the server in
+        # between leaks the socket (CPython 3.11). Sleeping on a timer resumes this task only after both steps.
         await asyncio.sleep(1e-9)
         self._server.close()
         diallers, self._diallers = self._diallers, {}
@@ -93,14 +91,12 @@ class TcpLink:
         self._server = None
 
     def renew(self, security: Security) -> None:
-        """Takes other certificates, for every connection that is made from here on.
+        """Switches to new certificates for all future connections. Raises ValueError if the link does not use TLS.
 
-        Each dialler makes a second connection while the first carries frames, and moves over to it: no link_down, no
-        frame is lost or overtaken. Where that fails, as with a peer that has no renewed certificate yet, the first
-        one stays and the dialler tries again. Peers are asked to dial anew as well. After renewal_grace_s what was
-        accepted before the renewal is closed, and what leads to a peer whose certificate is not believed any more.
-
-        Raises ValueError for a link that was made without TLS.
+        Each dialler opens a second connection and moves over to it, without a link_down and without losing or
+        reordering frames. If that fails, for example because the peer has no new certificate yet, the old connection
+        stays and the dialler retries. Peers are asked to reconnect as well. After `renewal_grace_s` the link closes
+        incoming connections from before the reload, and outgoing ones to peers that are no longer trusted.
         """
         if self._security is None:
             raise ValueError("this node speaks to its peers in plain; it takes to TLS when it starts")
@@ -113,8 +109,9 @@ class TcpLink:
             dialler.renew()
 
     def meet(self, addresses: Mapping[int, Address]) -> None:
-        """Takes the peers' addresses as they are now. New peers are dialled, and others where they are from the next
-        connection on. Who is not among them any more stays known.
+        """Updates the peers' addresses and dials new peers.
+
+        A changed address applies from the next connection. Peers that are not listed are kept.
         """
         self._addresses.update(addresses)
         if self._node is not None:
@@ -122,13 +119,13 @@ class TcpLink:
                 self._diallers[peer] = Dialler(self._node, peer, self._outlets)
 
     def connected(self, peer: int) -> bool:
-        """Whether frames to peer can leave now."""
+        """Returns whether frames can be sent to the peer now."""
         return peer in self._outlets and self._outlets[peer].open
 
     async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncGenerator[bytes, None]:
-        """The body of peer's snapshot from offset, in chunks, under flow control.
+        """Yields a peer's snapshot in chunks from `offset`, with flow control.
 
-        Raises LinkError where the peer refuses, the connection breaks, or nothing comes for fetch_silence_s.
+        Raises LinkError if the peer refuses, the connection breaks, or nothing arrives for `fetch_silence_s`.
         """
         if self._node is None:
             raise LinkError("the link is not running")

@@ -1,4 +1,4 @@
-"""Raft connections from this node to its peers."""
+"""Opens and maintains this node's Raft connections to its peers."""
 
 import asyncio
 import errno
@@ -45,7 +45,7 @@ async def _dial_numeric(host: str, port: int, silence_s: float) -> socket.socket
         sock.setblocking(False)
         await asyncio.get_running_loop().sock_connect(sock, (host, port))
         if sock.getsockname() == sock.getpeername():
-            # Dialling a free port of the ephemeral range can pick it as its own and connect to itself.
+            # When dialling an unused ephemeral port, the kernel can pick it as the source port and connect to itself.
             raise ConnectionRefusedError(errno.ECONNREFUSED, "nothing listens there")
         tune(sock, silence_s)
     except BaseException:
@@ -71,7 +71,7 @@ async def connect(
 
 
 class Dialled(Framed):
-    """A raft connection that this node dialled: frames leave on it, and after the Welcome none may come back."""
+    """Handles one outgoing Raft connection. After the Welcome, the peer may only send a request to reconnect."""
 
     def __init__(self, node: Node, peer: int, purpose: str = RAFT) -> None:
         super().__init__(node.limits, self._challenged)
@@ -81,13 +81,13 @@ class Dialled(Framed):
         self._why = ""
         self._deadline: asyncio.TimerHandle | None = None
         self.opened: asyncio.Future[None] = self._loop.create_future()
-        """Done at the Welcome, or at the end if there was none: ask `open` which it is."""
+        """Completes when the handshake succeeds or the connection ends. `open` tells which of the two happened."""
         self.closed: asyncio.Future[str] = self._loop.create_future()
-        """Why it ended."""
+        """Completes when the connection ends, with the reason as its result."""
         self.outdated: asyncio.Future[None] = self._loop.create_future()
-        """Done when another connection is to take over."""
+        """Completes when this connection should be replaced by a new one."""
         self.distrusts = False
-        """Whether it ended because the peer's certificate is not believed."""
+        """Whether the connection ended because the peer's certificate is not trusted."""
 
     @property
     def peer_process(self) -> int:
@@ -111,7 +111,7 @@ class Dialled(Framed):
             self.closed.set_result(self._why or str(exc or "closed by peer"))
 
     def fail(self, why: str) -> None:
-        """Ends the connection, dropping what has not left yet."""
+        """Aborts the connection, dropping any unsent data."""
         self._why = self._why or why
         self.open = False
         self._transport.abort()
@@ -121,10 +121,10 @@ class Dialled(Framed):
             self.outdated.set_result(None)
 
     def retire(self) -> None:
-        """Ends the connection when all that was sent on it has arrived.
+        """Half-closes the connection, so that it ends after everything sent on it has arrived.
 
-        It is the peer that closes it, within a handshake's time: what it says meanwhile, to a socket that is closed
-        already, would make the kernel throw away what has not left yet.
+        The peer does the final close. If this node closed first, any data from the peer would make the kernel reset the
+        connection and discard unsent frames.
         """
         self.open = False
         if not self._transport.is_closing():
@@ -156,11 +156,11 @@ class Dialled(Framed):
 
 
 class Pause:
-    """How long to wait before dialling again, in seconds.
+    """Computes the delay before the next connection attempt, in seconds.
 
-    Not at all after a connection was lost: dialling is how a dead process is found out. But a second connection
-    in a row that did not live for redial_s_max counts as a failure, or two nodes that were given one id would
-    supersede each other as fast as they can dial.
+    There is no delay after a lost connection, because redialling is how a dead process is detected. However, a second
+    consecutive connection that lasts less than `redial_s_max` counts as a failure. Otherwise two nodes with the same ID
+    would displace each other as fast as they can dial.
     """
 
     def __init__(self, limits: Limits, chance: random.Random) -> None:
@@ -182,15 +182,15 @@ class Pause:
     def _seconds(self, step: int) -> float:
         if step <= 0:
             return 0.0
-        doublings = min(step - 1, 30)  # beyond, a float's range would be the bound
+        doublings = min(step - 1, 30)  # avoids overflowing a float
         return min(self._min * 2.0**doublings, self._max) * self._random.uniform(0.5, 1.0)
 
 
 class Dialler:
-    """Keeps a raft connection to one peer."""
+    """Maintains the Raft connection to one peer, and reconnects whenever it is lost."""
 
     def __init__(self, node: Node, peer: int, outlets: Outlets[Dialled]) -> None:
-        """outlets: where it keeps that connection."""
+        """Starts dialling the peer. The current connection is kept in `connections`."""
         self._outlets = outlets
         self._node = node
         self._peer = peer
@@ -205,7 +205,7 @@ class Dialler:
         return self._outlets.get(self._peer)
 
     def renew(self) -> None:
-        """The node has other certificates."""
+        """Replaces the current connection, because this node's certificates were reloaded."""
         if self._connection is not None:
             self._connection.outdate()
 
@@ -236,14 +236,14 @@ class Dialler:
             await asyncio.sleep(pause_s)
 
     async def _connect(self, purpose: str = RAFT) -> Dialled:
-        """Raises OSError, LinkError."""
+        """Opens and authenticates a connection to the peer. Raises OSError or LinkError."""
         addresses = await locate(self._node, self._peer)
         node, peer, security = self._node, self._peer, self._node.security
         connection = Dialled(node, peer, purpose)
         async with asyncio.timeout(node.limits.handshake_s):
             transport = await connect(node, peer, addresses, connection, security)
             try:
-                await asyncio.shield(connection.opened)  # cancelling us must not cancel it
+                await asyncio.shield(connection.opened)  # cancelling this task must not cancel the future
             except asyncio.CancelledError:
                 transport.abort()
                 raise
@@ -255,9 +255,10 @@ class Dialler:
         return connection
 
     async def _hold(self, connection: Dialled) -> None:
+        """Reports the link as up, replaces the connection whenever it is outdated, and returns when it is lost."""
         self._tell_up()
         while (successor := await self._successor(connection)) is not None:
-            if connection.closed.done():  # the peer may have lost what it was told on that one
+            if connection.closed.done():  # frames sent on the old connection may have been lost
                 self._lost(connection)
                 self._tell_up()
             connection.retire()
@@ -268,12 +269,12 @@ class Dialler:
         self._lost(connection)
 
     async def _successor(self, connection: Dialled) -> Dialled | None:
-        """What takes over from connection, made when that one is outdated. None once it is closed before that."""
+        """Waits until the connection is outdated and returns its replacement, or returns None if it closes first."""
         now = asyncio.get_running_loop().time
         began = now()
         ends: list[asyncio.Future[Any]] = [connection.closed, connection.outdated]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        if (pause_s := self._pause.after_loss(now() - began)) > 0.0:  # one that is asked for again and again
+        if (pause_s := self._pause.after_loss(now() - began)) > 0.0:  # the peer keeps asking for replacements
             await asyncio.wait([connection.closed], timeout=pause_s)
         pause = Pause(self._node.limits, self._node.random)
         distrusted_since: float | None = None

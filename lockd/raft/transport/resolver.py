@@ -1,4 +1,4 @@
-"""Host name resolution that keeps working while DNS is slow or down."""
+"""Resolves host names in a way that keeps working while DNS is slow or down."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""A peer's snapshot on its way to this node."""
+"""Downloads a snapshot from a peer."""
 
 import asyncio
 from collections import deque
@@ -16,7 +16,7 @@ READ_BYTES: Final = 256 * 1024
 
 
 class Fetch:
-    """One snapshot on its way here. Reading stops while its consumer is busy."""
+    """Downloads one snapshot on its own connection. It stops reading while its consumer is busy."""
 
     def __init__(self, node: Node, peer: int) -> None:
         self._node = node
@@ -28,7 +28,7 @@ class Fetch:
         self._ended = False
 
     async def open(self, sha256: bytes, offset: int) -> None:
-        """Raises OSError, LinkError."""
+        """Connects, authenticates and requests the snapshot from `offset`. Raises OSError or LinkError."""
         node, peer = self._node, self._peer
         addresses = await locate(node, peer)
         handshake = Dialling(me=node.me, peer=peer, secret=node.secret, purpose=SNAPSHOT)
@@ -48,7 +48,7 @@ class Fetch:
         self._writer.write(framed(request.SerializeToString()))
 
     async def chunk(self) -> bytes:
-        """Empty at the end. Raises OSError, LinkError."""
+        """Returns the next chunk, or empty bytes at the end. Raises OSError or LinkError."""
         chunk = parse(peers_pb2.SnapshotChunk, await self._frame())
         if chunk.refused:
             raise LinkError(f"peer refuses: {chunk.refused}")

@@ -1,4 +1,4 @@
-"""What a node proves itself with in TLS, and what a failure of TLS means. Nothing here reads or writes a socket."""
+"""Builds the TLS contexts for peer connections, and turns TLS errors into readable messages. It does no network I/O."""
 
 import ipaddress
 import ssl
@@ -17,10 +17,10 @@ Names = Callable[[int, frozenset[str], frozenset[str]], bool]
 
 @dataclass(frozen=True, kw_only=True)
 class Security:
-    """A node's certificate and what it believes of others'. See contexts.
+    """Holds a node's TLS contexts (see contexts()) and its rule for matching certificates to members.
 
-    names(node, uris, hosts): whether a certificate with these subject alternative names is that of a member. hosts are
-    DNS names and IP addresses, in lower case and in the form in which ipaddress writes them.
+    `names(node, uris, hosts)` returns whether a certificate with these subject alternative names belongs to that node.
+    `hosts` are lower-case DNS names and normalised IP addresses.
     """
 
     server: ssl.SSLContext
@@ -29,18 +29,18 @@ class Security:
 
 
 class DistrustError(LinkError):
-    """A peer's certificate is not believed."""
+    """A peer's certificate is not trusted."""
 
 
 def contexts(ca: bytes, cert: bytes, key: bytes) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """For the side that is dialled, and for the side that dials: TLS 1.3, with certificates on both ends.
+    """Returns the server and client contexts for mutual TLS 1.3.
 
-    All are PEM; ca may hold several authorities, and cert has the chain after it. Raises ValueError that says which of
-    them does not fit.
+    All arguments are PEM. `ca` may hold several CA certificates, and `cert` may be followed by its chain. Raises
+    ValueError with a message that names the invalid argument.
     """
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    server.num_tickets = 0  # who resumes a session shows no certificate, and an authority may be gone meanwhile
-    client.check_hostname = False  # Security.names is the rule, the same one on both ends
+    server.num_tickets = 0  # a resumed session skips the certificate check, even if its CA was removed
+    client.check_hostname = False  # both ends use Security.names instead
     for context in (server, client):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
@@ -50,7 +50,7 @@ def contexts(ca: bytes, cert: bytes, key: bytes) -> tuple[ssl.SSLContext, ssl.SS
 
 def _load(context: ssl.SSLContext, ca: bytes, cert: bytes, key: bytes) -> None:
     try:
-        context.load_verify_locations(cadata=ca.decode("ascii", "ignore"))  # comments may be anything
+        context.load_verify_locations(cadata=ca.decode("ascii", "ignore"))  # comments in the file may not be ASCII
     except (ssl.SSLError, ValueError) as error:
         raise ValueError("the authorities (ca) are no certificates in PEM") from error
     if not context.cert_store_stats()["x509_ca"]:
@@ -68,7 +68,7 @@ def _no_password() -> str:
 
 
 def names_in(certificate: Mapping[str, Any]) -> tuple[frozenset[str], frozenset[str]]:
-    """URIs and hosts of what SSLObject.getpeercert returned."""
+    """Returns the URIs and the hosts among the subject alternative names of a getpeercert() result."""
     alternatives = certificate.get("subjectAltName", ())
     uris = frozenset(value for kind, value in alternatives if kind == "URI")
     domains = {value.lower() for kind, value in alternatives if kind == "DNS"}
@@ -98,7 +98,7 @@ _UNKNOWN_AUTHORITY: Final = (2, 18, 19, 20, 21)  # OpenSSL's codes: no issuer, s
 
 
 def explained(error: ssl.SSLError) -> LinkError:
-    """In plain words, what one end found when the other's TLS failed."""
+    """Converts an SSL error into a LinkError that says in plain words what is wrong with the other end."""
     if isinstance(error, ssl.SSLCertVerificationError):
         unknown = error.verify_code in _UNKNOWN_AUTHORITY
         why = "its authority is unknown here" if unknown else error.verify_message

@@ -1,8 +1,8 @@
-"""TLS between a peer's TCP connection and the protocol that speaks over it.
+"""Adds TLS between a peer's TCP connection and the protocol that runs over it.
 
-asyncio has such a layer, and uvloop another one. Both drop what a server finds wrong in a handshake, and neither
-tells the other end: the alert is never sent. Here one layer serves both loops, an end that refuses says why, and
-what somebody unauthenticated may send is counted.
+asyncio and uvloop each have such a layer, but both discard a server's handshake errors and never send the alert to the
+other end. This layer works on both event loops, tells the other end why it was refused, and limits how much an
+unauthenticated peer may send.
 """
 
 import asyncio
@@ -12,18 +12,18 @@ from typing import Any, Final, cast
 from lockd.raft.errors import LinkError
 from lockd.raft.transport.tls import DistrustError, Security, explained, names_in
 
-READ_BYTES: Final = 16 * 1024  # what a record holds at most
+READ_BYTES: Final = 16 * 1024  # the maximum payload of a TLS record
 
-# As TLS says "handshake failure". A dialler without TLS, which waits for its challenge, learns from it whom it reached.
+# The TLS alert "handshake failure". It tells a dialler that is waiting for a plaintext Challenge that TLS is required.
 _ALERT: Final = bytes.fromhex("15 03 03 00 02 02 28")
 
 
 class Secured(asyncio.Protocol, asyncio.Transport):
-    """Protocol to the transport below it, transport to the protocol above it.
+    """Encrypts a connection, acting as the protocol of the TCP transport and as the transport of the upper protocol.
 
-    Whoever is above hears of the connection before the handshake, and what it writes until then waits here. It hears
-    of a failure as connection_lost with a LinkError. A FIN ends a connection, with no notice of TLS's before it:
-    frames have their lengths, and the last chunk of a snapshot says that it is the last.
+    The upper protocol gets connection_made() before the handshake, and its writes are buffered until that completes. A
+    failure reaches it as connection_lost() with a LinkError. A FIN ends the connection without a TLS close_notify. That
+    is safe because frames carry their lengths and a snapshot ends with an empty chunk.
     """
 
     _below: asyncio.Transport
@@ -31,9 +31,9 @@ class Secured(asyncio.Protocol, asyncio.Transport):
     def __init__(self, above: asyncio.Protocol, security: Security, *, server: bool, host: str, bytes_max: int) -> None:
         super().__init__()
         self.bytes_max: int | None = bytes_max
-        """How much may arrive, handshake included; None for no bound."""
+        """The maximum number of bytes to accept, including the handshake, or None for no limit."""
         self.received = 0
-        """Bytes that arrived."""
+        """The number of bytes received so far, before decryption."""
         self._above = above
         self._names = security.names
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -48,14 +48,14 @@ class Secured(asyncio.Protocol, asyncio.Transport):
         self._closing = False
 
     def names(self, node: int) -> bool:
-        """Whether the other end's certificate is that of node. False before the handshake."""
+        """Returns whether the other end's certificate belongs to this node ID. It is False before the handshake."""
         try:
             certificate = self._tls.getpeercert() if self._tls and self._shaken else None
             return bool(certificate) and self._names(node, *names_in(cast(dict[str, Any], certificate)))
-        except ValueError:  # bytes that are no text
+        except ValueError:  # a name in the certificate is not valid text
             return False
 
-    # --- what the transport below calls
+    # --- called by the TCP transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._below = cast(asyncio.Transport, transport)
@@ -79,7 +79,7 @@ class Secured(asyncio.Protocol, asyncio.Transport):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._closing = True
-        self._tls = None  # above and this one refer to each other, and its memory must not wait for the collector
+        self._tls = None  # frees it now, because a reference cycle keeps this object alive
         self._waiting.clear()
         self._above.connection_lost(self._failure or exc)
 
@@ -89,7 +89,7 @@ class Secured(asyncio.Protocol, asyncio.Transport):
     def resume_writing(self) -> None:
         self._above.resume_writing()
 
-    # --- what the protocol above calls
+    # --- called by the upper protocol
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._closing or self._tls is None:
@@ -115,7 +115,7 @@ class Secured(asyncio.Protocol, asyncio.Transport):
         return self._closing or self._below.is_closing()
 
     def refuse_plaintext(self) -> None:
-        """Tells an end that has sent nothing that TLS is spoken here."""
+        """Sends a TLS alert and closes, which tells a dialler without TLS that this port requires it."""
         self._below.write(_ALERT)
         self.close()
 
@@ -134,13 +134,13 @@ class Secured(asyncio.Protocol, asyncio.Transport):
     # ---
 
     def _advance(self) -> None:
-        """Takes all that has arrived."""
+        """Continues the handshake, and passes all data that can be decrypted to the upper protocol."""
         try:
             if not self._shaken:
                 self._shake()
             while self._tls is not None and not self._closing:
                 data = self._tls.read(READ_BYTES)
-                if not data:  # TLS's own notice of the end
+                if not data:  # the peer sent close_notify
                     self.eof_received()
                     return
                 self._above.data_received(data)
@@ -165,25 +165,25 @@ class Secured(asyncio.Protocol, asyncio.Transport):
 
     def _fail(self, failure: LinkError) -> None:
         self._failure = self._failure or failure
-        self._flush()  # why, for the other end
+        self._flush()  # sends the alert to the other end
         if self.bytes_max is None:
-            self.abort()  # what still waits to be sent may wait for long
+            self.abort()  # a graceful close could wait a long time for unsent data
         else:
-            self.close()  # whoever has proved nothing has a deadline
+            self.close()  # the handshake timeout limits how long this takes
 
 
 def trust(transport: asyncio.BaseTransport) -> None:
-    """The other end has proved who it is."""
+    """Lifts the limit on received bytes, once the other end has authenticated."""
     if isinstance(transport, Secured):
         transport.bytes_max = None
 
 
 def certified(transport: asyncio.BaseTransport, node: int) -> bool:
-    """Whether the other end of transport may be node by its certificate. Without TLS it may be anybody."""
+    """Returns whether the other end's certificate belongs to this node ID. Without TLS it is always True."""
     return not isinstance(transport, Secured) or transport.names(node)
 
 
 def demand_certified(transport: asyncio.BaseTransport, node: int) -> None:
-    """Raises DistrustError."""
+    """Raises DistrustError unless the other end's certificate belongs to this node ID."""
     if not certified(transport, node):
         raise DistrustError(f"its certificate does not name node {node}")
