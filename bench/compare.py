@@ -1,14 +1,12 @@
 """Compares lockd with etcd and Redis, and writes the tables into docs/performance.md and bench/README.md.
 
-Starts three nodes of lockd, three of etcd and one Redis on free ports of loopback. All of them write to the disk before
-they answer. Tasks of this process take and release locks as fast as they can. The services take turns of a second or
-two, so that other load on the machine affects all alike: the ratios can be compared between runs, the rates cannot.
-Stops what it started.
+It starts three lockd nodes, three etcd nodes and one Redis server on loopback. All of them sync to disk before they
+respond. Tasks in this process lock and unlock as fast as they can. The services are measured in short alternating
+rounds, so background load affects them equally: ratios are comparable between runs, but rates are not.
 
-The parts: own (locks that nobody else wants), tls (the same with TLS), one (a lock that all want), kills (of the
-leader), leader (where its processor time goes), held (100,000 locks in 10,000 sessions), million (1,000,000 locks),
-hollow (nodes that keep no locks). Each has its place in one page. Without --part it is all but the last two, in under
-eight minutes.
+The parts are own (uncontended locks), tls (the same with TLS), one (a contended lock), kills (failover), leader (a CPU
+profile), held (100,000 locks), million (1,000,000 locks) and hollow (nodes without a state machine). By default, all
+but the last two run, in under eight minutes.
 """
 
 import argparse
@@ -45,6 +43,7 @@ TASKS = (1, 16, 64, 256)
 CONTENDERS = (2, 4, 16, 64)
 NEEDED = ("etcd", "redis-server")
 SESSIONS = 10_000
+HELD_ROWS = 8  # the manual omits the later rows, about latency and pauses
 SHARES_S = 4.0
 
 
@@ -99,20 +98,13 @@ def processors(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) ->
     return table(["tasks", *map(str, tasks)], lines)
 
 
-async def own(services: Sequence[Service], plan: Plan) -> str:
+async def own(services: Sequence[Service], plan: Plan) -> dict[str, str]:
+    """Returns the tables of throughput and latency ("own") and of CPU time ("cpu"), which come from one run."""
     rows, tasks = await plan.rows(services, TASKS, own_names)
-    return f"""Pairs of lock and unlock a second. In brackets: the ratio to etcd.
-
-{rates(rows, services, tasks)}
-
-Milliseconds for a pair, median / p99:
-
-{times(rows, services, tasks)}
-
-Microseconds of processor time for a pair, servers and clients together, and then of each process with one client for
-all tasks. Other load on the machine changes these figures least:
-
-{processors(rows, services, tasks)}"""
+    speed = (
+        f"{rates(rows, services, tasks)}\n\nLatency of a pair in ms, median / p99:\n\n{times(rows, services, tasks)}"
+    )
+    return {"own": speed, "cpu": processors(rows, services, tasks)}
 
 
 async def only_rates(services: Sequence[Service], plan: Plan) -> str:
@@ -126,18 +118,18 @@ async def one(services: Sequence[Service], plan: Plan) -> str:
         [title, *(str(max(overtaken(window.pairs) for window in rows[title, count].windows)) for count in tasks)]
         for title in (service.title for service in services)
     ]
-    return f"""Hand-offs a second. In brackets: the ratio to etcd.
+    return f"""Grants per second, with the ratio to etcd in brackets:
 
 {rates(rows, services, tasks)}
 
-How many tasks that asked later came first, for the task that this happened to most:
+The most times that one request was overtaken by later ones:
 
 {table(["tasks", *map(str, tasks)], order)}"""
 
 
-def held(folder: Path, locks: int, ttl_s: float) -> str:
+def held(folder: Path, locks: int, ttl_s: float, rows_max: int | None) -> str:
     seen = many_locks.measured(folder, locks, SESSIONS, rounds=5, calls=20, ttl_s=ttl_s)
-    return table([f"{locks:,} locks in {SESSIONS:,} sessions", "measured"], many_locks.rows(seen, locks))
+    return table([f"{locks:,} locks in {SESSIONS:,} sessions", "measured"], [*many_locks.rows(seen, locks)][:rows_max])
 
 
 def lockds(cluster: Cluster) -> list[Service]:
@@ -154,7 +146,7 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[s
         ):
             services = [*lockds(cluster), EtcdService(etcd), redis]
             if "own" in parts:
-                yield "own", uvloop.run(own(services, plan))
+                yield from uvloop.run(own(services, plan)).items()
             if "one" in parts:
                 yield "one", uvloop.run(one(services, plan))
             if "kills" in parts:
@@ -173,13 +165,13 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[s
             yield "hollow", uvloop.run(only_rates(services, plan))
     if "leader" in parts:
         yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
-    for part, locks, ttl_s in (("held", 100_000, 60), ("million", 1_000_000, 120)):
+    for part, locks, ttl_s, rows_max in (("held", 100_000, 60, HELD_ROWS), ("million", 1_000_000, 120, None)):
         if part in parts:
-            yield part, held(folder / part, locks, ttl_s)
+            yield part, held(folder / part, locks, ttl_s, rows_max)
 
 
 def write(page: Path, part: str, text: str) -> None:
-    """In the place of what the page has for this part."""
+    """Replaces the page's block for this part with the text."""
     begin, end = f"<!-- bench/compare.py --part {part} -->", "<!-- end -->"
     before, found, rest = page.read_text().partition(begin)
     _, ended, after = rest.partition(end)
@@ -208,14 +200,13 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # leaves every `with`, as Ctrl-C does
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
-        folder, busy = Path(scratch), load()
-        print(machine(folder), flush=True)
+        folder = Path(scratch)
+        print(f"{machine(folder)}; {load()}", flush=True)
         parts = arguments.part or PARTS[:-2]
         for part, text in measured(folder, parts, plan):
-            busy, before = load(), busy
-            text += f"\n\n{time.strftime('%Y-%m-%d')}, {machine(folder)}. Before: {before}. After: {busy}."
-            print(f"\n{part}, {time.monotonic() - began:.0f} s after the beginning:\n\n{text}", flush=True)
+            print(f"\n{part}, after {time.monotonic() - began:.0f} s ({load()}):\n\n{text}", flush=True)
             write(arguments.page or (MANUAL if part in IN_THE_MANUAL else DETAILS), part, text)
+        write(arguments.page or MANUAL, "machine", f"Measured on {time.strftime('%Y-%m-%d')}: {machine(folder)}.")
     return 0
 
 

@@ -83,5 +83,5 @@ async def longest_gaps(cluster: Cluster, etcd: Etcd, kills: int) -> str:
     lockds = [await _of_lockd(cluster) for _ in range(kills)]
     etcds = [await _of_etcd(etcd) for _ in range(kills)]
     lines = [["lockd, 3 nodes", spread(lockds)], [EtcdService.title, spread(etcds)]]
-    head = [f"milliseconds without a lock, {kills} kills", "median", "least", "most"]
+    head = [f"milliseconds without a lock, {kills} kills", "median", "minimum", "maximum"]
     return table(head, lines)

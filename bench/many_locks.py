@@ -67,7 +67,7 @@ class Measured:
     pauses_s: dict[str, float] = field(default_factory=dict)
     """The leader's longest, by what happened meanwhile."""
     deposed: list[str] = field(default_factory=list)
-    """The steps during which the leader lost its lead."""
+    """The steps during which leadership was lost."""
     gaps_before: list[float] = field(default_factory=list)
     gaps: list[float] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
@@ -319,15 +319,15 @@ def measured(folder: Path, locks: int, sessions: int, rounds: int, calls: int, t
 
 def rows(seen: Measured, locks: int) -> Iterator[tuple[str, str]]:
     yield (
-        "time to take them, one client on one stream",
+        "time to acquire them, with one client",
         f"{seen.acquired_s:.1f} s, {locks / seen.acquired_s:.0f} a second",
     )
     each = ", ".join(f"{size:.0f}" for size in seen.bytes_each.values())
     yield "memory for each lock, by node", f"{each} bytes"
-    yield "memory of each node with them", ", ".join(f"{size / MIB:.0f} MiB" for size in seen.rss.values())
-    yield "start of a node from disk, until it has caught up", f"{seen.startup_s:.2f} s"
-    yield "the same without them", f"{seen.startup_empty_s:.2f} s"
-    yield "start of a node with an empty disk, which fetches a snapshot", f"{seen.fetched_s:.2f} s"
+    yield "total memory, by node", ", ".join(f"{size / MIB:.0f} MiB" for size in seen.rss.values())
+    yield "restart of a node, until it has caught up", f"{seen.startup_s:.2f} s"
+    yield "restart of a node without locks", f"{seen.startup_empty_s:.2f} s"
+    yield "start of an empty node, which fetches a snapshot", f"{seen.fetched_s:.2f} s"
     yield "a backup from the leader", f"{seen.backup_s:.2f} s, {seen.backup_bytes / MIB:.0f} MiB"
     yield (
         f"List of all locks, {PAGE} a page",
@@ -339,11 +339,11 @@ def rows(seen: Measured, locks: int) -> Iterator[tuple[str, str]]:
     yield "time from the first expiry to the last", f"{seen.expiry_s:.2f} s"
     yield "another client's calls while they expire", f"{len(seen.gaps)}, {len(seen.failures)} failed"
     for title, gaps in (("before they expire", seen.gaps_before), ("while they expire", seen.gaps)):
-        yield f"its longest wait for an answer, {title}", f"{1000 * max(gaps):.0f} ms"
-        yield f"its median wait for an answer, {title}", f"{1000 * statistics.median(gaps):.1f} ms"
+        yield f"its longest latency, {title}", f"{1000 * max(gaps):.0f} ms"
+        yield f"its median latency, {title}", f"{1000 * statistics.median(gaps):.1f} ms"
     for step, pause_s in seen.pauses_s.items():
         yield f"the leader's longest pause while {step}", f"{1000 * pause_s:.0f} ms"
-    yield "the leader lost its lead", ", ".join(f"while {step}" for step in seen.deposed) or "never"
+    yield "leadership was lost", ", ".join(f"while {step}" for step in seen.deposed) or "never"
 
 
 def main() -> int:

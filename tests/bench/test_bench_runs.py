@@ -125,7 +125,8 @@ def test_compare(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
     parts = ("own", "one", "kills", "tls", "leader", "hollow")
-    page.write_text("\n".join(f"<!-- bench/compare.py --part {part} -->\nold\n<!-- end -->" for part in parts))
+    blocks = (*parts, "cpu", "machine")
+    page.write_text("\n".join(f"<!-- bench/compare.py --part {block} -->\nold\n<!-- end -->" for block in blocks))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
     chosen = [word for part in parts for word in ("--part", part)]
     printed("compare.py", *few, *chosen, "--page", str(page), "--folder", str(state))
