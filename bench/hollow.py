@@ -9,14 +9,14 @@ import sys
 
 from lockd.machine import apply
 from lockd.machine.commands import Acquire, Release
-from lockd.machine.outcomes import Answer, Granted, Released
+from lockd.machine.outcomes import Granted, Released
 
 GRANTED, RELEASED = Granted(1, 60_000), Released(1, 0)
 
 
 def main() -> None:
-    apply._CHANGES[Acquire] = lambda turn, ask: turn.answers.append(Answer(ask.call, GRANTED))
-    apply._CHANGES[Release] = lambda turn, ask: turn.answers.append(Answer(ask.call, RELEASED))
+    apply._CHANGES[Acquire] = lambda turn, ask: turn.answer(ask.call, GRANTED)
+    apply._CHANGES[Release] = lambda turn, ask: turn.answer(ask.call, RELEASED)
     sys.argv = sys.argv[3:]
     runpy.run_module("lockd", run_name="__main__", alter_sys=True)
 

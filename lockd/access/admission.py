@@ -52,8 +52,6 @@ NO_ANSWERS: dict[type, Reason] = {
 }
 """Outcomes that callers see as errors."""
 
-_TOO_OLD = o.Refusal.TOO_OLD
-
 OWN_ID_YOUNG_S = 200.0
 """Less than it takes an id to become too old."""
 
@@ -182,7 +180,7 @@ class Admission:
             if type(outcome) in _AS_THEY_ARE and not (pending.is_parked or pending.is_audited):
                 pending.outcome, ended = outcome, ended + pending.weight
                 answers.append((pending, outcome))
-            elif outcome is _TOO_OLD and self._has_young_id(pending):
+            elif outcome is o.Refusal.TOO_OLD and self._has_young_id(pending):
                 pending.command = with_new_id(pending.command, self.replica.calls.new_call(), self.clock_ms)
                 self._send({pending.command.call.number: pending}, pending.caller, patience, tell)
             else:

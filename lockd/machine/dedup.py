@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from lockd.machine.commands import CLIENT, CLIENT_ID, NOTHING, SEQUENCE, Answered, Counted, Key, Request, from_bytes
+from lockd.machine.commands import CLIENT, CLIENT_ID, NOTHING, SEQUENCE, Answered, Counted, Key, Request
 from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.index.quota_usage import all_used
 from lockd.machine.outcomes import (
@@ -43,7 +43,7 @@ def known(turn: Turn, request: Request) -> Refusal | Record | None:
         mark = state.marks.get(client)
         if answered is not None and (mark is None or mark is not turn.last_mark or answered != NOTHING):
             mark = _heed(turn, client, mark, answered)
-        if mark is not None and covers(mark.answered, from_bytes(id[SEQUENCE])):
+        if mark is not None and covers(mark.answered, int.from_bytes(id[SEQUENCE])):
             return Refusal.ANSWERED
     record = state.records.get(key)
     if record is None:

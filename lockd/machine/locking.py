@@ -7,8 +7,6 @@ from lockd.machine.deadlock import SearchTooLong, closing_cycle
 from lockd.machine.dedup import is_answered, keep, known, repeated, repeated_once
 from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
-    RELEASED,
-    Answer,
     Cancelled,
     Deadlock,
     Granted,
@@ -28,19 +26,18 @@ from lockd.machine.outcomes import (
 )
 from lockd.machine.quotas import refused
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, Record, Waiter
+from lockd.machine.tables import Hold, NodeKey, Record, Waiter
 from lockd.machine.transaction import Turn
 
 # -- Acquire
 
 
 def acquire(turn: Turn, ask: Acquire) -> None:
-    outcome = _acquire(turn, ask)
-    turn.answers.append(Answer(ask.call, outcome, ask.request.key))
+    turn.answer(ask.call, _acquire(turn, ask), ask.request.key)
 
 
 def _acquire(turn: Turn, ask: Acquire) -> Outcome:
-    node = turn.state.nodes.get(ask.call[:2])  # type: ignore[call-overload]  # equal to its NodeKey, and quicker
+    node = turn.state.nodes.get(NodeKey(ask.call.node, ask.call.life))
     if node is None or node.ending:
         return Refusal.STALE_NODE
     before = known(turn, ask.request)
@@ -181,7 +178,7 @@ def _let_go(turn: Turn, hold: Hold, *, reason: str = "") -> int:
     if hold.count > 1:
         turn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
-    turn.free(hold, RELEASED, reason=reason)
+    turn.free(hold, What.RELEASED, reason=reason)
     return 0
 
 
@@ -189,8 +186,7 @@ def _let_go(turn: Turn, hold: Hold, *, reason: str = "") -> int:
 
 
 def release(turn: Turn, ask: Release) -> None:
-    outcome = _release(turn, ask)
-    turn.answers.append(Answer(ask.call, outcome))
+    turn.answer(ask.call, _release(turn, ask))
 
 
 def _release(turn: Turn, ask: Release) -> Outcome:
@@ -257,7 +253,7 @@ def withdraw(turn: Turn, ask: Withdraw) -> None:
         hold = state.holds.get(record.token)
         if hold and hold.call == ask.ended and not hold.session:
             turn.expire_record(replace(record, outcome="Withdrawn"))
-            turn.free(hold, RELEASED, reason="withdrawn")
+            turn.free(hold, What.RELEASED, reason="withdrawn")
     turn.answer(ask.call, Passed())
 
 

@@ -340,7 +340,7 @@ class What(Enum):
     __hash__ = object.__hash__  # Enum's own runs in Python
 
 
-GRANTED, RELEASED = What.GRANTED, What.RELEASED
+GRANTED = What.GRANTED
 """For what runs with each lock: Python 3.11 is slow to find a member in its Enum."""
 
 

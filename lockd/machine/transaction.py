@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from lockd.machine.commands import Acquire, Call, Key, Mode, Release, Want
 from lockd.machine.constants import HOLDERS_SHOWN, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
 from lockd.machine.outcomes import (
-    GRANTED,
     Answer,
     Applied,
     Conflict,
@@ -93,7 +92,7 @@ class Turn:
             by_name,
         )
         state.put_hold(hold)
-        self.tell(GRANTED, hold, token, hold.reason, since_ms)
+        self.tell(What.GRANTED, hold, token, hold.reason, since_ms)
         return hold
 
     def break_hold(self, hold: Hold, by: Release) -> None:

@@ -16,7 +16,7 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.own_ids import own_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.commands import NOTHING, made
+from lockd.machine.commands import NOTHING
 from lockd.machine.validation import SEQUENCE_MAX
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
@@ -85,8 +85,8 @@ def request(message: Identified, call: c.Call, asker: Asker) -> c.Request:
     below, spans, answered = id.answered_below, id.answered, NOTHING
     if below or spans:
         answered = c.Answered(below, tuple([(span.first, span.last) for span in spans[:]]) if spans else ())
-    its_key = made(c.Key, (asker.identity, c.CLIENT_ID + client + sequence.to_bytes(8)))
-    return made(c.Request, (its_key, asked(message), not_after_ms, answered))
+    its_key = c.Key(asker.identity, c.CLIENT_ID + client + sequence.to_bytes(8))
+    return c.Request(its_key, asked(message), not_after_ms, answered)
 
 
 def key(id: pb.RequestId, caller: str) -> c.Key:
@@ -135,8 +135,7 @@ def acquire(message: pb.LockRequest, call: c.Call, asker: Asker) -> c.Acquire:
 def _wants(message: pb.LockRequest) -> tuple[c.Want, ...]:
     wants = message.wants
     if not wants:
-        mode = message.mode
-        return (made(c.Want, (message.name, _one_of(_MODES, "mode", mode) if mode else _MODES[0])),)
+        return (c.Want(message.name, _one_of(_MODES, "mode", message.mode)),)
     if message.name or message.mode:
         raise Refused(Reason.INVALID_ARGUMENT, "wants stands beside name and mode; a request has one of them")
     return tuple([c.Want(want.name, _one_of(_MODES, "mode", want.mode)) for want in wants])
