@@ -156,7 +156,7 @@ class Admission:
             except Exception as error:  # noqa: BLE001  # its caller has it; the others go on
                 refused.append(_failed(pending, error))
             else:
-                pending.is_audited = rule.is_audited
+                pending.is_audited = rule.audit is not None
                 admitted[command.call.number] = pending
                 if not is_roomy:  # the next one may meet a limit because of this one
                     allowance.take(caller, [command], pending.weight)

@@ -8,9 +8,9 @@ import structlog
 
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
+from lockd.access.rules import rule_of
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.tables import GONE
 from lockd.raft.errors import RaftError
 from lockd.rate_limited_log import Complaints
 
@@ -21,33 +21,12 @@ _KEPT_OUT = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 
 def note(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity: str, credential: str) -> None:
     """What a command was answered; to be called once, by the node that took it. Of most commands nothing is said."""
-    said: dict[str, object]
-    match command:
-        case c.Release(force=True):
-            event, done = "lock broken", isinstance(outcome, o.Released)
-            said = {"token": command.token, "reason": command.reason, "label": command.owner}
-        case c.CreateCredential():
-            event, done = "token created", isinstance(outcome, o.CredentialCreated)
-            said = {"name": command.name, "role": command.role.name.lower(), "prefixes": list(command.prefixes)}
-        case c.RevokeCredential():
-            event, done = "token revoked", outcome == o.CredentialRevoked(found=True)
-            said = {"id": command.id}
-        case c.SetQuota():
-            event, done = "quota set" if command.bounds else "quota removed", isinstance(outcome, o.QuotaSet)
-            bounds = {bound.counts.name.lower(): bound.most for bound in command.bounds}
-            whose = {"prefix": command.prefix} if command.prefix else {"caller": command.identity}
-            said = {**whose, **bounds}
-        case c.ChangeMember():
-            event = "member removed" if command.part == GONE else "member let in"
-            done, said = outcome == o.MemberChanged(), {"node": command.node}
-        case _:
-            return
-    if isinstance(outcome, o.CredentialCreated):
-        said = {"id": outcome.id, **said}
-    result = "done" if done else outcome.name if isinstance(outcome, o.Refusal) else type(outcome).__name__
-    if isinstance(outcome, o.MemberChanged) and outcome.refused:
-        result, said["why"] = "refused", outcome.refused
-    log.info(event, outcome=result, identity=identity, credential=credential, peer=peer, **said)
+    describe = rule_of(command).audit
+    if describe is None:
+        return
+    event, succeeded, fields = describe(command, outcome)
+    result = "done" if succeeded else outcome.name if isinstance(outcome, o.Refusal) else type(outcome).__name__
+    log.info(event, **{"outcome": result, "identity": identity, "credential": credential, "peer": peer, **fields})
 
 
 def note_work(event: str, outcome: str, caller: Caller, **said: object) -> None:

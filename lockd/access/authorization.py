@@ -352,14 +352,9 @@ def _number(digits: str) -> int:
 
 def _caller(command: c.Command) -> str | None:
     """Whose command it says it is; None of what belongs to nobody."""
-    match command:
-        case c.Acquire() | c.Release() | c.OpenSession() | c.CreateCredential() | c.SetQuota():
-            return command.request.key.caller
-        case c.Cancel():
-            return command.key.caller
-        case c.Renew() | c.KeepAlive() | c.CloseSession():
-            return command.caller
-    return None
+    if request := c.request_of(command):
+        return request.key.caller
+    return command.key.caller if isinstance(command, c.Cancel) else getattr(command, "caller", None)
 
 
 def _said(command: c.Command, name: str | None) -> str:

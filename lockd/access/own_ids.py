@@ -18,11 +18,12 @@ def own_request(call: c.Call, caller: str, clock_ms: int) -> c.Request:
 
 
 def has_own_id(command: c.Command) -> bool:
-    request = getattr(command, "request", None)
+    request = c.request_of(command)
     return request is not None and request.asked == OWN_ASKED
 
 
 def with_new_id(command: c.Command, call: c.Call, clock_ms: int) -> c.Command:
     """The same, under another call and id."""
-    assert isinstance(command, c.Acquire | c.Release | c.OpenSession | c.CreateCredential | c.SetQuota)
-    return replace(command, call=call, request=own_request(call, command.request.key.caller, clock_ms))
+    request = c.request_of(command)
+    assert request is not None
+    return replace(command, call=call, request=own_request(call, request.key.caller, clock_ms))

@@ -7,14 +7,16 @@ A refusal names the field and the bound.
 import unicodedata
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from lockd.access.errors import Reason, Refused
 from lockd.config import NAME, NAME_IS, Limits
 from lockd.machine import commands as c
+from lockd.machine import outcomes as o
 from lockd.machine.commands import NOTHING, Role
 from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX, TOKEN_MAX
 from lockd.machine.state import State
+from lockd.machine.tables import GONE
 from lockd.machine.validation import SEQUENCE_MAX
 
 REQUEST_ID_BYTES_MAX = 64
@@ -288,6 +290,46 @@ def _invalid(field: str, what: str, limit: str = "") -> Refused:
     return Refused(Reason.INVALID_ARGUMENT, f"{field} {what}", limit=limit)
 
 
+# -- audit entries
+
+
+class AuditEntry(NamedTuple):
+    """Describes a finished command for the audit log."""
+
+    event: str
+    succeeded: bool
+    fields: dict[str, object]
+    """The command's details. A key `outcome` replaces the result that is logged by default."""
+
+
+def _audit_break(ask: c.Release, outcome: object) -> AuditEntry:
+    fields = {"token": ask.token, "reason": ask.reason, "label": ask.owner}
+    return AuditEntry("lock broken", isinstance(outcome, o.Released), fields)
+
+
+def _audit_create_credential(ask: c.CreateCredential, outcome: object) -> AuditEntry:
+    created = {"id": outcome.id} if isinstance(outcome, o.CredentialCreated) else {}
+    fields = {**created, "name": ask.name, "role": ask.role.name.lower(), "prefixes": list(ask.prefixes)}
+    return AuditEntry("token created", bool(created), fields)
+
+
+def _audit_revoke_credential(ask: c.RevokeCredential, outcome: object) -> AuditEntry:
+    return AuditEntry("token revoked", outcome == o.CredentialRevoked(found=True), {"id": ask.id})
+
+
+def _audit_change_member(ask: c.ChangeMember, outcome: object) -> AuditEntry:
+    event = "member removed" if ask.part == GONE else "member let in"
+    if isinstance(outcome, o.MemberChanged) and outcome.refused:
+        return AuditEntry(event, False, {"outcome": "refused", "node": ask.node, "why": outcome.refused})
+    return AuditEntry(event, outcome == o.MemberChanged(), {"node": ask.node})
+
+
+def _audit_set_quota(ask: c.SetQuota, outcome: object) -> AuditEntry:
+    fields: dict[str, object] = {"prefix": ask.prefix} if ask.prefix else {"caller": ask.identity}
+    fields |= {bound.counts.name.lower(): bound.most for bound in ask.bounds}
+    return AuditEntry("quota set" if ask.bounds else "quota removed", isinstance(outcome, o.QuotaSet), fields)
+
+
 # -- the table
 
 
@@ -312,8 +354,8 @@ class Rule:
     """It frees a hold, or keeps it: it has room where others find none."""
     is_recorded: bool = False
     """The cluster remembers its request id."""
-    is_audited: bool = False
-    """The log says who gave it."""
+    audit: Callable[[Any, object], AuditEntry] | None = None
+    """The function that describes the command and its outcome for the audit log, or None if it is not audited."""
 
 
 def _named(ask: Any, _state: State) -> Iterable[str]:
@@ -361,20 +403,26 @@ RULES: Mapping[type, Rule] = {
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, reads=True),
     c.CreateCredential: Rule(
-        check=check_create_credential, role=Role.ADMIN, everywhere=True, is_recorded=True, is_audited=True
+        check=check_create_credential,
+        role=Role.ADMIN,
+        everywhere=True,
+        is_recorded=True,
+        audit=_audit_create_credential,
     ),
     c.RevokeCredential: Rule(
-        check=check_revoke_credential, role=Role.ADMIN, everywhere=True, frees=True, is_audited=True
+        check=check_revoke_credential, role=Role.ADMIN, everywhere=True, frees=True, audit=_audit_revoke_credential
     ),
-    c.ChangeMember: Rule(check=check_change_member, role=Role.ADMIN, everywhere=True, frees=True, is_audited=True),
+    c.ChangeMember: Rule(
+        check=check_change_member, role=Role.ADMIN, everywhere=True, frees=True, audit=_audit_change_member
+    ),
     c.SetQuota: Rule(
-        check=check_set_quota, role=Role.ADMIN, everywhere=True, frees=True, is_recorded=True, is_audited=True
+        check=check_set_quota, role=Role.ADMIN, everywhere=True, frees=True, is_recorded=True, audit=_audit_set_quota
     ),
     c.ListQuotas: Rule(check=lambda _command, _limits: None, role=Role.READ, reads=True),
     c.ListCredentials: Rule(check=check_list_credentials, role=Role.ADMIN, everywhere=True, reads=True),
 }
 
-BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, is_audited=True)
+BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, audit=_audit_break)
 """Of a Release that is forced."""
 
 

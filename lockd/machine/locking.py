@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from lockd.machine.commands import Acquire, Agent, Cancel, Counted, Mode, Release, Renew, Withdraw
+from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX
 from lockd.machine.deadlock import SearchTooLong, closing_cycle
 from lockd.machine.dedup import is_answered, keep, known, repeated, repeated_once
 from lockd.machine.index.locks import NO_LOCK
@@ -28,8 +29,24 @@ from lockd.machine.quotas import refused
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, NodeKey, Record, Waiter
 from lockd.machine.transaction import Turn
+from lockd.machine.validation import DURATION_MAX_MS, check_ttl
 
 # -- Acquire
+
+
+def validate_acquire(ask: Acquire) -> str:
+    names = {name for name, _ in ask.wants}
+    if not 0 < len(ask.wants) <= SET_MAX or len(names) < len(ask.wants) or "" in names:
+        return f"wants: 1 to {SET_MAX} different names"
+    if ask.session and ask.ttl_ms:
+        return "ttl_ms: in a session the session's counts"
+    if ask.wait_ms > DURATION_MAX_MS:
+        return f"wait_ms: {ask.wait_ms} is above {DURATION_MAX_MS}"
+    if ask.lock_delay_ms > LOCK_DELAY_MAX_MS:
+        return f"lock_delay_ms: {ask.lock_delay_ms} is above {LOCK_DELAY_MAX_MS}"
+    if ask.reentrant and not (ask.session and ask.agent and len(ask.wants) == 1):
+        return "reentrant: takes a session, an agent and one name"
+    return check_ttl(ask.ttl_ms)
 
 
 def acquire(turn: Turn, ask: Acquire) -> None:

@@ -19,6 +19,14 @@ DRAWN = 1 << 62
 """Disks from here on count only where the table names them. Those below were in use before there was a table."""
 
 
+def validate(ask: ChangeMember) -> str:
+    if ask.part not in (LEARNS, GONE):
+        return f"part: {ask.part}; {LEARNS} lets a node in, and {GONE} removes it"
+    return (
+        "the leader fills in the rest" if ask.disk or ask.after or ask.founders or ask.refused or ask.is_passing else ""
+    )
+
+
 def change(turn: Turn, ask: ChangeMember) -> None:
     state = turn.state
     if not ask.refused and ask.after == state.scalars.member_changes and _is_next(state, ask):

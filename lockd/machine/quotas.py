@@ -13,6 +13,21 @@ from lockd.machine.state import State
 from lockd.machine.tables import Quota, QuotaKey
 from lockd.machine.transaction import Turn
 
+QUOTA_MAX = 2**32 - 1
+
+
+def validate(ask: SetQuota) -> str:
+    counted = [bound.counts for bound in ask.bounds]
+    if bool(ask.prefix) == bool(ask.identity):
+        return "prefix, identity: one of them"
+    if len(set(counted)) < len(counted):
+        return "bounds: each thing once"
+    if ask.prefix and Counted.SESSIONS in counted:
+        return "bounds: a prefix has no sessions"
+    if any(not 0 <= bound.most <= QUOTA_MAX for bound in ask.bounds):
+        return f"bounds: 0 to {QUOTA_MAX}"
+    return ""
+
 
 def set_quota(turn: Turn, ask: SetQuota) -> None:
     turn.answer(ask.call, _set(turn, ask))

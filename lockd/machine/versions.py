@@ -17,6 +17,8 @@ FIRST = 1
 PACKED = 2
 """Entries have their commands packed."""
 
+MEMBERS = 3
+
 QUOTAS = 4
 
 IDENTITY = 5
@@ -27,7 +29,7 @@ ON_DEMAND = frozenset({QUOTAS})
 It raises to any other version as soon as all members know it.
 """
 
-SINCE: Mapping[type[Command], int] = {ChangeMember: 3, SetQuota: QUOTAS, ListQuotas: QUOTAS}
+SINCE: Mapping[type[Command], int] = {ChangeMember: MEMBERS, SetQuota: QUOTAS, ListQuotas: QUOTAS}
 """Commands that came later."""
 
 

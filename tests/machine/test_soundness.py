@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lockd.machine import commands as c
-from lockd.machine.apply import apply
+from lockd.machine.apply import apply, validation_error
 from lockd.machine.state import State
-from lockd.machine.validation import DURATION_MAX_MS, SEQUENCE_MAX, unsound
+from lockd.machine.validation import DURATION_MAX_MS, SEQUENCE_MAX
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
 
@@ -89,7 +89,7 @@ def test_a_proposal_fits_into_an_entry():
     ],
 )
 def test_what_members_propose_by_themselves_is_sound(command: c.Command):
-    assert unsound(command) == ""
+    assert validation_error(command) == ""
     assert codec.decode_proposal(codec.encode_command(command), NODE) == command
 
 
@@ -161,7 +161,7 @@ def test_whatever_is_sound_is_applied_and_stored(entries: list[tuple[int, list[c
     apply(state, c.BeginEpoch(epoch=1, version=1), 1)
     apply(state, c.Batch(epoch=1, stamp_ms=0, commands=(c.OpenNode(call=CALL),)), 1)
     for stamp_ms, proposed in entries:
-        sound = tuple(command for command in proposed if not unsound(command))
+        sound = tuple(command for command in proposed if not validation_error(command))
         apply(state, c.Batch(epoch=1, stamp_ms=min(stamp_ms, 2**53), commands=sound), 1)
         image = dict(map(codec.encode_change, state.all_records()))
         assert list(state.invariants()) == []

@@ -8,8 +8,8 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.apply import is_in_force
 from lockd.machine.tables import GONE, LEARNS
-from lockd.machine.versions import is_in_force
 from lockd.raft.membership.members import Members
 from lockd.server.services.dispatch import Method
 from lockd.server.services.locks import answer

@@ -12,10 +12,11 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.versions import QUOTAS, is_in_force
+from lockd.machine.apply import is_in_force
+from lockd.machine.versions import QUOTAS
 from lockd.server.services.dispatch import Method
 from lockd.server.services.locks import answer
-from lockd.server.services.translate import Asker, Fields, QuotaChange, request
+from lockd.server.services.translate import Asker, Fields, request
 from lockd_client.proto import lockd_pb2 as pb
 
 IN_FORCE_S, LOOK_EVERY_S = 3.0, 0.02
@@ -109,7 +110,7 @@ def _removed(message: pb.RemoveQuotaRequest, call: c.Call, asker: Asker) -> c.Se
     return _command(message, call, asker, ())
 
 
-def _command(message: QuotaChange, call: c.Call, asker: Asker, bounds: tuple[c.Bound, ...]) -> c.SetQuota:
+def _command(message: Any, call: c.Call, asker: Asker, bounds: tuple[c.Bound, ...]) -> c.SetQuota:
     return c.SetQuota(
         call=call,
         request=request(message, call, asker),

@@ -6,7 +6,7 @@ message is part of another, without an object in between.
 
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar, get_args
+from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 from msgspec import Struct
@@ -40,14 +40,6 @@ EVENT_KINDS = {
     o.What.DELAY_ENDED: pb.EVENT_DELAY_ENDED,
 }
 
-QuotaChange = pb.SetQuotaRequest | pb.RemoveQuotaRequest
-Identified = pb.LockRequest | pb.UnlockRequest | pb.OpenSessionRequest | pb.CreateTokenRequest | QuotaChange
-
-_DIGESTS = {
-    kind: hashlib.blake2b(f"{kind.DESCRIPTOR.name}\n".encode(), digest_size=16) for kind in get_args(Identified)
-}
-"""How the digest of each kind of message begins."""
-
 
 class Asker(Struct, frozen=True):
     """Who asks and when, as far as a command says it."""
@@ -73,7 +65,7 @@ def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refus
 # -- request ids
 
 
-def request(message: Identified, call: c.Call, asker: Asker) -> c.Request:
+def request(message: Any, call: c.Call, asker: Asker) -> c.Request:
     """What makes it act once: by the id that it brings, else by one that this node makes. Raises Refused."""
     id = message.request
     not_after_ms = id.not_after_ms
@@ -96,18 +88,16 @@ def key(id: pb.RequestId, caller: str) -> c.Key:
     return c.Key(caller, c.CLIENT_ID + client + sequence.to_bytes(8) if client else c.FREE_ID + free)
 
 
-def asked(message: Identified) -> bytes:
+def asked(message: Message) -> bytes:
     """A digest of everything in the request but its id and the attempt: what a repeated id is compared by."""
     kind = type(message)
     plain: Any = kind()
     plain.CopyFrom(message)
     plain.ClearField("request")
-    has_map = False  # the only thing whose order protobuf leaves open; to ask for an order takes time
     if kind is pb.LockRequest:
-        plain.attempt, has_map = 0, bool(plain.metadata)
-    digest = _DIGESTS[kind].copy()
-    digest.update(plain.SerializeToString(deterministic=True) if has_map else plain.SerializeToString())
-    return digest.digest()
+        plain.attempt = 0
+    data = f"{kind.DESCRIPTOR.name}\n".encode() + plain.SerializeToString(deterministic=True)
+    return hashlib.blake2b(data, digest_size=16).digest()
 
 
 # -- commands
