@@ -17,11 +17,9 @@ from msgspec import Struct
 from lockd.access import audit
 from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
-from lockd.access.idless_calls import Unrepeatable
+from lockd.access.errors import Reason, Refused, over_quota
+from lockd.access.idless_calls import Unrepeatable, has_own_id, with_new_id
 from lockd.access.limits.per_caller import COMMON, Allowance
-from lockd.access.own_ids import has_own_id, with_new_id
-from lockd.access.quotas import over_quota
 from lockd.access.revoked_waiters import Strays
 from lockd.access.rules import rule_of
 from lockd.config import Limits

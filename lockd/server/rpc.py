@@ -14,7 +14,8 @@ from google.rpc import error_details_pb2, status_pb2
 
 from lockd.access.audit import Refusals
 from lockd.access.errors import FULL, Reason, Refused
-from lockd.access.limits.per_caller import Room, Unsent
+from lockd.access.limits.send_buffers import Unsent
+from lockd.access.limits.shared import Room
 from lockd.metrics.calls import Calls, label
 from lockd.server.callers import Callers, Context
 from lockd.server.services.translate import decoded

@@ -12,7 +12,7 @@ from lockd.access.admission import NO_ANSWERS, REFUSALS, Admission, Answer, Pend
 from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.own_ids import own_request
+from lockd.access.idless_calls import own_request
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from lockd.access import rules
+from lockd.access import validation
 from lockd.access.errors import Reason, Refused
 from lockd.access.rules import rule_of
 from lockd.config import Limits
@@ -163,8 +163,8 @@ def test_what_is_not_is_refused_by_field_and_bound(command, message):
 )
 def test_a_request_id_has_one_of_two_forms(id, client, sequence, message):
     if not message:
-        rules.check_id(id, client, sequence)
+        validation.check_id(id, client, sequence)
         return
     with pytest.raises(Refused) as raised:
-        rules.check_id(id, client, sequence)
+        validation.check_id(id, client, sequence)
     assert str(raised.value) == message

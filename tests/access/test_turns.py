@@ -2,7 +2,7 @@
 
 import asyncio
 
-from lockd.access.limits.per_caller import BYTES_A_START, STARTS_A_TURN, Turns
+from lockd.access.limits.scheduler import BYTES_A_START, STARTS_A_TURN, Turns
 
 
 def test_no_more_is_begun_in_a_turn_however_many_ask():

@@ -5,14 +5,14 @@ import random
 import pytest
 
 from lockd.machine.index import sorted_set
-from lockd.machine.index.lazy import NEVER, Bounds
+from lockd.machine.index.deadlines import NEVER, Bounds
 
 
 @pytest.mark.parametrize("looks_every", [1, 97])
 def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: pytest.MonkeyPatch, looks_every: int):
     """To look at the first one sorts all in. Who seldom looks has keys of both kinds."""
     monkeypatch.setattr(sorted_set, "PART", 2)
-    monkeypatch.setattr("lockd.machine.index.lazy.UNSORTED_MAX", 5)
+    monkeypatch.setattr("lockd.machine.index.deadlines.UNSORTED_MAX", 5)
     chance, bounds, plain = random.Random(1), Bounds[int](), dict[int, int]()
     for clock in range(3_000):
         key = chance.randrange(60)

@@ -10,7 +10,8 @@ from grpc_health.v1 import health_pb2 as health
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.per_caller import Room, Unsent
+from lockd.access.limits.send_buffers import Unsent
+from lockd.access.limits.shared import Room
 from lockd.server.callers import Callers
 from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
 from lockd.server.rpc import Edge, generic_handler

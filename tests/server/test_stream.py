@@ -12,7 +12,9 @@ import pytest
 from lockd.access.audit import Refusals
 from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
-from lockd.access.limits.per_caller import STARTS_A_TURN, Room, Unsent
+from lockd.access.limits.scheduler import STARTS_A_TURN
+from lockd.access.limits.send_buffers import Unsent
+from lockd.access.limits.shared import Room
 from lockd.config import Limits
 from lockd.machine.state import State
 from lockd.server.services import stream as module

@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.limits.per_caller import STARTS_A_TURN
+from lockd.access.limits.scheduler import STARTS_A_TURN
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually

@@ -5,28 +5,21 @@ Places are checked against what this node has applied, which lags by the command
 limit by as much as its caller may have in flight.
 """
 
-import asyncio
-from collections import OrderedDict, deque
 from collections.abc import Container, Iterable
-from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, Protocol
 
 from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
+from lockd.access.errors import Refused
 from lockd.access.limits.memory import Memory
+from lockd.access.limits.send_buffers import Unsent as Unsent  # reexport
+from lockd.access.limits.shared import Room as Room  # reexport
 from lockd.access.limits.slots import check_limit, check_share, limit_met
 from lockd.access.rules import RULES, Rule
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import MARK_RANGES_MAX, RECORD_KEEP_MS
 from lockd.machine.state import State
-
-STARTS_A_TURN = 128
-"""Of what callers ask, whoever asks and on however many connections."""
-
-BYTES_A_START = 4096
-"""An answer that is made at once takes as much of a turn as so many more."""
 
 SPAN_S = 10.0
 """Requests are counted together that came within such a time."""
@@ -41,104 +34,6 @@ COMMON = (c.Acquire, c.Release)
 _RECORDED = frozenset(kind for kind, rule in RULES.items() if rule.is_recorded)
 _PLACES_A_MARK = 1 + MARK_RANGES_MAX
 """At most."""
-
-
-class Turns:
-    """Callers take turns: one who asks for much does not stand before another.
-
-    A turn is one round of the loop. What is begun in it takes CPU at once: it is decoded, judged and answered, or put
-    before the log. Between two turns the node's own work has its: heartbeats above all.
-    """
-
-    def __init__(self) -> None:
-        self._left = STARTS_A_TURN
-        self._waiting: OrderedDict[str, deque[asyncio.Future[None]]] = OrderedDict()
-        self._is_renewing = False
-
-    async def take(self, key: str) -> None:
-        """Returns when this caller may begin something."""
-        if not self.take_at_once():
-            begins: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.setdefault(key, deque()).append(begins)
-            await begins
-
-    def take_at_once(self) -> bool:
-        """Whether something may begin now; else take() waits for it."""
-        if not self._is_renewing:
-            self._is_renewing = True
-            asyncio.get_running_loop().call_soon(self._renew)
-        if self._waiting or self._left <= 0:
-            return False
-        self._left -= 1
-        return True
-
-    @property
-    def left(self) -> int:
-        """How much more may begin now, beside what has had its turn."""
-        return 0 if self._waiting or self._left < 0 else self._left
-
-    def spend(self, starts: int) -> None:
-        """Of those that are left."""
-        self._left -= starts
-
-    def charge(self, answered_bytes: int) -> None:
-        """For an answer that was made at once."""
-        self._left -= answered_bytes // BYTES_A_START
-
-    def use_up(self) -> None:
-        """Nothing more is begun in this turn."""
-        self._left = min(self._left, 0)
-
-    def _renew(self) -> None:
-        self._is_renewing = False
-        self._left = min(STARTS_A_TURN, self._left + STARTS_A_TURN)
-        while self._waiting and self._left > 0:
-            key, queue = next(iter(self._waiting.items()))
-            begins = queue.popleft()
-            if queue:
-                self._waiting.move_to_end(key)
-            else:
-                del self._waiting[key]
-            if not begins.done():
-                begins.set_result(None)
-                self._left -= 1
-        if self._waiting:
-            self._is_renewing = True
-            asyncio.get_running_loop().call_soon(self._renew)
-
-
-class Unsent:
-    """Answers that their callers have not read yet wait in this node's memory. By the caller's key, in bytes."""
-
-    def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
-        self._bytes: dict[str, int] = {}
-
-    def add(self, key: str, size: int) -> None:
-        self._bytes[key] = self._bytes.get(key, 0) + size
-
-    def drop(self, key: str, size: int) -> None:
-        if left := self._bytes.pop(key, 0) - size:
-            self._bytes[key] = left
-
-    def has_room(self, key: str) -> bool:
-        return self._bytes.get(key, 0) <= self._bytes_max
-
-    def check(self, key: str) -> None:
-        """Raises Refused."""
-        if not self.has_room(key):
-            what = (
-                f"unsent_bytes_max: {self._bytes[key]} bytes of answers wait to be read; the bound is {self._bytes_max}"
-            )
-            raise Refused(Reason.LIMIT_REACHED, what, limit="unsent_bytes_max")
-
-
-@dataclass(frozen=True, slots=True)
-class Room:
-    """What all doors of a process share."""
-
-    unsent: Unsent
-    turns: Turns = field(default_factory=Turns)
 
 
 class _Replica(Protocol):

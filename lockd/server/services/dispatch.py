@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from lockd.access.rules import RULES, Rule
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Outcome
-from lockd.server.services import tokens, translate
+from lockd.server.services import registry, tokens, translate
 from lockd.server.services.translate import Asker, Fields
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -152,22 +152,22 @@ REGISTRY_METHODS = {
         field="",
         response=pb.RegisterResponse,
         asks=c.Register,
-        command=tokens.register,
-        encode=tokens.register_response,
+        command=registry.register,
+        encode=registry.register_response,
     ),
     "Unregister": Method(
         field="",
         response=pb.UnregisterResponse,
         asks=c.Unregister,
-        command=tokens.unregister,
-        encode=tokens.unregister_response,
+        command=registry.unregister,
+        encode=registry.unregister_response,
     ),
     "ListRegistered": Method(
         field="",
         response=pb.ListRegisteredResponse,
         asks=c.ListRegistered,
-        command=tokens.list_registered,
-        encode=tokens.list_registered_response,
+        command=registry.list_registered,
+        encode=registry.list_registered_response,
     ),
 }
 """Of RegistryService. No stream carries them."""

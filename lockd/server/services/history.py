@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from lockd.access import rules
+from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
@@ -30,10 +30,10 @@ class Histories:
         """Raises Refused."""
         admission, ask = self._admission, _ask(message)
         if ask.name:
-            rules.check_name(ask.name, admission.limits)
+            validation.check_name(ask.name, admission.limits)
         else:
-            rules.check_text("prefix", ask.prefix, admission.limits.name_bytes, "name_bytes")
-        rules.check_text("after", message.after, AFTER_BYTES_MAX)
+            validation.check_text("prefix", ask.prefix, admission.limits.name_bytes, "name_bytes")
+        validation.check_text("after", message.after, AFTER_BYTES_MAX)
         admission.authority.check_watch(caller.credential, ask.name or ask.prefix)
         replica = admission.replica
         with self._places.one(caller.key):

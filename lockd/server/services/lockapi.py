@@ -10,7 +10,7 @@ import structlog
 
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
-from lockd.access.own_ids import own_request
+from lockd.access.idless_calls import own_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import translate

@@ -10,7 +10,7 @@ from heapq import nsmallest
 from itertools import islice
 from typing import TypeVar
 
-from lockd.access import rules
+from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
@@ -35,7 +35,7 @@ class Overview:
         """Raises Refused."""
         admission, limit = self._admission, _limit(message.limit)
         authority, state = admission.authority, admission.replica.state
-        rules.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
+        validation.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
         if message.token and not message.prefix:
             authority.check_known(caller.credential)
         else:

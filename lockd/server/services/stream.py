@@ -16,7 +16,7 @@ from lockd.access.admission import Admission, Answer, Pending
 from lockd.access.audit import Refusals
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.per_caller import Room
+from lockd.access.limits.shared import Room
 from lockd.access.limits.slots import Places, check_limit
 from lockd.machine.outcomes import Queued
 from lockd.metrics.calls import LEFT, OK, Answered, Calls

@@ -11,9 +11,9 @@ from typing import Any, TypeVar
 from google.protobuf.message import DecodeError, Message
 from msgspec import Struct
 
-from lockd.access import rules
+from lockd.access import validation
 from lockd.access.errors import Reason, Refused
-from lockd.access.own_ids import own_request
+from lockd.access.idless_calls import own_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import NOTHING
@@ -72,7 +72,7 @@ def request(message: Any, call: c.Call, asker: Asker) -> c.Request:
     if not not_after_ms and not message.HasField("request"):
         return own_request(call, asker.identity, asker.clock_ms)
     client, sequence = id.client, id.sequence
-    if len(client) != rules.CLIENT_BYTES or not 0 < sequence <= SEQUENCE_MAX or id.id:
+    if len(client) != validation.CLIENT_BYTES or not 0 < sequence <= SEQUENCE_MAX or id.id:
         return c.Request(key(id, asker.identity), asked(message), not_after_ms)
     below, spans, answered = id.answered_below, id.answered, NOTHING
     if below or spans:
@@ -84,7 +84,7 @@ def request(message: Any, call: c.Call, asker: Asker) -> c.Request:
 def key(id: pb.RequestId, caller: str) -> c.Key:
     """Raises Refused."""
     free, client, sequence = id.id, id.client, id.sequence
-    rules.check_id(free, client, sequence)
+    validation.check_id(free, client, sequence)
     return c.Key(caller, c.CLIENT_ID + client + sequence.to_bytes(8) if client else c.FREE_ID + free)
 
 

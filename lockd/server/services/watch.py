@@ -7,11 +7,11 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from lockd.access import rules
+from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.per_caller import BYTES_A_START, Turns
+from lockd.access.limits.scheduler import BYTES_A_START, Turns
 from lockd.access.limits.slots import Places
 from lockd.access.watch_hub import Feed, Watcher
 from lockd.machine.outcomes import Event
@@ -51,7 +51,7 @@ class Watches:
         The first message comes at once, be it without events: from then on nothing is missed.
         """
         authority, credential = self._admission.authority, caller.credential
-        rules.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
+        validation.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
         authority.check_watch(credential, message.prefix)
         with self._places.one(caller.key), self._admission.replica.news.watched():
             await self._watch(message, caller, send)

@@ -1,0 +1,29 @@
+"""Limits the memory taken by responses that callers have not read yet."""
+
+from lockd.access.errors import Reason, Refused
+
+
+class Unsent:
+    """Answers that their callers have not read yet wait in this node's memory. By the caller's key, in bytes."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._bytes: dict[str, int] = {}
+
+    def add(self, key: str, size: int) -> None:
+        self._bytes[key] = self._bytes.get(key, 0) + size
+
+    def drop(self, key: str, size: int) -> None:
+        if left := self._bytes.pop(key, 0) - size:
+            self._bytes[key] = left
+
+    def has_room(self, key: str) -> bool:
+        return self._bytes.get(key, 0) <= self._bytes_max
+
+    def check(self, key: str) -> None:
+        """Raises Refused."""
+        if not self.has_room(key):
+            what = (
+                f"unsent_bytes_max: {self._bytes[key]} bytes of answers wait to be read; the bound is {self._bytes_max}"
+            )
+            raise Refused(Reason.LIMIT_REACHED, what, limit="unsent_bytes_max")

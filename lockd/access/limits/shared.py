@@ -1,0 +1,14 @@
+"""Groups the limits that the gRPC and HTTP front ends of a process share."""
+
+from dataclasses import dataclass, field
+
+from lockd.access.limits.scheduler import Turns
+from lockd.access.limits.send_buffers import Unsent
+
+
+@dataclass(frozen=True, slots=True)
+class Room:
+    """What all doors of a process share."""
+
+    unsent: Unsent
+    turns: Turns = field(default_factory=Turns)

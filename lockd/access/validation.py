@@ -1,0 +1,113 @@
+"""Checks single fields of a request. Each check raises Refused with a message that names the field and its limit."""
+
+import unicodedata
+from collections.abc import Iterable
+
+from lockd.access.errors import Reason, Refused
+from lockd.config import Limits
+from lockd.machine import commands as c
+from lockd.machine.commands import NOTHING
+from lockd.machine.constants import TOKEN_MAX
+from lockd.machine.validation import SEQUENCE_MAX
+
+REQUEST_ID_BYTES_MAX = 64
+CLIENT_BYTES = 16
+ANSWERED_RANGES_MAX = 64
+
+
+def check_name(name: str, limits: Limits, field: str = "name") -> None:
+    if not name:
+        raise invalid(field, f"is empty; it takes 1 to {limits.name_bytes} bytes")
+    check_text(field, name, limits.name_bytes, "name_bytes")
+
+
+def check_text(field: str, text: str, bytes_max: int, limit: str = "") -> None:
+    """Bounds the UTF-8 length and keeps control characters out. limit: the name of the limit that is the bound."""
+    size = len(text) if text.isascii() else len(text.encode())
+    if size > bytes_max:
+        raise invalid(field, f"has {size} bytes; the bound is {bytes_max}", limit)
+    if text.isprintable():
+        return
+    for place, character in enumerate(text):
+        if unicodedata.category(character) == "Cc":
+            raise invalid(field, f"has the control character U+{ord(character):04X} at place {place + 1}")
+
+
+def check_metadata(metadata: Iterable[tuple[str, str]], limits: Limits) -> None:
+    size = sum(len(key.encode()) + len(value.encode()) for key, value in metadata)
+    if size > limits.metadata_bytes:
+        raise invalid("metadata", f"has {size} bytes; the bound is {limits.metadata_bytes}", "metadata_bytes")
+
+
+def check_ttl(ttl_ms: int, limits: Limits, *, may_be_zero: bool) -> None:
+    if ttl_ms == 0 and may_be_zero:
+        return
+    if not limits.ttl_min_ms <= ttl_ms <= limits.ttl_max_ms:
+        zero = "0 (until it is unlocked) or " if may_be_zero else ""
+        limit = "ttl_min_ms" if ttl_ms < limits.ttl_min_ms else "ttl_max_ms"
+        raise invalid("ttl_ms", f"is {ttl_ms}; it takes {zero}{limits.ttl_min_ms} to {limits.ttl_max_ms}", limit)
+
+
+def check_token(token: int) -> None:
+    if not 0 < token <= TOKEN_MAX:
+        raise invalid("token", f"is {token}; it takes 1 to {TOKEN_MAX}")
+
+
+def check_page(limit: int, limits: Limits) -> None:
+    if limit > limits.list_page_max:
+        raise invalid("limit", f"is {limit}; the bound is {limits.list_page_max}", "list_page_max")
+
+
+# -- request ids
+
+
+def check_id(id: bytes, client: bytes, sequence: int) -> None:
+    """Of the two forms of an id, one is given, and whole."""
+    if not client and not sequence:
+        return
+    if id:
+        raise invalid("request.id", "stands beside a client and sequence; a request has one of them")
+    if len(client) != CLIENT_BYTES:
+        raise invalid("request.client", f"has {len(client)} bytes; it takes {CLIENT_BYTES}")
+    if not 0 < sequence <= SEQUENCE_MAX:
+        raise invalid("request.sequence", f"is {sequence}; it takes 1 to {SEQUENCE_MAX}")
+
+
+def check_request(request: c.Request) -> None:
+    """not_after_ms has no upper bound: a node that lags would refuse honest callers by its clock, and a far one
+    harms nobody but the caller, whose late duplicate may act again once its record has gone.
+    """
+    key, _, not_after_ms, answered = request
+    if not 1 < len(key.id) <= REQUEST_ID_BYTES_MAX:
+        check_key(key)
+    if not not_after_ms:
+        raise invalid("request.not_after_ms", "is missing; it is the last clock_ms that was seen + 240000")
+    if answered is not None and answered is not NOTHING:
+        _check_answered(answered)
+
+
+def check_key(key: c.Key) -> None:
+    size = len(key.id) - 1
+    if not 1 <= size <= REQUEST_ID_BYTES_MAX and not key.client:
+        raise invalid("request.id", f"has {size} bytes; it takes 1 to {REQUEST_ID_BYTES_MAX}")
+
+
+def _check_answered(answered: c.Answered) -> None:
+    if len(answered.ranges) > ANSWERED_RANGES_MAX:
+        raise invalid("request.answered", f"has {len(answered.ranges)} ranges; the bound is {ANSWERED_RANGES_MAX}")
+    if answered.below > SEQUENCE_MAX:
+        raise invalid("request.answered_below", f"is {answered.below}; the bound is {SEQUENCE_MAX}")
+    least = answered.below
+    for place, (first, last) in enumerate(answered.ranges):
+        if last > SEQUENCE_MAX:
+            raise invalid(f"request.answered[{place}].last", f"is {last}; the bound is {SEQUENCE_MAX}")
+        if not least <= first <= last:
+            raise invalid(
+                f"request.answered[{place}]",
+                f"is {first} to {last}; ranges ascend, apart from each other, above answered_below",
+            )
+        least = last + 1
+
+
+def invalid(field: str, what: str, limit: str = "") -> Refused:
+    return Refused(Reason.INVALID_ARGUMENT, f"{field} {what}", limit=limit)

@@ -1,0 +1,57 @@
+"""Translates between the messages of RegistryService and the state machine's commands and outcomes."""
+
+from lockd.access.errors import Reason, Refused
+from lockd.machine import commands as c
+from lockd.machine import outcomes as o
+from lockd.server.services import paging
+from lockd.server.services.translate import LIST_PAGE, Asker, Fields
+from lockd_client.proto import lockd_pb2 as pb
+
+_KINDS: dict[int, c.Kind] = {pb.CLIENT: c.Kind.CLIENT, pb.RESOURCE: c.Kind.RESOURCE}
+
+
+def register(message: pb.RegisterRequest, call: c.Call, _asker: Asker) -> c.Register:
+    """Raises Refused."""
+    return c.Register(call=call, kind=_kind(message.kind), name=message.name)
+
+
+def unregister(message: pb.UnregisterRequest, call: c.Call, _asker: Asker) -> c.Unregister:
+    """Raises Refused."""
+    return c.Unregister(call=call, kind=_kind(message.kind), id=message.id)
+
+
+def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _asker: Asker) -> c.ListRegistered:
+    """Raises Refused."""
+    return c.ListRegistered(
+        call=call,
+        kind=_kind(message.kind),
+        after=message.after,
+        limit=message.limit or LIST_PAGE,
+        name=message.name,
+        id=message.id,
+    )
+
+
+def _kind(number: int) -> c.Kind:
+    kind = _KINDS.get(number)
+    if kind is None:
+        raise Refused(Reason.INVALID_ARGUMENT, f"kind is {number}; it takes 1 (CLIENT) or 2 (RESOURCE)")
+    return kind
+
+
+def register_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+    assert isinstance(outcome, o.Registered)
+    ((id, _),) = outcome.entries
+    return {"id": id, "clock_ms": clock_ms}
+
+
+def unregister_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+    assert isinstance(outcome, o.Unregistered)
+    return {"removed": outcome.found and not outcome.in_use, "in_use": outcome.in_use, "clock_ms": clock_ms}
+
+
+def list_registered_response(outcome: o.Outcome, clock_ms: int) -> Fields:
+    assert isinstance(outcome, o.Registered)
+    page = paging.registered(outcome)
+    entries = [{"id": id, "name": name} for id, name in page.entries]
+    return {"entries": entries, "next": page.next, "clock_ms": clock_ms}
