@@ -24,7 +24,7 @@ from lockd.machine.commands import Role
 from lockd.machine.outcomes import Refusal
 from lockd.machine.quotas import list_quotas
 from lockd.machine.state import State
-from lockd.machine.tables import Credential
+from lockd.machine.tables import Credential, Link
 
 _TOKEN, _FILE, _CERT = "token:", "file:", "cert:"
 _DIGITS = 16
@@ -61,7 +61,7 @@ class Grant:
         return not self.prefixes or text.startswith(self.prefixes)
 
 
-_UNSEEN = o.Link(owner="", session=0, agent="", name="")
+_UNSEEN = Link(owner="", session=0, agent="", name="")
 
 
 class Authority:

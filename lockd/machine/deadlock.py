@@ -12,9 +12,8 @@ from collections.abc import Iterator
 
 from lockd.machine.commands import Acquire, Agent, Key, Mode, Want
 from lockd.machine.constants import CYCLE_SEARCH_MAX
-from lockd.machine.outcomes import Link
 from lockd.machine.state import State
-from lockd.machine.tables import Hold, Waiter
+from lockd.machine.tables import Hold, Link, Waiter
 
 
 class SearchTooLong(Exception):

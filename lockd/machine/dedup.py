@@ -4,14 +4,12 @@ from collections.abc import Collection
 
 from lockd.machine.commands import CLIENT, CLIENT_ID, NOTHING, SEQUENCE, Answered, Counted, Key, Request
 from lockd.machine.constants import MARK_RANGES_MAX
-from lockd.machine.index.quota_usage import all_used
 from lockd.machine.outcomes import (
     Cancelled,
     CredentialCreated,
     Deadlock,
     Granted,
     HeldByOther,
-    Link,
     Lost,
     NotHeld,
     Opened,
@@ -27,7 +25,7 @@ from lockd.machine.outcomes import (
     Used,
     Withdrawn,
 )
-from lockd.machine.tables import Client, Mark, MarkKey, QuotaKey, Record
+from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record
 from lockd.machine.transaction import Turn
 
 
@@ -112,7 +110,7 @@ def repeated(turn: Turn, record: Record) -> Outcome:
             return OverQuota(Used(prefix, identity, Counted[counts], record.count, record.token))
         case "QuotaSet":
             prefix, identity = record.names
-            return QuotaSet(record.count > 0, all_used(turn.state, QuotaKey(prefix, identity)))
+            return QuotaSet(record.count > 0, turn.state.quota_usage(QuotaKey(prefix, identity)))
         case "SessionEnded":
             return SessionEnded()
         case "Withdrawn":

@@ -1,34 +1,45 @@
 """What holds of a state after every entry, whatever came before it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from lockd.machine.commands import Mode
-from lockd.machine.index.quota_usage import recounted
-from lockd.machine.tables import GONE, NodeKey
-
-if TYPE_CHECKING:
-    from lockd.machine.state import State
+from lockd.machine import tables as t
+from lockd.machine.commands import Key, Mode
+from lockd.machine.index.locks import NO_USE, Index
+from lockd.machine.index.quota_usage import Tallies, Tally
 
 
-def broken(state: State) -> Iterator[str]:
+class Tables(Protocol):
+    """Lists the parts of a State that the invariants read."""
+
+    scalars: t.Scalars
+    leases: dict[int, t.Lease]
+    holds: dict[int, t.Hold]
+    waiters: dict[Key, t.Waiter]
+    delays: dict[t.DelayKey, t.Delay]
+    records: dict[Key, t.Record]
+    nodes: dict[t.NodeKey, t.NodeLease]
+    credentials: dict[int, t.Credential]
+    members: dict[int, t.Member]
+    quotas: dict[t.QuotaKey, t.Quota]
+    tallies: Tallies
+
+
+def violations(state: Tables, index: Index) -> Iterator[str]:
     """In words."""
-    yield from _holds_invariants(state)
-    yield from _waiters_invariants(state)
-    yield from _others_invariants(state)
+    yield from _holds_invariants(state, index)
+    yield from _waiters_invariants(state, index)
+    yield from _others_invariants(state, index)
     wants = [want for hold in state.holds.values() for want in hold.wants]
     wants += [want for waiter in state.waiters.values() for want in waiter.wants]
     names = {want.name for want in wants} | {delay.name for delay in state.delays.values()}
-    locks = state._claims.index().locks
-    if list(locks.names) != sorted(names) or set(locks.by_name) != names:
+    if list(index.locks.names) != sorted(names) or set(index.locks.by_name) != names:
         yield "the name index differs from the locks"
-    if state.tallies != recounted(state):
+    if state.tallies != _recount(state):
         yield "the quotas' tallies differ from the locks"
 
 
-def _holds_invariants(state: State) -> Iterator[str]:
+def _holds_invariants(state: Tables, index: Index) -> Iterator[str]:
     for token, hold in state.holds.items():
         if token != hold.token or not 0 < token <= state.scalars.last_token:
             yield f"hold {token} has a token that was not given out"
@@ -38,33 +49,33 @@ def _holds_invariants(state: State) -> Iterator[str]:
             yield f"hold {token} names lease {hold.lease}, which is of another kind"
         if hold.count < 1:
             yield f"hold {token} has a count of {hold.count}"
-    for name, lock in state._claims.index().locks.by_name.items():
+    for name, lock in index.locks.by_name.items():
         modes = list(lock.holders.values())
         if Mode.EXCLUSIVE in modes and len(modes) > 1:
             yield f"{name!r} is held exclusively and once more"
 
 
-def _waiters_invariants(state: State) -> Iterator[str]:
+def _waiters_invariants(state: Tables, index: Index) -> Iterator[str]:
     for key, waiter in state.waiters.items():
         if key != waiter.key or not 0 < waiter.arrival <= state.scalars.last_arrival:
             yield f"waiter {key} has an arrival number that was not given out"
         if waiter.session and waiter.session not in state.leases:
             yield f"waiter {key} waits in session {waiter.session}, which is gone"
-        if not waiter.session and NodeKey(waiter.call.node, waiter.call.life) not in state.nodes:
+        if not waiter.session and t.NodeKey(waiter.call.node, waiter.call.life) not in state.nodes:
             yield f"waiter {key} is parked by a node without a lease"
         record = state.records.get(key)
         if record is None or record.outcome != "Queued" or record.until_ms:
             yield f"waiter {key} has no lasting request record"
-    for name, lock in state._claims.index().locks.by_name.items():
+    for name, lock in index.locks.by_name.items():
         if list(lock.queue.values()) != sorted(lock.queue.values()):
             yield f"the queue of {name!r} is out of order"
 
 
-def _others_invariants(state: State) -> Iterator[str]:
+def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
     for id, lease in state.leases.items():
         if id != lease.id or not 0 < id <= state.scalars.last_lease:
             yield f"lease {id} has an id that was not given out"
-        if not lease.is_session and len(state.on_lease(id).holds) != 1:
+        if not lease.is_session and len(index.leases.get(id, NO_USE).holds) != 1:
             yield f"lease {id} belongs to no hold"
     for key, record in state.records.items():
         if record.until_ms:
@@ -75,12 +86,21 @@ def _others_invariants(state: State) -> Iterator[str]:
             yield f"request record {key} waits for a waiter that is gone"
         elif record.outcome not in ("Granted", "Queued"):
             yield f"request record {key} would last for ever"
-    if len(state._registered) != len(state.registry):
-        yield "two entries of the registry share one name"
-    if len(state._secrets) != len(state.credentials):
-        yield "two credentials share one secret"
     if any(id != row.id or id > state.scalars.last_credential for id, row in state.credentials.items()):
         yield "a credential has an id that was not given out"
-    live = [member.node for member in state.members.values() if member.part != GONE]
+    live = [member.node for member in state.members.values() if member.part != t.GONE]
     if len(live) != len(set(live)):
         yield "a node is a member on two disks"
+
+
+def _recount(state: Tables) -> Tallies:
+    """Counts the usage of every quota from scratch."""
+    fresh = Tallies()
+    for key in state.quotas:
+        fresh.begin(key, Tally())
+    if state.quotas:
+        for hold in state.holds.values():
+            fresh.add_hold(hold)
+        for waiter in state.waiters.values():
+            fresh.add_waiter(waiter)
+    return fresh

@@ -1,16 +1,12 @@
 """What the machine answers: values, one class for each way a command can end."""
 
-from __future__ import annotations
-
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from lockd.machine.commands import Call, Counted, Key, Kind, Mode, Role, Want
-
-if TYPE_CHECKING:
-    from lockd.machine.tables import Hold, Waiter
+from lockd.machine.tables import Hold, Waiter
+from lockd.machine.tables import Link as Link
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):
@@ -58,15 +54,6 @@ class Conflict(Struct, frozen=True, gc=False):
     holders: tuple[Holder, ...] = ()
     waiters: int = 0
     delayed_until_ms: int = 0
-
-
-class Link(Struct, frozen=True, gc=False):
-    """In a cycle: this agent waits for this lock, and so for the next agent."""
-
-    owner: str
-    session: int
-    agent: str
-    name: str
 
 
 # -- of Acquire

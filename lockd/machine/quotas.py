@@ -4,11 +4,12 @@ A request is looked at once, when it arrives. So a waiter never loses its turn t
 In return holds may go beyond their bound, by the waiters that were let in before.
 """
 
+from collections import Counter
+
 from lockd.machine.commands import Counted, ListQuotas, Request, SetQuota, Want
 from lockd.machine.constants import QUOTAS_MAX
 from lockd.machine.dedup import keep, known, repeated_once
-from lockd.machine.index.quota_usage import all_used, without_room
-from lockd.machine.outcomes import Outcome, Quotas, QuotaSet, Refusal
+from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, Refusal
 from lockd.machine.state import State
 from lockd.machine.tables import Quota, QuotaKey
 from lockd.machine.transaction import Turn
@@ -47,21 +48,23 @@ def _set(turn: Turn, ask: SetQuota) -> Outcome:
         state.put_quota(Quota(ask.prefix, ask.identity, tuple(ordered)))
     elif present is not None:
         state.drop_quota(key)
-    done = QuotaSet(present is not None, all_used(state, key))
+    done = QuotaSet(present is not None, state.quota_usage(key))
     return keep(turn, ask.request, done, count=int(done.was_there), names=tuple(key))
 
 
 def list_quotas(state: State, _ask: ListQuotas) -> Quotas:
-    return Quotas(tuple([used for key in sorted(state.quotas) for used in all_used(state, key)]))
+    return Quotas(tuple([used for key in sorted(state.quotas) for used in state.quota_usage(key)]))
 
 
 def refused(turn: Turn, request: Request, counts: Counted, wants: tuple[Want, ...] = ()) -> Outcome | None:
     """The answer to a request for which a quota has no room; None: all have. It is put on record, since another copy of
     the request may be on its way. wants: what a hold, or a wait, would take.
     """
-    over = without_room(turn.state, counts, request.key.caller, wants)
-    if over is None:
-        return None
-    bound = over.bound
-    names = (bound.prefix, bound.identity, bound.counts.name)
-    return keep(turn, request, over, token=bound.used, count=bound.most, names=names)
+    state, caller = turn.state, request.key.caller
+    needed = Counter(state.tallies.counting(caller, wants) if wants else [QuotaKey("", caller)])
+    for key, more in needed.items():
+        for usage in state.quota_usage(key):
+            if usage.counts is counts and usage.used + more > usage.most:
+                names = (usage.prefix, usage.identity, counts.name)
+                return keep(turn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)
+    return None

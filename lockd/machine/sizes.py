@@ -7,8 +7,7 @@ what is beyond them.
 
 from collections.abc import Iterable
 
-from lockd.machine.outcomes import Link
-from lockd.machine.tables import Credential, Entry, Hold, Lease, Mark, Record, Waiter
+from lockd.machine.tables import Credential, Entry, Hold, Lease, Link, Mark, Record, Waiter
 
 ROW_BYTES = {
     "leases": 720,

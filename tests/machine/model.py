@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
+from lockd.machine.tables import Link
 from tests.machine.model_quotas import ModelQuotas
 from tests.machine.model_state import Limits, X, compatible, names_of
 
@@ -17,7 +18,7 @@ class Model(ModelQuotas):
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
-        self.edges: dict[c.Key, set[tuple[o.Link, tuple[int, str]]]] = {}
+        self.edges: dict[c.Key, set[tuple[Link, tuple[int, str]]]] = {}
         """Of a request that was refused as a deadlock: who waited for whom by then, the request's own wait included."""
 
     # -- entries
@@ -272,11 +273,11 @@ class Model(ModelQuotas):
         """Whether whoever is in its way, or in the way of those, waits for a hold of the agent that asks."""
         if not any(hold.who == asking.who for hold in self.holds.values()):
             return False
-        edges: set[tuple[o.Link, tuple[int, str]]] = set()
+        edges: set[tuple[Link, tuple[int, str]]] = set()
         followed, closes = [asking], False
         for waiter in followed:
             for name, blocker in self.in_the_way_of(waiter):
-                edges.add((o.Link(waiter.owner, waiter.session, waiter.agent, name), (blocker.session, blocker.agent)))
+                edges.add((Link(waiter.owner, waiter.session, waiter.agent, name), (blocker.session, blocker.agent)))
                 closes |= blocker.who == asking.who and isinstance(blocker, t.Hold)
                 followed += [other for other in self.waiters if other.who == blocker.who and other not in followed]
         self.edges[asking.key] = edges

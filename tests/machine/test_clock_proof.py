@@ -6,7 +6,7 @@ import pytest
 
 from lockd.machine.apply import apply
 from lockd.machine.commands import Batch, BeginEpoch, Entry
-from lockd.machine.index.lazy import Bounds
+from lockd.machine.index.deadlines import Bounds
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.raft.leader import Reign

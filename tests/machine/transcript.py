@@ -21,8 +21,8 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 
 from lockd.machine import commands as c
-from lockd.machine.outcomes import Applied, Event, Link, Refusal
-from lockd.machine.tables import Change, DelayKey, MarkKey, NodeKey
+from lockd.machine.outcomes import Applied, Event, Refusal
+from lockd.machine.tables import Change, DelayKey, Link, MarkKey, NodeKey
 from tests.machine.driver import FOREVER, LIFE, Machine
 
 LINE = "----"

@@ -10,7 +10,8 @@ import pytest
 from lockd.config import Auth, DeclaredToken
 from lockd.machine import outcomes as o
 from lockd.machine.commands import Kind, Role
-from lockd.server.services import paging, tokens, translate
+from lockd.machine.tables import Link
+from lockd.server.services import paging, registry, tokens, translate
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.test_access import CI, ask, bearer, hashed
 from tests.support.node import Node, running
@@ -95,13 +96,13 @@ def test_tokens_and_entries_of_the_registry_come_in_more_pages():
     answer = tokens.list_tokens_response(o.Credentials(shown, next=100), 1)
     assert (answer["next"], len(answer["tokens"])) == (31, 31)
     entries = tuple((id, "é" * 256) for id in range(1, 10_001))
-    answer = tokens.list_registered_response(o.Registered(Kind.CLIENT, entries), 1)
+    answer = registry.list_registered_response(o.Registered(Kind.CLIENT, entries), 1)
     assert pb.ListRegisteredResponse(**answer).ByteSize() < BYTES_MAX
     assert answer["next"] == answer["entries"][-1]["id"] == len(answer["entries"]) < 10_000
 
 
 def test_a_long_cycle_is_shown_from_its_beginning():
-    cycle = tuple(o.Link(owner="o" * 256, session=1, agent="a" * 128, name="n" * 512) for _ in range(10_000))
+    cycle = tuple(Link(owner="o" * 256, session=1, agent="a" * 128, name="n" * 512) for _ in range(10_000))
     answer = pb.LockResponse(**translate.lock_response(o.Deadlock(cycle), 1))
     assert answer.ByteSize() < BYTES_MAX
     assert answer.cycle

@@ -9,6 +9,7 @@ from lockd.access.admission import NO_ANSWERS
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.tables import Link
 from lockd.server.services import translate
 from lockd.server.services.dispatch import ACCESS_METHODS, BY_FIELD, METHODS, REGISTRY_METHODS, Method
 from lockd.server.status_codes import CODES
@@ -76,7 +77,7 @@ ANSWERS = (
     o.Queued(position=4),
     o.HeldByOther(o.Conflict(waiters=1, delayed_until_ms=9)),
     o.TimedOut(o.Conflict()),
-    o.Deadlock((o.Link("ann", 5, "t1", "a"),)),
+    o.Deadlock((Link("ann", 5, "t1", "a"),)),
     o.UpgradeRefused(token=7),
     o.Cancelled(),
     o.Lost(token=7),

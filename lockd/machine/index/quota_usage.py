@@ -5,18 +5,13 @@ that two share counts twice, and a lock that was taken again re-entrantly still 
 the holds and waiters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Any
 
-from lockd.machine.commands import Bound, Counted, Want
-from lockd.machine.outcomes import OverQuota, Used
+from lockd.machine.commands import Want
+from lockd.machine.outcomes import Used
 from lockd.machine.tables import Hold, QuotaKey, Waiter
-
-if TYPE_CHECKING:
-    from lockd.machine.state import State
 
 
 @dataclass(slots=True)
@@ -76,47 +71,6 @@ class Tallies:
                     yield key
 
 
-def without_room(state: State, counts: Counted, caller: str, wants: tuple[Want, ...]) -> OverQuota | None:
-    """The first bound beyond which one more hold, or wait, for these names would go. Without any: one more session."""
-    asked: dict[QuotaKey, int] = {}
-    own = [key for key in (QuotaKey("", caller),) if key in state.quotas]
-    for key in state.tallies.counting(caller, wants) if wants else own:
-        asked[key] = asked.get(key, 0) + 1
-    for key, more in asked.items():
-        for bound in state.quotas[key].bounds:
-            if bound.counts is counts:
-                found = used(state, key, bound)
-                if found.used + more > found.most:
-                    return OverQuota(found)
-    return None
-
-
-def used(state: State, key: QuotaKey, bound: Bound) -> Used:
-    tally = state.tallies[key]
-    match bound.counts:
-        case Counted.HOLDS:
-            count = tally.holds
-        case Counted.WAITERS:
-            count = tally.waiters
-        case Counted.SESSIONS:
-            count = state.sessions_of(key.identity)
-    return Used(key.prefix, key.identity, bound.counts, bound.most, count)
-
-
-def all_used(state: State, key: QuotaKey) -> tuple[Used, ...]:
-    """Each bound of a quota. None: there is no such quota."""
-    quota = state.quotas.get(key)
-    return tuple([used(state, key, bound) for bound in quota.bounds]) if quota else ()
-
-
-def recounted(state: State) -> Tallies:
-    """The tallies as the locks have them now."""
-    fresh = Tallies()
-    for key in state.quotas:
-        fresh.begin(key, Tally())
-    if state.quotas:
-        for hold in state.holds.values():
-            fresh.add_hold(hold)
-        for waiter in state.waiters.values():
-            fresh.add_waiter(waiter)
-    return fresh
+def all_used(state: Any, key: QuotaKey) -> tuple[Used, ...]:
+    """Deprecated: use State.quota_usage()."""
+    return tuple(state.quota_usage(key))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
 from lockd.machine import outcomes as o
+from lockd.machine.tables import Link
 
 BYTES_MAX = 1024 * 1024
 """Of one list in an answer. It has at least one entry, if there is one."""
@@ -54,7 +55,7 @@ def of_one_lock(entries: Iterable[EntryT]) -> Sequence[EntryT]:
     return _fitting(tuple(entries), _entry_bytes)[0]
 
 
-def cycle(links: Sequence[o.Link]) -> Sequence[o.Link]:
+def cycle(links: Sequence[Link]) -> Sequence[Link]:
     """Its first links."""
     return _fitting(links, lambda link: _text_bytes((link.owner, link.agent, link.name)))[0]
 

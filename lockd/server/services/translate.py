@@ -17,6 +17,7 @@ from lockd.access.idless_calls import own_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.commands import NOTHING
+from lockd.machine.tables import Link
 from lockd.machine.validation import SEQUENCE_MAX
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
@@ -411,5 +412,5 @@ def _conflict(conflict: o.Conflict) -> Fields:
     }
 
 
-def _link(link: o.Link) -> Fields:
+def _link(link: Link) -> Fields:
     return {"owner": link.owner, "session_id": link.session, "agent": link.agent, "name": link.name}
