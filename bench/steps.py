@@ -1,8 +1,8 @@
-"""Counts the Python calls, and the files, that one acquire() takes: in the client, and in the nodes.
+"""Counts the Python function calls that one acquire() makes in the client and in the nodes.
 
-Starts one node, then three, on free ports of loopback and has every process note what it calls. "On the way" is what a
-process calls between the beginning of an acquire() and its return. "In all" also has what is done for it later, and for
-many at a time. Other load on the machine makes little difference to these figures. Stops what it started.
+It starts one node and then three on loopback, and traces every process. "On the path" counts the calls between the
+start of an acquire() and its return. "In total" adds deferred and batched work. Other load on the machine hardly
+affects these figures.
 """
 
 import argparse
@@ -28,21 +28,21 @@ WITHIN_S = 20.0
 IDLE_S = 1.0
 
 Calls = dict[str, int]
-"""How often each function was called, by `file:line name`."""
+"""Maps each function, as `file:line name`, to the number of times it was called."""
 
 Trace = list[tuple[float, str]]
-"""When each function was called, by time.monotonic(), which all processes share."""
+"""A list of calls, each with its time.monotonic() reading, which all processes share."""
 
 Span = tuple[float, float]
 
 
 class Counts(NamedTuple):
-    on_the_way: Calls
-    in_all: Calls
+    on_path: Calls
+    in_total: Calls
 
 
 class Tracing:
-    """Notes the calls of all threads that begin after start(), and of the one that calls it."""
+    """Records the function calls of the thread that calls start(), and of all threads started later."""
 
     def __init__(self) -> None:
         self._calls: list[tuple[float, CodeType]] = []
@@ -52,7 +52,7 @@ class Tracing:
         sys.setprofile(self._profile)
 
     def stop(self) -> Trace:
-        """Of lockd's own functions, generated code left out."""
+        """Stops tracing, and returns the calls of lockd's own functions, without generated code."""
         sys.setprofile(None)
         threading.setprofile(None)
         calls, self._calls = self._calls, []
@@ -71,8 +71,8 @@ class Tracing:
 # ---- in the node's process
 
 
-def be_a_node(out: Path, arguments: list[str]) -> None:
-    """Runs `python -m lockd ...` and writes what it has called to the file when SIGUSR2 comes."""
+def run_node(out: Path, arguments: list[str]) -> None:
+    """Runs `python -m lockd ...` under tracing, and writes the trace to `out` on SIGUSR2."""
     tracing = Tracing()
 
     def write(_number: int, _frame: object) -> None:
@@ -95,7 +95,7 @@ def trace_of(pid: int, out: Path) -> Trace:
     return [(at, name) for at, name in json.loads(out.read_text())]
 
 
-# ---- in the client's
+# ---- in the client's process
 
 
 def within(trace: Trace, span: Span) -> Counter[str]:
@@ -104,22 +104,22 @@ def within(trace: Trace, span: Span) -> Counter[str]:
 
 
 def counts(trace: Trace, acquires: list[Span]) -> Counts:
-    """The process has had nothing to do for IDLE_S before the first acquire, and after the last one.
+    """Returns the calls per acquire(). The process must be idle for IDLE_S before the first and after the last.
 
-    What a timer does falls into some acquires only: on the way is what is called in three of four.
+    Timers fire during only some acquisitions, so a call counts as on the path if at least three in four make it.
     """
     each = [within(trace, span) for span in acquires]
-    way = {name: sorted(one[name] for one in each)[len(each) // 4] for name in sum(each, Counter())}
+    on_path = {name: sorted(one[name] for one in each)[len(each) // 4] for name in sum(each, Counter())}
     begin, end = acquires[0][0], acquires[-1][1] + IDLE_S
     idle, share = within(trace, (begin - IDLE_S, begin)), (end - begin) / IDLE_S
     caused = {name: (calls - share * idle[name]) / len(each) for name, calls in within(trace, (begin, end)).items()}
     return Counts(
-        {name: calls for name, calls in way.items() if calls},
+        {name: calls for name, calls in on_path.items() if calls},
         {name: round(calls) for name, calls in caused.items() if round(calls) > 0},
     )
 
 
-async def of_asyncio(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
+async def trace_asyncio_client(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
     from lockd_client import AsyncLockdClient
 
     tracing, acquires = Tracing(), []
@@ -140,7 +140,7 @@ async def of_asyncio(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
     return trace, acquires
 
 
-def of_threads(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
+def trace_blocking_client(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
     from lockd_client import LockdClient
 
     tracing, acquires = Tracing(), []
@@ -161,44 +161,43 @@ def of_threads(endpoint: str, times: int) -> tuple[Trace, list[Span]]:
     return trace, acquires
 
 
-def measured(folder: Path, size: int, times: int) -> dict[str, Counts]:
-    """The clients are counted beside the single node."""
+def measure(folder: Path, size: int, times: int) -> dict[str, Counts]:
+    """Returns the counts for each process in a cluster of this size. The clients are traced only with one node."""
     from tests.support.cluster import running
 
     outs = {id: folder / f"calls{id}of{size}.json" for id in range(1, size + 1)}
     with running(folder / str(size), size, under=lambda id: [sys.executable, __file__, "--node", str(outs[id])]) as up:
         leader = up.wait_until_whole()
         endpoint, found = up.nodes[leader].endpoint, {}
-        trace, acquires = asyncio.run(of_asyncio(endpoint, times))
+        trace, acquires = asyncio.run(trace_asyncio_client(endpoint, times))
         if size == 1:
-            found = {"asyncio client": counts(trace, acquires), "blocking client": counts(*of_threads(endpoint, times))}
+            found = {
+                "asyncio client": counts(trace, acquires),
+                "blocking client": counts(*trace_blocking_client(endpoint, times)),
+            }
         nodes = {"single node": leader} if size == 1 else {"leader of three": leader, "follower": up.others(leader)[0]}
         for title, id in nodes.items():
             found[title] = counts(trace_of(up.nodes[id].pid, outs[id]), acquires)
     return found
 
 
-def cells(calls: Calls) -> str:
-    return f"{sum(calls.values())} | {len({call.partition(':')[0] for call in calls})}"
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
-    parser.add_argument("--times", type=int, default=200, help="acquire so often; default: 200")
-    parser.add_argument("--list", action="store_true", help="print each function on the way too, in their order")
-    parser.add_argument("--checkout", type=Path, help="another one to count in")
+    parser.add_argument("--times", type=int, default=200, help="the number of acquisitions; default: 200")
+    parser.add_argument("--list", action="store_true", help="also list the functions on the path, in call order")
+    parser.add_argument("--checkout", type=Path, help="measure this checkout instead")
     arguments = parser.parse_args()
     if arguments.times < 1:
-        parser.error("times is at least 1")
+        parser.error("--times must be at least 1")
     if arguments.checkout:
         os.environ["STEPS_CHECKOUT"] = str(arguments.checkout.resolve())
         listing = ["--list"] if arguments.list else []
         os.execv(sys.executable, [sys.executable, __file__, "--times", str(arguments.times), *listing])
     with tempfile.TemporaryDirectory(prefix="lockd-bench-") as scratch:
-        found = measured(Path(scratch), 1, arguments.times) | measured(Path(scratch), 3, arguments.times)
-    print("| one acquire() | calls on the way | files | calls in all | files |\n| --- | ---: | ---: | ---: | ---: |")
-    for title, (on_the_way, in_all) in found.items():
-        print(f"| {title} | {cells(on_the_way)} | {cells(in_all)} |")
+        found = measure(Path(scratch), 1, arguments.times) | measure(Path(scratch), 3, arguments.times)
+    print("| one acquire() | calls on the path | calls in total |\n| --- | ---: | ---: |")
+    for title, (on_path, in_total) in found.items():
+        print(f"| {title} | {sum(on_path.values())} | {sum(in_total.values())} |")
     if arguments.list:
         for title, (calls, _) in found.items():
             print(f"\n{title}:", *(f"{number:4} {name}" for name, number in calls.items()), sep="\n")
@@ -208,6 +207,6 @@ def main() -> int:
 if __name__ == "__main__":
     sys.path[:0] = [str(ROOT), str(ROOT / "pyclient")]
     if sys.argv[1:2] == ["--node"]:
-        be_a_node(Path(sys.argv[2]), sys.argv[3:])
+        run_node(Path(sys.argv[2]), sys.argv[3:])
     else:
         sys.exit(main())
