@@ -110,8 +110,6 @@ class Leading:
         """
         is_busy = own is not None
         for proposal in taken:
-            if ChangeMember not in map(type, proposal.commands):
-                continue
             for place, command in enumerate(proposal.commands):
                 if isinstance(command, ChangeMember):
                     decided = self._members.decide(command, is_busy=is_busy)

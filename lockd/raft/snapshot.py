@@ -41,8 +41,8 @@ class Snapshots:
     def __init__(self, shelf: Shelf, offload: Offload) -> None:
         self._shelf, self._offload = shelf, offload
         self.newest: Manifest | None = None
-        self._making = False
-        self._fetching: bytes | None = None
+        self.is_making = False
+        self.is_fetching = False
         self._partial: Manifest | None = None
         """The snapshot whose fetch was interrupted. Its file is kept so that the next fetch can resume."""
 
@@ -53,14 +53,10 @@ class Snapshots:
 
     # -- creating
 
-    @property
-    def is_making(self) -> bool:
-        return self._making
-
     def make(self, view: View, index: int, term: int) -> Coroutine[None, None, None]:
         """Returns a coroutine that writes the state after entry `index` to a snapshot, and then closes the view."""
-        assert not self._making
-        self._making = True  # set here because the task starts later
+        assert not self.is_making
+        self.is_making = True  # set here because the task starts later
         return self._make(view, index, term)
 
     async def _make(self, view: View, index: int, term: int) -> None:
@@ -71,7 +67,7 @@ class Snapshots:
             await self._offload(lambda: self._remove_made(but=_made_name(index, term)))
             log.info("snapshot made", index=index, term=term, bytes=made.size)
         finally:
-            self._making = False
+            self.is_making = False
 
     def _write(self, view: View, index: int, term: int) -> Manifest:
         name, digest, size = _made_name(index, term), hashlib.sha256(), 0
@@ -113,17 +109,13 @@ class Snapshots:
 
     # -- fetching
 
-    @property
-    def is_fetching(self) -> bool:
-        return self._fetching is not None
-
     def fetch(self, link: Link, peer: int, manifest: Manifest) -> Coroutine[None, None, Body | None]:
         """Returns a coroutine that downloads and verifies a snapshot.
 
         Its result is None if the download failed. The next call resumes an interrupted download.
         """
-        assert self._fetching is None
-        self._fetching = manifest.sha256
+        assert not self.is_fetching
+        self.is_fetching = True
         return self._fetch(link, peer, manifest)
 
     async def _fetch(self, link: Link, peer: int, manifest: Manifest) -> Body | None:
@@ -143,7 +135,7 @@ class Snapshots:
             log.warning("snapshot refused", peer=peer, error=str(error))
             await self._remove_fetched(manifest)
         finally:
-            self._fetching = None
+            self.is_fetching = False
         return None
 
     def discard_partial(self, applied: int) -> Coroutine[None, None, None] | None:
@@ -175,7 +167,7 @@ class Snapshots:
         self._shelf.remove(name)
         if len(data) != manifest.size or hashlib.sha256(data).digest() != manifest.sha256:
             raise CodecError("the fetched file does not match its checksum")
-        records = dict(_records(data))
+        records = dict(unframed(data))
         try:
             state = State.restored(decode_records(iter(records.items())))
         except ValueError as error:
@@ -194,11 +186,6 @@ def stored_state(store: Store) -> State:
 def framed(records: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encodes records in the snapshot format."""
     return b"".join(chunks(iter(records)))
-
-
-def unframed(data: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the records of data in the snapshot format. Raises CodecError if it is malformed."""
-    return _records(data)
 
 
 def _fetched_name(manifest: Manifest) -> str:
@@ -221,7 +208,8 @@ def chunks(records: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
         yield bytes(buffer)
 
 
-def _records(data: bytes) -> Iterator[tuple[bytes, bytes]]:
+def unframed(data: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yields the records of data in the snapshot format. Raises CodecError if it is malformed."""
     if not data.startswith(_MAGIC):
         raise CodecError("not a snapshot of this format")
     at = len(_MAGIC)

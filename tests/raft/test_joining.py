@@ -245,11 +245,11 @@ def test_an_engine_that_knows_a_later_term_keeps_it(clock: HandClock):
 
 def test_what_the_members_said():
     joining = Joining(frozenset({2, 3}))
-    assert (joining.missing, joining.may_found, joining.must_catch_up) == ([2, 3], False, False)
+    assert (joining.missing, joining.may_found) == ([2, 3], False)
     joining.note(2, 4, Report(blank=True, last_index=1))
-    assert (joining.missing, joining.may_found, joining.must_catch_up) == ([3], False, False)
+    assert (joining.missing, joining.may_found) == ([3], False)
     joining.note(3, 7, Report(blank=False, last_index=9))
-    assert (joining.missing, joining.may_found, joining.must_catch_up) == ([], False, True)
+    assert (joining.missing, joining.may_found) == ([], False)
     assert joining.highest_term == 7
 
 
@@ -266,7 +266,7 @@ def test_new_members_that_outnumber_the_old_ones_say_that_they_can_never_take_pa
     reports = Joining(frozenset({1, 3}))
     reports.note(1, 5, Report(blank=False, last_index=90))
     reports.note(3, 5, Report(blank=True, last_index=1))
-    assert reports.must_catch_up
+    assert (reports.missing, reports.may_found) == ([], False)
     reports.begin_search()
     reports.note(1, 5, Report(blank=False, last_index=90))
     reports.end_search()  # node 3 has not said again how it is

@@ -105,17 +105,7 @@ class History:
         if applied.ended:
             keys = put_rows(applied.ended, fresh)
             fresh[number_key(TIMES, scalars.revision)] = encode_time(clock_ms, keys)
-        self._head = Head(
-            scalars.revision,
-            before.begin,
-            before.begin_ms,
-            scalars.epoch,
-            clock_ms,
-            wall_ms,
-            before.thinned,
-            before.whole,
-            before.first,
-        )
+        self._head = before._replace(revision=scalars.revision, epoch=scalars.epoch, clock_ms=clock_ms, wall_ms=wall_ms)
 
     def begin_again(self, state: State) -> None:
         """Continues the history from a state that has skipped entries, leaving a gap for backfill to close."""

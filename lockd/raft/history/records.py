@@ -117,17 +117,11 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
     The row of a set of locks is stored under its first name, with a pointer under each of the others.
     """
     keys: list[tuple[int, bytes]] = []
-    past, before, exclusive, broken = pb.Past(), None, Mode.EXCLUSIVE, What.BROKEN
     for ended in all_ended:
         row, event = ended.row, ended.event
-        name, mode = row.wants[0]
-        is_plain = len(row.wants) == 1 and mode is exclusive and event.what is not broken
-        alike = row.owner, row.key.caller, row.session, row.reason, event.what, event.reason, ended.with_session
-        if not is_plain or alike != before:  # consecutive rows usually differ only in token and start time
-            past, before = _past(ended), alike if is_plain else None
-        past.token, past.since_ms = event.token, event.since_ms
-        key = _ROW_KEY % (name.encode(), _NUMBER.pack(_LAST - event.revision))
-        records[key] = past.SerializeToString()
+        name = row.wants[0].name
+        key = place_of_end(name, event.revision).key
+        records[key] = _past(ended).SerializeToString()
         keys.append((event.token, key))
         for other, _ in row.wants[1:]:
             key = place_of_end(other, event.revision).key
@@ -137,9 +131,11 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
 
 
 def _past(ended: Ended) -> pb.Past:
-    """Builds the stored row for an ended hold or wait, except for its token and start time."""
+    """Builds the stored row for an ended hold or wait."""
     row, event = ended.row, ended.event
     past = pb.Past(
+        token=event.token,
+        since_ms=event.since_ms,
         owner=row.owner,
         identity=row.key.caller,
         session=row.session,

@@ -70,7 +70,3 @@ class Joining:
     def may_found(self) -> bool:
         """Whether all peers have reported empty logs, so that a new cluster can be bootstrapped."""
         return not self.missing and all(self.empty_logs.values())
-
-    @property
-    def must_catch_up(self) -> bool:
-        return not self.missing and not all(self.empty_logs.values())

@@ -119,7 +119,7 @@ class Founding:
             raise Fatal(self._why_not(sorted(foreign)))
         missing = sorted(self._others - self._reports.keys())
         if missing:
-            self._tell(f"restored: waits for all members; missing: {_listed(missing)}")
+            self._tell(f"restored: waits for all members; missing: {', '.join(map(str, missing))}")
             return True
         ours = restored.index, restored.term
         same = {peer for peer, (_, report) in self._reports.items() if _origin(report) == ours}
@@ -130,7 +130,7 @@ class Founding:
             raise Fatal(self._why_not(strangers))
         if empty:
             self._compaction.make()
-            self._tell(f"restored: hands the state over; missing: {_listed(sorted(empty))}")
+            self._tell(f"restored: hands the state over; missing: {', '.join(map(str, sorted(empty)))}")
             return True
         self._engine.vote_no_more_below(max((term for term, _ in self._reports.values()), default=restored.term))
         self._members.found(self._members.file)
@@ -167,7 +167,3 @@ def _origin(report: Report) -> tuple[int, int] | None:
 
 def _is_empty(report: Report) -> bool:
     return report.blank and report.last_index <= 1 and report.restored is None
-
-
-def _listed(nodes: list[int]) -> str:
-    return ", ".join(map(str, nodes))

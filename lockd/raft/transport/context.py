@@ -90,8 +90,9 @@ def tune(sock: socket.socket, silence_s: float) -> None:
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-def describe(error: OSError) -> str:
-    return error.strerror or str(error) or "timed out"
+def describe(error: Exception) -> str:
+    """Returns the reason for a failed connection, without an error number."""
+    return getattr(error, "strerror", None) or str(error) or "timed out"
 
 
 def report_failure(task: asyncio.Task[None]) -> None:

@@ -135,10 +135,8 @@ class TcpLink:
             await fetch.open(sha256, offset)
             while chunk := await fetch.chunk():
                 yield chunk
-        except OSError as error:
+        except (OSError, LinkError) as error:
             raise LinkError(f"snapshot from node {peer}: {describe(error)}") from error
-        except LinkError as error:
-            raise LinkError(f"snapshot from node {peer}: {error}") from error
         finally:
             self._fetches.discard(fetch)
             fetch.abort()

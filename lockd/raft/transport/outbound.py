@@ -225,10 +225,8 @@ class Dialler:
             except ConnectionRefusedError:
                 pause_s = self._failed("nothing listens there")
                 self._node.events.link_refused(self._peer)
-            except OSError as error:
+            except (OSError, LinkError) as error:
                 pause_s = self._failed(describe(error))
-            except LinkError as error:
-                pause_s = self._failed(str(error))
             else:
                 began = loop.time()
                 await self._hold(connection)
@@ -286,10 +284,8 @@ class Dialler:
                 distrusted_since = distrusted_since or now()
                 if now() - distrusted_since >= self._node.limits.renewal_grace_s:
                     connection.fail(why)
-            except OSError as error:
+            except (OSError, LinkError) as error:
                 why, distrusted_since = describe(error), None
-            except LinkError as error:
-                why, distrusted_since = str(error), None
             self._node.complaints.say("peer not reached anew, the old connection stays", peer=self._peer, reason=why)
             await asyncio.wait([connection.closed], timeout=pause.after_failure())
         return None
