@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from lockd.machine import commands as c
-from lockd.machine.commands import Acquire, Barrier, Command, OpenNode, Release, Withdraw
+from lockd.machine.commands import Barrier, Command, OpenNode, Withdraw
 from lockd.machine.constants import NAMES_PER_PAGE, QUOTAS_MAX, SET_MAX
 from lockd.raft.codec import pack
 
@@ -16,7 +16,6 @@ _OF_NODES: dict[type, str] = {OpenNode: FIRST, Withdraw: NODES, Barrier: NODES}
 
 _KEEPING = (c.KeepAlive, c.Renew)
 
-_APART = frozenset((*_OF_NODES, *_KEEPING))
 
 ROWS_A_WEIGHT = 10
 """Reading and sending this many rows counts as one unit of weight."""
@@ -44,16 +43,10 @@ class Proposal(Struct):
 
 def together(commands: Sequence[Command], credential: str = "", lane: str = "") -> list[Proposal]:
     """Packs the commands that one caller sent together, and splits them into proposals of limited weight and size."""
-    encoded, weights = list(map(pack, commands)), list(map(weight, commands))
-    if sum(weights) == len(weights) and _APART.isdisjoint(map(type, commands)) and sum(map(len, encoded)) <= BYTES_MAX:
-        found = []
-        for first in range(0, len(commands), WEIGHT_MAX):  # the same pieces as below, without a look at each command
-            part, packed = list(commands[first : first + WEIGHT_MAX]), encoded[first : first + WEIGHT_MAX]
-            found.append(Proposal(credential, lane, False, part, packed, len(part), sum(map(len, packed))))
-        return found
     found = []
     latest: dict[tuple[str, bool], Proposal] = {}
-    for command, data, weighs in zip(commands, encoded, weights, strict=True):
+    for command in commands:
+        data, weighs = pack(command), weight(command)
         place = _OF_NODES.get(type(command), lane), type(command) in _KEEPING
         proposal = latest.get(place)
         if proposal is None or proposal.weight + weighs > WEIGHT_MAX or proposal.size + len(data) > BYTES_MAX:
@@ -68,11 +61,11 @@ def together(commands: Sequence[Command], credential: str = "", lane: str = "") 
 
 def weight(command: Command) -> int:
     """Estimates the cost of applying and answering a command, relative to acquiring a single lock."""
-    if type(command) is Acquire:
-        return len(command.wants)
-    if type(command) is Release:
-        return 1
     match command:
+        case c.Acquire():
+            return len(command.wants)
+        case c.Release():
+            return 1
         case c.ListHolds(token=token) if token:
             return 1 + SET_MAX // ROWS_A_WEIGHT
         case c.ListRegistered(name=name, id=id) if name or id:
