@@ -327,10 +327,6 @@ class What(Enum):
     __hash__ = object.__hash__  # Enum's own runs in Python
 
 
-GRANTED = What.GRANTED
-"""For what runs with each lock: Python 3.11 is slow to find a member in its Enum."""
-
-
 class Event(Struct, frozen=True, gc=False):
     """revision: one number over all events of the cluster, rising by one."""
 
