@@ -31,7 +31,7 @@ class Strays:
         self._look()
 
     def _look(self) -> None:
-        if self._replica.engine.is_leader:
+        if self._replica.is_leader:
             for key in self._found():
                 self._cancel(key)
         self._looks -= 1

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.machine.commands import ChangeMember
 from lockd.machine.constants import VERSION
-from lockd.machine.versions import SINCE
+from lockd.machine.versions import MEMBERS
 from tests.cli.command import run
 from tests.integration.checks import held_through
 from tests.integration.scenarios import take
@@ -50,7 +49,7 @@ class Upgrade:
 
     def change_members(self, gone: int) -> None:
         """While the nodes have different versions. Either it works, or the reason is said."""
-        if self.version < SINCE[ChangeMember]:
+        if self.version < MEMBERS:
             assert "upgrade" in self.lockd("member", "remove", str(gone), exit_code=1)
             return
         self.lockd("member", "remove", str(gone))

@@ -47,9 +47,7 @@ class Backups:
     async def _send_all(self, send: Send) -> None:
         replica = self._replica
         is_complete = await self._catch_up()
-        asked = replica.compaction.whole()
-        replica.wake()
-        whole, now = await asked, time()
+        whole, now = await replica.state_view(), time()
         try:
             head = Head(
                 lockd=self._version,
@@ -73,7 +71,7 @@ class Backups:
         try:
             await self._replica.calls.pass_barrier(CATCH_UP_S)
         except RaftError:
-            if self._replica.journal.joined:
+            if self._replica.has_joined:
                 return False
             raise Refused(Reason.NO_LEADER, "this node is new, and has nothing yet that could be kept") from None
         return True

@@ -28,7 +28,7 @@ class MemberService:
     async def ChangeMember(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
         """Raises Refused."""
         admission = self._admission
-        if not admission.replica.journal.joined:
+        if not admission.replica.has_joined:
             raise Refused(Reason.NO_LEADER, "this node is new, and does not know yet what the members know")
         if not is_in_force(admission.replica.state, c.ChangeMember):
             self._check_caller(message, caller)

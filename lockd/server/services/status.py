@@ -61,7 +61,7 @@ class ClusterService:
         return pb.StatusResponse(
             node_id=replica.me,
             version=self._version,
-            role=engine.role if journal.joined else "joining",
+            role=replica.role,
             leader_id=replica.leader or 0,
             leader_address=self.leader_address,
             term=engine.term,
@@ -85,7 +85,7 @@ class ClusterService:
                     address=self.addresses.get(peer, ""),
                     connected=peer in replica.connected,
                     match_index=engine.match_index(peer),
-                    machine_version=replica.gate.known_by(peer) if engine.is_leader else 0,
+                    machine_version=replica.gate.known_by(peer) if replica.is_leader else 0,
                     http_address=self._web.get(peer, ""),
                 )
                 for peer in sorted(replica.others)

@@ -35,7 +35,7 @@ class Leading:
             if to in replica.members.roster.learners:
                 raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} stands by; those that vote are {known}")
             raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is no member; the members are {known}")
-        if not replica.engine.is_leader:
+        if not replica.is_leader:
             raise Refused(Reason.NO_LEADER, f"node {replica.me} does not lead; nothing was done")
         if to == replica.me:
             return pb.TransferResponse(leader_id=to)
@@ -48,22 +48,21 @@ class Leading:
         return pb.TransferResponse(leader_id=replica.leader or 0)
 
     async def _hand_over(self, heirs: frozenset[int]) -> None:
-        replica, engine = self._replica, self._replica.engine
+        replica = self._replica
         if not heirs:
             raise Refused(Reason.BUSY, f"node {replica.me} is the only one that votes, and goes on leading")
         who = " or ".join(map(str, sorted(heirs)))
 
         def is_ready() -> bool:
-            return any(engine.match_index(heir) + NEARLY > replica.journal.last for heir in heirs & replica.connected)
+            return any(replica.lag(heir) < NEARLY for heir in heirs & replica.connected)
 
-        if not heirs & replica.connected or not await _comes(lambda: not engine.is_leader or is_ready(), CATCH_UP_S):
+        if not heirs & replica.connected or not await _comes(lambda: not replica.is_leader or is_ready(), CATCH_UP_S):
             raise Refused(Reason.BUSY, f"node {who} is not up, or lags behind; node {replica.me} goes on leading")
-        replica.leading.hands_over_to = heirs
-        replica.wake()
+        replica.hand_over(heirs)
         try:
-            is_done = await _comes(lambda: not engine.is_leader and replica.reaches_leader, TAKE_OVER_S)
+            is_done = await _comes(lambda: not replica.is_leader and replica.reaches_leader, TAKE_OVER_S)
         finally:
-            replica.leading.hands_over_to = frozenset()
+            replica.hand_over(frozenset())
         if not is_done:
             raise Refused(Reason.BUSY, f"node {who} did not take over in time; see `lockd status` for who leads")
 
