@@ -1,1 +1,4 @@
-"""The pure state machine: commands in, outcomes out. No I/O, no time, no chance, no configuration."""
+"""Implements the replicated state machine, which turns committed commands into outcomes and events.
+
+The package is deterministic: it uses no I/O, clock, randomness or configuration. Start with apply.py.
+"""

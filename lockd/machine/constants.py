@@ -1,33 +1,37 @@
-"""The machine's constants. They belong to its version: another value is another machine."""
+"""Defines the state machine's constants. Replicas must agree on them, so changing one requires a new version."""
 
 VERSION = 5
-"""Of these rules and constants. A node refuses an epoch with a version that it does not know."""
+"""The newest state machine version that this code implements. A node refuses an epoch with a higher version."""
 
 RECORD_KEEP_MS = 300_000
-"""How long a request record outlives its waiter or hold, and a client's mark its last message."""
+"""A request record is kept this long after its waiter or hold ends, and a client's mark this long after its last
+message.
+"""
 
 WAIT_GRACE_MS = 10_000
-"""The lease under which a node parks calls."""
+"""The length of a node's lease. If it expires, the node's waiters that have no session are withdrawn."""
 
 LEASES_PER_ENTRY = 1_000
 NAMES_PER_ENTRY = 1_000
 WAITERS_PER_ENTRY = 1_000
-"""At most so many leases, names of holds, and waiters end in one entry, so that no entry takes long."""
+"""One log entry expires at most this many leases, held names and waiters, so that no entry takes long to apply."""
 
 RECORDS_PER_ENTRY = 1_000
 NAMES_PER_PAGE = 5_000
-"""How many names a page of a list looks at, whether or not they are its owner's."""
+"""One page of a listing scans at most this many lock names, whether or not they match its filters."""
 
 HOLDERS_SHOWN = 32
-"""In the answer to a request that was in conflict."""
+"""The answer to a conflicting request lists at most this many holders."""
 
 SET_MAX = 64
 QUOTAS_MAX = 1_000
 LOCK_DELAY_MAX_MS = 60_000
 CYCLE_SEARCH_MAX = 20_000
-"""Steps after which a search for a deadlock gives up and the wait is admitted."""
+"""Deadlock detection gives up after this many steps, and the request is then allowed to wait."""
 
 MARK_RANGES_MAX = 1_024
-"""Ranges of answered sequences that a mark keeps; records in ranges beyond stay until the mark reaches them."""
+"""A client's mark stores at most this many ranges of acknowledged sequence numbers. Records in further ranges stay
+until the mark covers them.
+"""
 
 TOKEN_MAX = 2**53 - 1

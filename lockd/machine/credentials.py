@@ -1,4 +1,7 @@
-"""Bearer tokens, which the cluster knows by the hashes of their secrets. Who may do this is decided before."""
+"""Creates, revokes and lists access tokens, which are stored as hashes of their secrets.
+
+The commands have already been authorized by lockd.access.
+"""
 
 from lockd.machine.commands import CreateCredential, Deny, ListCredentials, RevokeCredential
 from lockd.machine.dedup import keep, known, repeated_once

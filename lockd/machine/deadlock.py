@@ -1,11 +1,12 @@
-"""Deadlocks: a wait that would close a cycle of agents is refused before it begins.
+"""Detects deadlocks, so that a request whose wait would close a cycle of agents can be refused.
 
-An agent waits for whoever stands in the way of one of its requests: the incompatible holders of a name, and the
-incompatible waiters ahead of it there, back to and including the nearest that has an agent and wants the name
-EXCLUSIVE (those further ahead are what that one waits for). A cycle can only be closed by the wait that is asked for
-now, and only at a hold of its agent, so a depth-first search runs from it, and only for an agent that holds something.
-Another wait of the same agent, such as one whose Cancel is still on its way, is followed like anybody's, and closes
-nothing by itself.
+An agent waits for everyone who blocks one of its requests: the incompatible holders of a lock, and the incompatible
+waiters ahead of it in the queue. The search follows the queue only up to and including the nearest waiter that has an
+agent and wants the lock exclusively, because that waiter already waits for those further ahead.
+
+Only the new request can close a cycle, and only at a hold of its own agent. The depth-first search therefore starts
+from the new request, and runs only if its agent holds something. Another waiter of the same agent (for example one
+whose Cancel is still in flight) is followed like any other, and does not close a cycle by itself.
 """
 
 from collections.abc import Iterator
@@ -17,11 +18,14 @@ from lockd.machine.tables import Hold, Link, Waiter
 
 
 class SearchTooLong(Exception):
-    """It took more than CYCLE_SEARCH_MAX steps: nobody knows whether there is a cycle."""
+    """Deadlock detection exceeded CYCLE_SEARCH_MAX steps, so it is unknown whether there is a cycle."""
 
 
 def closing_cycle(state: State, ask: Acquire) -> tuple[Link, ...]:
-    """The cycle that this wait would close, beginning with its own link; empty: none. Raises SearchTooLong."""
+    """Returns the deadlock cycle that the request would close by waiting, or an empty tuple if there is none.
+
+    The first link is the request's own. Raises SearchTooLong if the search exceeds its limit.
+    """
     asker = Agent(ask.request.key.caller, ask.session, ask.agent)
     if not ask.agent or not state.of_agent(asker).holds:
         return ()
@@ -29,10 +33,12 @@ def closing_cycle(state: State, ask: Acquire) -> tuple[Link, ...]:
 
 
 class _Search:
+    """Runs one depth-first search of the wait-for graph."""
+
     def __init__(self, state: State, asker: Agent) -> None:
         self._state, self._asker = state, asker
         self._reached: dict[Agent, tuple[Agent, Link]] = {}
-        """From which agent, and by which wait of it, each agent was reached first."""
+        """For each visited agent, this holds the agent and the wait through which the search first reached it."""
         self._todo: list[Agent] = []
         self._queues: dict[str, tuple[list[Key], dict[Key, int]]] = {}
         self._closing: tuple[Agent, Link] | None = None
@@ -50,7 +56,9 @@ class _Search:
         return ()
 
     def _follow(self, agent: Agent, owner: str, wants: tuple[Want, ...], key: Key | None) -> bool:
-        """Reaches whoever is in the way of this wait. True: the asker is."""
+        """Visits the agents that block one waiting request. Returns True if a hold of the new request's agent blocks
+        it.
+        """
         for want in wants:
             for blocker in self._blockers(want, key):
                 self._step(1)
@@ -65,7 +73,7 @@ class _Search:
         return False
 
     def _blockers(self, want: Want, key: Key | None) -> Iterator[Hold | Waiter]:
-        """Who is in the way of the waiter with this key, or of one that would come last."""
+        """Yields the holds and waiters that block the waiter with this key, or a new waiter if `key` is None."""
         lock = self._state.lock(want.name)
         for token, mode in lock.holders.items():
             if Mode.EXCLUSIVE in (mode, want.mode):
@@ -92,7 +100,7 @@ class _Search:
             raise SearchTooLong
 
     def _cycle(self) -> tuple[Link, ...]:
-        """Back from the link that closes it to the asker, against the edges."""
+        """Builds the cycle that was found, by walking back from its closing link to the requesting agent."""
         assert self._closing is not None
         agent, link = self._closing
         links = [link]

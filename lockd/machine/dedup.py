@@ -1,4 +1,8 @@
-"""Request ids: a repeated command acts once, and is answered as it was."""
+"""Deduplicates requests by ID, so that a retried command takes effect once and gets its original answer.
+
+The state keeps a record of each request's outcome. Clients acknowledge the answers that they have received. Their
+acknowledgements are collected in a mark, which replaces the records that it covers.
+"""
 
 from collections.abc import Collection
 
@@ -30,9 +34,9 @@ from lockd.machine.transaction import Turn
 
 
 def known(turn: Turn, request: Request) -> Refusal | Record | None:
-    """Why this request cannot be new, or what it was answered; None for a new one.
+    """Returns the record of an earlier attempt at the request, a refusal if its ID is unusable, or None if it is new.
 
-    Takes note of what the client says it has the answers of: those records go.
+    It also applies the acknowledgements that the request carries, which deletes the records that they cover.
     """
     state, (key, asked, not_after_ms, answered) = turn.state, request
     caller, id = key
@@ -52,6 +56,7 @@ def known(turn: Turn, request: Request) -> Refusal | Record | None:
 
 
 def _heed(turn: Turn, client: Client, before: Mark | None, answered: Answered) -> Mark:
+    """Merges a client's acknowledgements into its mark, and deletes the records that are no longer needed."""
     state = turn.state
     old = before.answered if before else NOTHING
     new = union(old, answered, MARK_RANGES_MAX)
@@ -69,20 +74,22 @@ def _heed(turn: Turn, client: Client, before: Mark | None, answered: Answered) -
 
 
 def is_answered(turn: Turn, key: Key) -> bool:
-    """Whether the client has said that it has this sequence's answer."""
+    """Returns whether the client has acknowledged the answer to the request with this key."""
     mark = turn.state.marks.get(MarkKey(key.caller, key.client)) if key.client else None
     return mark is not None and covers(mark.answered, key.sequence)
 
 
 def repeated_once(turn: Turn, known: Refusal | Record) -> Outcome:
-    """For commands that never wait."""
+    """Returns the answer to a retry of a command that never waits, given the result of look_up()."""
     if isinstance(known, Refusal):
         return known
     return Refusal.ID_REUSED if known.outcome == "Queued" else repeated(turn, known)
 
 
 def repeated(turn: Turn, record: Record) -> Outcome:
-    """The recorded answer, with what is left of a lease and who is in the way as they are now."""
+    """Rebuilds the outcome of a request from its record. Remaining lease times and conflicts reflect the
+    current state.
+    """
     match record.outcome:
         case "Granted":
             return _granted_again(turn, record)
@@ -138,14 +145,17 @@ def keep(
     names: tuple[str, ...] = (),
     cycle: tuple[Link, ...] = (),
 ) -> Outcome:
-    """Records what the request is answered, for as long as that can matter."""
+    """Records the outcome of a request so that retries can be answered, and returns the outcome.
+
+    The record of a grant or a wait lasts as long as the hold or waiter. Any other record expires after RECORD_KEEP_MS.
+    """
     kind = type(outcome)
     until_ms = 0 if kind is Granted or kind is Queued else turn.kept_until_ms
     turn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms))
     return outcome
 
 
-# -- which of a client's sequences are answered for good: the union of what its messages said
+# -- sets of acknowledged sequence numbers
 
 
 def covers(answered: Answered, sequence: int) -> bool:
@@ -156,7 +166,10 @@ def covers(answered: Answered, sequence: int) -> bool:
 
 
 def union(one: Answered, other: Answered, ranges_max: int) -> Answered:
-    """What either says. Where that takes more than ranges_max ranges, other's are left out: it will repeat them."""
+    """Returns the sequence numbers that either set covers.
+
+    If that needs more than `ranges_max` ranges, those of `other` are left out. The client will send them again.
+    """
     if other == one:
         return one
     if other.below > one.below and not one.ranges and not other.ranges:
@@ -169,7 +182,7 @@ def union(one: Answered, other: Answered, ranges_max: int) -> Answered:
 
 
 def newly(old: Answered, new: Answered, present: Collection[int]) -> list[int]:
-    """Of the present sequences those that new covers and old does not."""
+    """Returns the sequence numbers in `present` that `new` covers and `old` does not."""
     if not old.ranges and not new.ranges and new.below - old.below <= len(present):
         return list(filter(present.__contains__, range(old.below, new.below)))
     known = set(old.ranges)

@@ -1,8 +1,10 @@
-"""What ends because its time is over, in each entry within its bounds.
+"""Expires leases, waiters, lock delays and request records, doing a limited amount of work in each log entry.
 
-First what has begun to end in an earlier entry, then nodes' leases, waits and delays, then leases in the order of
-their deadlines. A lease whose turn has not come is alive for every purpose. Every order is one of numbers in the state:
-a replica that was restored has its tables in another order than one that never stopped.
+An entry first continues with the leases that began to end in earlier entries. It then expires node leases, waits and
+lock delays, and then other leases in order of their deadlines. An overdue lease stays fully valid until it is reached.
+
+Every order must derive from values in the state, never from dict order: a replica that was restored from disk has its
+tables in a different order than one that kept running.
 """
 
 from itertools import islice
@@ -18,7 +20,7 @@ from lockd.machine.transaction import Turn
 
 
 def end_due(turn: Turn) -> None:
-    """Once an entry, after the clock was set and before its commands run."""
+    """Expires everything that is overdue. It runs once per entry, after the clock advances and before the commands."""
     state = turn.state
     for node in [state.nodes[key] for key in sorted(state.ending_nodes)]:
         end_node(turn, node)
@@ -33,33 +35,35 @@ def end_due(turn: Turn) -> None:
 
 
 def more_is_due(state: State) -> bool:
-    """Whether an entry with a later stamp, or with the same one, would end something more."""
+    """Returns whether expiry is unfinished, so that another entry would expire more even without
+    advancing the clock.
+    """
     bound = state.next_bound_ms()
     return bound is not None and bound < state.scalars.clock_ms
 
 
 def end_lease(turn: Turn, lease: Lease) -> None:
-    """Goes on ending a lease: its waiters first, then its holds, as many as this entry may still end."""
+    """Continues to end a lease by removing its waiters and then its holds, as far as this entry's budget allows."""
     state, use = turn.state, turn.state.on_lease(lease.id)
     for key in list(use.waiters):
         if not turn.waiters_left:
             return
         turn.waiters_left -= 1
         turn.leave(state.waiters[key], SessionEnded(), "session ended")
-    for token in list(islice(use.holds, turn.names_left + 1)):  # one more tells whether any is left
+    for token in list(islice(use.holds, turn.names_left + 1)):  # one extra shows whether any remain
         hold = state.holds[token]
         if turn.names_left < len(hold.wants):
             return
         turn.names_left -= len(hold.wants)
         turn.free(hold, What.RELEASED if lease.closed else What.EXPIRED)
-    if lease.is_session:  # a lease of a hold's own went with it
+    if lease.is_session:  # a hold's own lease was already dropped with the hold
         state.drop_lease(state.leases[lease.id])
     if lease.closer:
         turn.answer(lease.closer, Closed())
 
 
 def end_node(turn: Turn, node: NodeLease) -> None:
-    """Goes on ending a node's lease: what it parked without a session leaves."""
+    """Continues to end a node's lease by withdrawing the waiters without a session whose calls the node holds open."""
     state, key = turn.state, NodeKey(node.node, node.life)
     for parked in sorted(state.parked_by(key), key=lambda parked: state.waiters[parked].arrival):
         if not turn.waiters_left:
@@ -86,7 +90,9 @@ def _end_due_waits(turn: Turn) -> None:
 
 
 def _end_due_delays(turn: Turn) -> None:
-    """As many as waiters may end: they come from names of holds, which are bounded likewise."""
+    """Ends overdue lock delays. The limit for waiters suffices, because an entry expires no more held
+    names than that.
+    """
     state, left = turn.state, WAITERS_PER_ENTRY
     while left and (due := state.delay_ends.due(turn.now)) is not None:
         left -= 1
@@ -107,7 +113,7 @@ def _end_due_leases(turn: Turn) -> None:
 
 
 def _fits(turn: Turn, lease: int) -> bool:
-    """Whether the one hold of this lease may end whole in this entry."""
+    """Returns whether this entry's budget covers all the names of the lease's single hold."""
     token = next(iter(turn.state.on_lease(lease).holds))
     return len(turn.state.holds[token].wants) <= turn.names_left
 

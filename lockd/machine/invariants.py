@@ -1,4 +1,4 @@
-"""What holds of a state after every entry, whatever came before it."""
+"""Checks the invariants that the state must satisfy after every log entry."""
 
 from collections.abc import Iterator
 from typing import Protocol
@@ -26,7 +26,7 @@ class Tables(Protocol):
 
 
 def violations(state: Tables, index: Index) -> Iterator[str]:
-    """In words."""
+    """Yields a description of each invariant that the tables or their index violate."""
     yield from _holds_invariants(state, index)
     yield from _waiters_invariants(state, index)
     yield from _others_invariants(state, index)

@@ -1,4 +1,4 @@
-"""Taking locks and letting go of them."""
+"""Applies the commands that acquire, release, cancel, withdraw and renew locks."""
 
 from msgspec.structs import replace
 
@@ -35,6 +35,7 @@ from lockd.machine.validation import DURATION_MAX_MS, check_ttl
 
 
 def validate_acquire(ask: Acquire) -> str:
+    """Returns the reason why an Acquire must not enter the log, or an empty string if it is valid."""
     names = {name for name, _ in ask.wants}
     if not 0 < len(ask.wants) <= SET_MAX or len(names) < len(ask.wants) or "" in names:
         return f"wants: 1 to {SET_MAX} different names"
@@ -70,7 +71,7 @@ def _acquire(turn: Turn, ask: Acquire) -> Outcome:
 
 
 def _attempt_again(turn: Turn, ask: Acquire) -> Outcome:
-    """Another attempt of a request that waits takes the place of the earlier one, and keeps its place in the queue."""
+    """Handles a retry of a waiting request: the new call replaces the earlier one and keeps its queue position."""
     waiter = turn.state.waiters[ask.request.key]
     if ask.call != waiter.call:
         if ask.attempt and ask.attempt <= waiter.attempt:
@@ -83,13 +84,16 @@ def _attempt_again(turn: Turn, ask: Acquire) -> Outcome:
 
 
 def _is_told(turn: Turn, ask: Acquire, record: Record) -> None:
-    """Another attempt than the parked one has the answer: nobody may free the hold for want of delivery any more."""
+    """Notes that a retry has received the grant, so that a withdrawal of the original call can no longer release the
+    hold.
+    """
     hold = turn.state.holds.get(record.token)
     if hold is not None and hold.call is not None and hold.call != ask.call:
         turn.state.put_hold(replace(hold, call=None))
 
 
 def _new(turn: Turn, ask: Acquire) -> Outcome:
+    """Grants, queues or refuses a request that has not been seen before."""
     state, request = turn.state, ask.request
     if ask.session and state.session(ask.session, request.key.caller) is None:
         return keep(turn, request, SessionEnded())
@@ -141,7 +145,7 @@ def _enqueue(turn: Turn, ask: Acquire, *, unchecked: bool) -> Outcome:
 
 
 def _is_free(state: State, ask: Acquire) -> bool:
-    """Whether holds, delays and everybody in the queues leave room for the whole request."""
+    """Returns whether no hold, lock delay or waiter conflicts with any lock of the request."""
     for name, mode in ask.wants:
         lock = state.lock(name)
         if lock is NO_LOCK:
@@ -153,7 +157,10 @@ def _is_free(state: State, ask: Acquire) -> bool:
 
 
 def _position(state: State, waiter: Waiter) -> int:
-    """How many places in its queues are before its own. Counted from the end: a new waiter is there."""
+    """Returns how many waiters are ahead of this one, summed over all its queues.
+
+    It counts from the tail of each queue, which is fast for a new waiter.
+    """
     places = 0
     for name, _ in waiter.wants:
         queue = state.lock(name).queue
@@ -170,7 +177,7 @@ def _position(state: State, waiter: Waiter) -> int:
 
 
 def _held_by(state: State, ask: Acquire) -> Hold | None:
-    """The hold of the one name that the asking agent has in its session."""
+    """Returns the hold that the requesting agent already has on the requested lock in its session, if any."""
     agent = Agent(ask.request.key.caller, ask.session, ask.agent)
     return _hold_of(state, agent, ask.wants[0].name)
 
@@ -181,6 +188,7 @@ def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
 
 
 def _again(turn: Turn, ask: Acquire, hold: Hold) -> Outcome:
+    """Re-enters a hold that the agent already has, unless the request would upgrade it from shared to exclusive."""
     name, mode = ask.wants[0]
     if mode is Mode.EXCLUSIVE and turn.state.lock(name).holders[hold.token] is Mode.SHARED:
         return keep(turn, ask.request, UpgradeRefused(hold.token), token=hold.token)
@@ -191,7 +199,7 @@ def _again(turn: Turn, ask: Acquire, hold: Hold) -> Outcome:
 
 
 def _let_go(turn: Turn, hold: Hold, *, reason: str = "") -> int:
-    """Takes one count off the hold, or ends it. What is left of the count."""
+    """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count."""
     if hold.count > 1:
         turn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
@@ -225,7 +233,7 @@ def _release(turn: Turn, ask: Release) -> Outcome:
 
 
 def _named(state: State, ask: Release) -> Hold | None:
-    """The hold that the command means, if its caller may free it in this way."""
+    """Returns the hold that a Release identifies, or None if there is none or the caller may not release it."""
     caller = ask.request.key.caller
     if ask.by_name:
         held = [state.holds[token] for token in state.lock(ask.name).holders]
@@ -259,7 +267,7 @@ def _cancel(turn: Turn, ask: Cancel) -> Outcome:
 
 
 def withdraw(turn: Turn, ask: Withdraw) -> None:
-    """Its own call is over: the waiter leaves, or the hold is freed, unless another attempt has taken it over."""
+    """Removes the waiter or releases the hold of a call that has ended, unless a retry has taken over the request."""
     state = turn.state
     record = state.records.get(ask.key)
     if record and record.outcome == "Queued":

@@ -1,8 +1,9 @@
-"""Who is a member: a table of the state, which changes by one voter at a time.
+"""Applies membership changes to the replicated table of members, one voter at a time.
 
-A member is a node's number and a disk. A change counts where its entry is applied, so that every list in use is a
-committed one. The leader closes an entry only when the one before it has been applied, so that no two changes meet.
-Until there is a table, the numbers in cluster.yml say who votes.
+A member is a node ID together with a storage ID (the field `disk`), which identifies the node's data directory. A
+change takes effect when its entry is applied, so every configuration in use is a committed one. The leader appends an
+entry only after the previous one has been applied, so two changes never overlap. Until the first change creates the
+table, the node IDs in cluster.yml are the voters.
 """
 
 from collections.abc import Mapping
@@ -16,10 +17,13 @@ from lockd.machine.tables import GONE, LEARNS, VOTES, Member
 from lockd.machine.transaction import Turn
 
 DRAWN = 1 << 62
-"""Disks from here on count only where the table names them. Those below were in use before there was a table."""
+"""Storage IDs from this value up are random, and count only if the table of members lists them. Lower ones were in use
+before the table existed.
+"""
 
 
 def validate(ask: ChangeMember) -> str:
+    """Returns the reason why a proposed ChangeMember must not enter the log, or an empty string if it is valid."""
     if ask.part not in (LEARNS, GONE):
         return f"part: {ask.part}; {LEARNS} lets a node in, and {GONE} removes it"
     return (
@@ -42,6 +46,7 @@ def change(turn: Turn, ask: ChangeMember) -> None:
 
 
 def _is_next(state: State, ask: ChangeMember) -> bool:
+    """Returns whether the change is a legal next step: a new member starts as a learner, and a role only advances."""
     if not state.members:
         return bool(ask.founders)
     known = state.members.get(ask.disk)
@@ -49,19 +54,21 @@ def _is_next(state: State, ask: ChangeMember) -> bool:
 
 
 class Roster(Struct, frozen=True):
-    """The members as one node's applied state has them."""
+    """Describes the cluster's voters and learners according to one node's applied state."""
 
     voters: Mapping[int, int]
-    """Disks by node."""
+    """The storage ID of each voter, by node ID."""
     learners: Mapping[int, int] = {}
     gone: frozenset[int] = frozenset()
-    """Disks."""
+    """The storage IDs of the members that were removed."""
     is_listed: bool = False
-    """False: there is no table yet."""
+    """True if the members come from the replicated table, and False if they still come from cluster.yml."""
 
     @classmethod
     def of(cls, state: State, founders: frozenset[int]) -> "Roster":
-        """founders: who votes while there is no table."""
+        """Reads the configuration from the state. If the state has no table of members yet, `founders`
+        are the voters.
+        """
         if not state.members:
             return cls({node: node for node in sorted(founders)})
         rows = sorted(state.members.values(), key=lambda member: member.node)
@@ -73,5 +80,5 @@ class Roster(Struct, frozen=True):
         )
 
     def disk_of(self, node: int) -> int:
-        """0: it is no member."""
+        """Returns the storage ID of a voter or learner, or 0 if the node is not a member."""
         return self.voters.get(node) or self.learners.get(node, 0)

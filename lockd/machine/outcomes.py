@@ -1,4 +1,7 @@
-"""What the machine answers: values, one class for each way a command can end."""
+"""Defines the results of applying an entry: one outcome class for each way a command can end, and the lock events.
+
+The classes that tables.RECORDED lists are stored by name, and must not be renamed.
+"""
 
 from enum import Enum
 
@@ -10,7 +13,7 @@ from lockd.machine.tables import Link as Link
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):
-    """One hold of one name, as others may see it."""
+    """Describes one hold on one lock, as it is reported to callers."""
 
     name: str
     mode: Mode
@@ -24,15 +27,15 @@ class Holder(Struct, frozen=True, gc=False, kw_only=True):
     reason: str
     metadata: tuple[tuple[str, str], ...]
     count: int
-    """How often it was acquired, re-entrantly, and not yet released."""
+    """The number of re-entrant acquisitions that have not been released yet."""
     names: int
-    """How many locks its grant spans."""
+    """The number of locks that were granted together in this hold."""
     identity: str = ""
-    """Who took it; empty where nobody is asked who they are."""
+    """The authenticated caller that acquired the hold. It is empty if authentication is disabled."""
 
 
 class Waiting(Struct, frozen=True, gc=False, kw_only=True):
-    """One waiter for one name. position: how many wait for this name before it."""
+    """Describes one waiter on one lock, as it is reported to callers. `position` counts the waiters ahead of it."""
 
     name: str
     mode: Mode
@@ -42,37 +45,42 @@ class Waiting(Struct, frozen=True, gc=False, kw_only=True):
     agent: str
     since_ms: int
     until_ms: int
-    """0: for as long as its session, or its call, lives."""
+    """The time at which the wait times out, or 0 if it lasts as long as its session or call."""
     reason: str
     metadata: tuple[tuple[str, str], ...]
     identity: str = ""
 
 
 class Conflict(Struct, frozen=True, gc=False):
-    """What is in a request's way: at most HOLDERS_SHOWN holds, how many wait, and a lock delay."""
+    """Describes what blocks a request: up to HOLDERS_SHOWN holds, the number of waiters, and any lock delay."""
 
     holders: tuple[Holder, ...] = ()
     waiters: int = 0
     delayed_until_ms: int = 0
 
 
-# -- of Acquire
+# -- outcomes of Acquire
 
 
 class Granted(Struct, frozen=True, gc=False):
+    """The request holds all its locks under this fencing token."""
+
     token: int
     lease_remaining_ms: int
     waited_ms: int = 0
-    """Cluster time between the entry that took this attempt in and the one that granted."""
+    """The cluster time between the entry that queued this attempt and the entry that granted it."""
     count: int = 1
 
 
 class Queued(Struct, frozen=True, gc=False):
-    """Not the end: the call is parked. position: how many places, over all its names, are before its own."""
+    """The request is waiting, and a final outcome will follow.
+
+    `position` counts the waiters ahead of it, summed over all its locks.
+    """
 
     position: int
     unchecked: bool = False
-    """The search for a deadlock went over its bound, and the wait was admitted."""
+    """True if deadlock detection gave up at its step limit, and the request was allowed to wait anyway."""
 
 
 class HeldByOther(Struct, frozen=True, gc=False):
@@ -84,50 +92,52 @@ class TimedOut(Struct, frozen=True, gc=False):
 
 
 class Deadlock(Struct, frozen=True, gc=False):
-    """The wait would have closed this cycle. The first link is the request's own."""
+    """The request was refused because its wait would have closed this cycle. The first link is the request's own."""
 
     cycle: tuple[Link, ...]
 
 
 class UpgradeRefused(Struct, frozen=True, gc=False):
-    """The agent holds the lock SHARED and asked, re-entrantly, for EXCLUSIVE."""
+    """The request was refused because its agent holds the lock shared and tried to re-enter it exclusively."""
 
     token: int
 
 
 class SessionEnded(Struct, frozen=True, gc=False):
-    """The session does not exist, is the caller's no more, or has begun to end."""
+    """The session does not exist, belongs to another caller, or has begun to end."""
 
 
 class Withdrawn(Struct, frozen=True, gc=False):
-    """The wait ended with the call, or with the node that parked it."""
+    """The request was withdrawn because its call ended, or because the lease of the node that served the call did."""
 
 
 class Cancelled(Struct, frozen=True, gc=False):
-    """Of Cancel: the request holds nothing and never will. Of Acquire: it was cancelled."""
+    """The request was cancelled, so it holds nothing and never will. Both the Cancel and the request get
+    this outcome.
+    """
 
 
 class Superseded(Struct, frozen=True, gc=False):
-    """A later attempt of the same request took this call's place, or was there before it."""
+    """This call no longer stands for its request, because a later attempt at the same request has replaced it."""
 
 
 class Lost(Struct, frozen=True, gc=False):
-    """The request was granted once; the hold has ended since."""
+    """A retried request had been granted, but its hold has ended since."""
 
     token: int
 
 
-# -- of the others
+# -- outcomes of the other commands
 
 
 class Released(Struct, frozen=True, gc=False):
     token: int
     count: int = 0
-    """What is left of a re-entrant hold; 0: it is free."""
+    """The remaining re-entrancy count of the hold, or 0 if the hold has ended."""
 
 
 class NotHeld(Struct, frozen=True, gc=False):
-    """Nothing was changed."""
+    """The caller does not have the hold that it tried to release or renew, so nothing changed."""
 
     holders: tuple[Holder, ...] = ()
 
@@ -147,11 +157,11 @@ class Kept(Struct, frozen=True, gc=False):
 
 
 class Closed(Struct, frozen=True, gc=False):
-    """The session is gone, and all that it held."""
+    """The session has ended, and all its holds are released."""
 
 
 class LockState(Struct, frozen=True, gc=False):
-    """holders and waiters: at most as many as were asked for; the counts are whole."""
+    """Reports the state of one lock. `holders` and `waiters` may be truncated, but the counts are always complete."""
 
     holders: tuple[Holder, ...] = ()
     waiters: tuple[Waiting, ...] = ()
@@ -164,7 +174,7 @@ class Page(Struct, frozen=True, gc=False):
     holders: tuple[Holder, ...]
     waiters: tuple[Waiting, ...] = ()
     next: str = ""
-    """Where the next page begins: after this name. Empty: there is none."""
+    """The lock name after which the next page starts, or an empty string on the last page."""
 
 
 class TokenState(Struct, frozen=True, gc=False):
@@ -173,16 +183,16 @@ class TokenState(Struct, frozen=True, gc=False):
 
 
 class Registered(Struct, frozen=True, gc=False):
-    """One page of entries, as (id, name)."""
+    """Holds one page of registry entries as (ID, name) pairs."""
 
     kind: Kind
     entries: tuple[tuple[int, str], ...]
     next: int = 0
-    """After which id the next page begins; 0: there is none."""
+    """The ID after which the next page starts, or 0 on the last page."""
 
 
 class Unregistered(Struct, frozen=True, gc=False):
-    """found: whether there was such an entry. in_use: it is referred to and stays."""
+    """Reports whether the registry entry existed (`found`), and whether it was kept because it is `in_use`."""
 
     found: bool
     in_use: bool = False
@@ -193,13 +203,13 @@ class CredentialCreated(Struct, frozen=True, gc=False):
 
 
 class CredentialRevoked(Struct, frozen=True, gc=False):
-    """found: whether there was such a one."""
+    """Reports the result of revoking an access token. `found` is False if no such token existed."""
 
     found: bool
 
 
 class CredentialShown(Struct, frozen=True, gc=False, kw_only=True):
-    """Without its hash."""
+    """Describes an access token for a listing, without the hash of its secret."""
 
     id: int
     name: str
@@ -210,25 +220,25 @@ class CredentialShown(Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Credentials(Struct, frozen=True, gc=False):
-    """One page. next: after which id the next one begins; 0: there is none."""
+    """Holds one page of access tokens. The next page starts after the ID `next`, which is 0 on the last page."""
 
     shown: tuple[CredentialShown, ...]
     next: int = 0
 
 
 class Passed(Struct, frozen=True, gc=False):
-    """A barrier's answer, a withdrawal's, and that of a node's lease."""
+    """The command was applied and has no result. Barrier, Withdraw and OpenNode get this outcome."""
 
 
 class MemberChanged(Struct, frozen=True, gc=False):
     refused: str = ""
-    """Why it was not. Empty: it was."""
+    """The reason why the membership change was refused, or an empty string if it was made."""
     is_passing: bool = False
-    """It may be done a moment later."""
+    """True if the refusal is temporary, so that a retry may succeed."""
 
 
 class Used(Struct, frozen=True, gc=False):
-    """One bound of a quota, and its use. prefix, identity: one of the two is empty."""
+    """Reports one limit of a quota and its current usage. Exactly one of `prefix` and `identity` is set."""
 
     prefix: str
     identity: str
@@ -238,13 +248,13 @@ class Used(Struct, frozen=True, gc=False):
 
 
 class OverQuota(Struct, frozen=True, gc=False):
-    """Of Acquire and OpenSession: this bound leaves no room for it, or not enough. Nothing was done."""
+    """An Acquire or OpenSession was refused because it would exceed this limit of a quota."""
 
     bound: Used
 
 
 class QuotaSet(Struct, frozen=True, gc=False):
-    """was_there: whether there was one before. bounds: what holds now; none: there is no quota."""
+    """Reports whether a quota existed before a SetQuota, and its limits now. `bounds` is empty if it was removed."""
 
     was_there: bool
     bounds: tuple[Used, ...]
@@ -255,7 +265,7 @@ class Quotas(Struct, frozen=True, gc=False):
 
 
 class Refusal(Enum):
-    """Nothing was done and nothing was recorded."""
+    """Lists the reasons for which the state machine rejects a command without running or recording it."""
 
     STALE_EPOCH = "the entry belongs to a deposed leader; ask the present one"
     STALE_NODE = "the node's lease has ended; it opens another and asks again"
@@ -264,7 +274,7 @@ class Refusal(Enum):
     ID_REUSED = "another request was made under this id"
     NO_LEASE = "the hold has no lease: it is held until it is released"
     IN_SESSION = "the hold lives as long as its session: keep the session alive"
-    SECRET_IN_USE = "another credential has this secret"  # noqa: S105  # a reason, no password
+    SECRET_IN_USE = "another credential has this secret"  # noqa: S105  # a message, not a password
     UNKNOWN_CALLER = "the leader does not know the caller (any more)"
     DENIED = "the caller may not do this"
     TOO_MANY_QUOTAS = "there are 1000 quotas, which is the most; remove one of them first"
@@ -306,14 +316,16 @@ Outcome = (
 
 
 class Answer(Struct, frozen=True, gc=False):
+    """Pairs an outcome with the call to which it must be delivered."""
+
     call: Call
     outcome: Outcome
     key: Key | None = None
-    """Of an Acquire's answer: what a node names where nobody waits for that call any more."""
+    """The key of the request, if it is an Acquire. A node needs it to withdraw the request if the caller has gone."""
 
 
 class What(Enum):
-    """What happened to a lock. The values are those that watchers read."""
+    """Lists the kinds of events that can happen to a lock. The values are the ones that watchers see."""
 
     GRANTED = "granted"
     RELEASED = "released"
@@ -321,14 +333,14 @@ class What(Enum):
     BROKEN = "broken"
     WAITING = "waiting"
     LEFT = "left"
-    """A waiter, without a grant."""
+    """A waiter left the queue without being granted the lock."""
     DELAY_ENDED = "delay ended"
 
-    __hash__ = object.__hash__  # Enum's own runs in Python
+    __hash__ = object.__hash__  # Enum.__hash__ is slower, because it is written in Python
 
 
 class Event(Struct, frozen=True, gc=False):
-    """revision: one number over all events of the cluster, rising by one."""
+    """Describes one change to a lock. `revision` numbers all the events of the cluster consecutively."""
 
     revision: int
     what: What
@@ -338,18 +350,18 @@ class Event(Struct, frozen=True, gc=False):
     owner: str = ""
     session: int = 0
     reason: str = ""
-    """Why a waiter left, or why a hold was broken."""
+    """The reason why a waiter left or a hold was broken."""
     by: str = ""
-    """Who broke it, by their own label."""
+    """The label given by the operator who broke the hold."""
     by_identity: str = ""
-    """And who they are."""
+    """The authenticated identity of the operator who broke the hold."""
     by_credential: str = ""
     since_ms: int = 0
-    """Of a grant, and of a waiter that left: when the wait began. Of a hold that ended: when it was granted."""
+    """The time at which the wait began (for a grant or a waiter that left), or at which an ended hold was granted."""
 
 
 class Ended(Struct, frozen=True, gc=False):
-    """A hold, or a wait without a grant, as it was when it ended."""
+    """Preserves a hold that ended, or a waiter that left without a grant, for the lock history."""
 
     row: Hold | Waiter
     event: Event
@@ -357,7 +369,7 @@ class Ended(Struct, frozen=True, gc=False):
 
 
 class Applied(Struct, frozen=True, gc=False):
-    """What one entry did."""
+    """Collects the answers, events and ended holds or waits that one log entry produced."""
 
     answers: tuple[Answer, ...] = ()
     events: tuple[Event, ...] = ()

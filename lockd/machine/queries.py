@@ -1,4 +1,4 @@
-"""What can be asked without changing anything. Also of a state that lags: then the answer is as old as that state."""
+"""Answers the read-only commands about locks. They can also run on a lagging replica, and then return stale data."""
 
 from collections.abc import Iterator
 
@@ -30,7 +30,11 @@ def _lock_state(state: State, name: str, *, holders_max: int, waiters_max: int) 
 
 
 def list_holds(state: State, ask: ListHolds) -> Page:
-    """Whole names: a page may go over its limit by the holds and waiters of its last name, at most limit of each."""
+    """Returns one page of holds, and optionally of waiters, in order of lock name.
+
+    A lock is never split across pages, so a page may exceed its limit by the holds and waiters of its last lock (at
+    most `limit` of each).
+    """
     if ask.token:
         return _names_of_hold(state, ask)
     found: list[Holder] = []
@@ -47,7 +51,10 @@ def list_holds(state: State, ask: ListHolds) -> Page:
 
 
 def _names_of_hold(state: State, ask: ListHolds) -> Page:
-    """On one page, of at most SET_MAX: `next` would be a name that the caller may not know of."""
+    """Lists the locks of the hold with the requested fencing token, of which there are at most SET_MAX.
+
+    They are all on one page, because `next` could reveal a name that the caller may not see.
+    """
     hold = state.holds.get(ask.token)
     if hold is None:
         return Page(())

@@ -1,7 +1,8 @@
-"""Quotas: set and listed, and what becomes of a request beyond one. Who may set them is decided before.
+"""Sets, lists and enforces quotas. The commands have already been authorized by lockd.access.
 
-A request is looked at once, when it arrives. So a waiter never loses its turn to a quota, and no queue waits for one.
-In return holds may go beyond their bound, by the waiters that were let in before.
+A request is checked once, when it arrives. A waiter therefore never loses its queue position to a quota, and a quota
+never blocks a queue. In return, granting waiters that were accepted earlier can take the number of holds above its
+limit.
 """
 
 from collections import Counter
@@ -18,6 +19,7 @@ QUOTA_MAX = 2**32 - 1
 
 
 def validate(ask: SetQuota) -> str:
+    """Returns the reason why a SetQuota must not enter the log, or an empty string if it is valid."""
     counted = [bound.counts for bound in ask.bounds]
     if bool(ask.prefix) == bool(ask.identity):
         return "prefix, identity: one of them"
@@ -57,8 +59,10 @@ def list_quotas(state: State, _ask: ListQuotas) -> Quotas:
 
 
 def refused(turn: Turn, request: Request, counts: Counted, wants: tuple[Want, ...] = ()) -> Outcome | None:
-    """The answer to a request for which a quota has no room; None: all have. It is put on record, since another copy of
-    the request may be on its way. wants: what a hold, or a wait, would take.
+    """Returns OverQuota if the request would exceed a quota on the resource `counts`, and otherwise None.
+
+    `wants` lists the locks that the request would hold or wait for, and is empty for a new session. A refusal is
+    recorded, because a duplicate of the request may still be in flight.
     """
     state, caller = turn.state, request.key.caller
     needed = Counter(state.tallies.counting(caller, wants) if wants else [QuotaKey("", caller)])

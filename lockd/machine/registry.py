@@ -1,4 +1,4 @@
-"""Clients and resources by name, each under an id that is never used again."""
+"""Maintains the registry, which gives each registered client or resource name an ID that is never reused."""
 
 from lockd.machine.commands import Kind, ListRegistered, Register, Unregister
 from lockd.machine.outcomes import Registered, Unregistered
@@ -30,7 +30,7 @@ def unregister(turn: Turn, ask: Unregister) -> None:
 
 
 def _is_in_use(state: State, entry: Entry) -> bool:
-    """A client: as an owner. A resource: as a lock."""
+    """Returns whether a client entry owns a hold or waiter, or whether the lock of a resource entry is in use."""
     return state.owns_anything(entry.name) if entry.kind is Kind.CLIENT else not state.lock(entry.name).is_idle
 
 

@@ -1,4 +1,4 @@
-"""Sessions, and the leases under which nodes park calls."""
+"""Applies the commands for client sessions, and for the leases that nodes need to keep calls waiting."""
 
 from msgspec.structs import replace
 
@@ -50,7 +50,7 @@ def keep_alive(turn: Turn, ask: KeepAlive) -> None:
 
 
 def close_session(turn: Turn, ask: CloseSession) -> None:
-    """The session begins to end. The answer waits until nothing of it is left."""
+    """Starts to end a session. The call is answered once all its waiters and holds are gone, perhaps entries later."""
     lease = turn.state.leases.get(ask.session)
     if lease is None or not lease.is_session or lease.caller != ask.caller:
         turn.answer(ask.call, Closed())
@@ -63,7 +63,10 @@ def close_session(turn: Turn, ask: CloseSession) -> None:
 
 
 def open_node(turn: Turn, ask: OpenNode) -> None:
-    """Opens or renews. Another life of the node has ended: what it parked without a session leaves."""
+    """Opens or renews a node's lease.
+
+    This also ends the leases of earlier incarnations of the node, and so withdraws their waiters that have no session.
+    """
     state = turn.state
     mine = NodeKey(ask.call.node, ask.call.life)
     for key in [key for key in sorted(state.nodes) if key.node == mine.node and key != mine]:
@@ -72,7 +75,7 @@ def open_node(turn: Turn, ask: OpenNode) -> None:
         end_node(turn, node)
     present = state.nodes.get(mine)
     if present is not None and present.ending:
-        turn.answer(ask.call, Refusal.STALE_NODE)  # what is left of it ends with the next entries
+        turn.answer(ask.call, Refusal.STALE_NODE)  # the next entries finish ending the old lease
         return
     state.put_node(NodeLease(mine.node, mine.life, turn.now + WAIT_GRACE_MS))
     turn.answer(ask.call, Passed())

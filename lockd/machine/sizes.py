@@ -1,8 +1,8 @@
-"""How much memory the rows of the state take: about, and rather too much than too little.
+"""Estimates how much memory the rows of the state take, erring on the high side.
 
-Each row counts by itself, indices included, whatever it shares with others. So the sum is the same on every node, after
-a restart and from a snapshot. Of a row with one name and short texts that is a constant; here are the constants, and
-what is beyond them.
+Each row is counted on its own, with its index entries, even if it shares objects with other rows. The total is
+therefore the same on every node, after a restart and after a snapshot. ROW_BYTES has the fixed cost of a row, and the
+functions return the additional cost of its names, strings and lists.
 """
 
 from collections.abc import Iterable
@@ -21,10 +21,10 @@ ROW_BYTES = {
     "credentials": 700,
     "quotas": 1500,
 }
-"""By table."""
+"""The fixed cost of one row in bytes, by table."""
 
 _HELD, _WAITED_FOR, _NAMED = 480, 900, 80
-"""A name, by what stands on it."""
+"""The cost in bytes of one lock name in a hold, in a waiter, and in any other row."""
 
 _AGENT, _PAIR, _LINK, _RANGE = 500, 180, 300, 160
 
@@ -38,7 +38,7 @@ def of_waiter(waiter: Waiter) -> int:
 
 
 def _of_request(row: Hold | Waiter) -> int:
-    if len(row.wants) == 1 and not row.metadata:  # as nearly all
+    if len(row.wants) == 1 and not row.metadata:  # the common case
         texts = f"{row.owner}{row.reason}{row.agent}{row.wants[0].name}"
         if texts.isascii():
             return len(texts) + (_AGENT if row.agent else 0)
@@ -77,5 +77,7 @@ def of_credential(credential: Credential) -> int:
 
 
 def _texts(texts: Iterable[str]) -> int:
-    """Python takes up to four bytes for each character of a text that is not ASCII alone."""
+    """Estimates the memory of some strings. Python uses up to four bytes per character if a string is
+    not pure ASCII.
+    """
     return sum([len(text) if text.isascii() else 4 * len(text) for text in texts])

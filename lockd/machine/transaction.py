@@ -1,6 +1,7 @@
-"""What one entry does, while it is being applied: grants, ends, answers and events.
+"""Provides the operations that commands share while one log entry is applied: grants, releases, answers and events.
 
-Whatever makes room on a name marks the name; serve() then grants what can be granted, in arrival order.
+An operation that may unblock a waiter marks the lock as dirty. grant_waiters() then grants what it can, in arrival
+order.
 """
 
 from msgspec.structs import replace
@@ -24,26 +25,28 @@ from lockd.machine.tables import Delay, Hold, Lease, Mark, Record, Waiter
 
 
 class Turn:
+    """Applies the changes of one log entry to the state, and collects the answers and events that they produce."""
+
     def __init__(self, state: State) -> None:
-        """After the entry has moved the clock."""
+        """Starts the transaction. The entry must already have advanced the state's clock."""
         self.state, self.now = state, state.scalars.clock_ms
         self.kept_until_ms = self.now + RECORD_KEEP_MS
-        """Of the records and marks that this entry leaves."""
+        """The expiry time of the request records and marks that this entry writes."""
         self.last_mark: Mark | None = None
-        """That this entry has put."""
+        """The mark that this entry wrote most recently, if any."""
         self.names_left, self.waiters_left = NAMES_PER_ENTRY, WAITERS_PER_ENTRY
-        """How many names of holds, and waiters, may still end in this entry."""
+        """The remaining budget of this entry: how many more held names, and waiters, it may expire."""
         self.answers: list[Answer] = []
         self._events: list[Event] = []
         self._ended: list[Ended] = []
         self.dirty: dict[str, None] = {}
-        """Names on which room was made, and that wait for serve()."""
+        """The names of the locks whose waiters may have been unblocked since the last grant_waiters()."""
         scalars = state.scalars
         self._revision, self._last_token, self.last_lease = scalars.revision, scalars.last_token, scalars.last_lease
-        """The state has these when the entry has been applied."""
+        """These counters are written back to the state by finish()."""
 
     def applied(self) -> Applied:
-        """To be called once, at the end."""
+        """Writes the counters back to the state and returns the entry's results. Call it once, at the end."""
         if self._events or self.last_lease != self.state.scalars.last_lease:
             self.state.set_scalars(revision=self._revision, last_token=self._last_token, last_lease=self.last_lease)
         return Applied(tuple(self.answers), tuple(self._events), tuple(self._ended))
@@ -54,20 +57,22 @@ class Turn:
         self.answers.append(Answer(call, outcome, key))
 
     def tell(self, what: What, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
-        """token: 0 for a waiter."""
+        """Appends an event about a hold or waiter, and returns it. `token` is 0 for a waiter."""
         revision = self._revision = self._revision + 1
         event = Event(revision, what, row.wants, self.now, token, row.owner, row.session, reason, "", "", "", since_ms)
         self._events.append(event)
         return event
 
     def expire_record(self, record: Record) -> None:
-        """What it waited for has ended: from now on it is kept for a while."""
+        """Stores a request record that expires after RECORD_KEEP_MS, because no waiter or hold keeps it alive."""
         self.state.put_record(replace(record, until_ms=self.kept_until_ms))
 
     # -- holds
 
     def grant(self, row: Acquire | Waiter, key: Key, since_ms: int, *, by_name: bool = False) -> Hold:
-        """A new hold for what row asks, since then. Its call, or nobody, delivers the answer."""
+        """Creates a hold for a request that arrived at `since_ms`. Only the request's own call may
+        deliver the grant.
+        """
         state = self.state
         token = self._last_token = self._last_token + 1
         assert token <= TOKEN_MAX, "tokens are used up"
@@ -96,11 +101,14 @@ class Turn:
         return hold
 
     def break_hold(self, hold: Hold, by: Release) -> None:
-        """Whatever its count."""
+        """Ends a hold on an operator's request, regardless of its re-entrancy count."""
         self.free(hold, What.BROKEN, reason=by.reason, by=by)
 
     def free(self, hold: Hold, what: What, *, reason: str = "", by: Release | None = None) -> None:
-        """Ends a hold, its own lease and its records' waiting; after an expiry or a forced unlock its delay begins."""
+        """Ends a hold and its own lease, and starts the expiry of its request records.
+
+        If the hold expired or was broken, its lock delay begins.
+        """
         state = self.state
         with_session = hold.session > 0 and state.leases[hold.session].ending
         state.drop_hold(hold)
@@ -132,12 +140,12 @@ class Turn:
     # -- waiters
 
     def leave(self, waiter: Waiter, outcome: Outcome, why: str) -> None:
-        """Ends a wait without a grant: recorded, and answered to the call that waits."""
+        """Removes a waiter without granting it, records the outcome, and sends that to the waiting call."""
         self._take_out(waiter, type(outcome).__name__, why)
         self.answer(waiter.call, outcome, waiter.key)
 
     def time_out(self, waiter: Waiter) -> None:
-        """As leave(), and says who is in the way, the waiter itself not among them."""
+        """Removes a waiter whose wait has timed out, and tells its call which other requests block the locks."""
         names = self._take_out(waiter, TimedOut.__name__, "timed out")
         self.answer(waiter.call, TimedOut(self.conflict(names)), waiter.key)
 
@@ -154,9 +162,9 @@ class Turn:
     # -- the queues
 
     def serve(self) -> None:
-        """Grants, in arrival order, every waiter that can be granted since its names were marked.
+        """Grants, in arrival order, every waiter on a dirty lock that is no longer blocked.
 
-        Once is enough: a grant turns places in queues into holds of the same modes, which makes room for nobody.
+        One pass is enough: a grant turns queue positions into holds of the same modes, which unblocks nobody.
         """
         if not self.dirty:
             return
@@ -168,7 +176,10 @@ class Turn:
                 self._grant_waiter(waiter)
 
     def _heads(self, name: str) -> list[tuple[Key, int]]:
-        """Of the name's queue, those that its holds and delays do not keep out: one EXCLUSIVE, or the SHARED before."""
+        """Returns the waiters at the head of a lock's queue that its holds and delays do not block.
+
+        They are either one exclusive waiter, or all the shared waiters before the first exclusive one.
+        """
         lock = self.state.lock(name)
         heads: list[tuple[Key, int]] = []
         if lock.is_exclusive:
@@ -182,7 +193,7 @@ class Turn:
         return heads
 
     def _is_first(self, want: Want, waiter: Waiter) -> bool:
-        """Whether holds, delays and the waiters before this one leave it this name."""
+        """Returns whether no hold, lock delay or earlier waiter blocks this waiter on one of its locks."""
         lock = self.state.lock(want.name)
         before = lock.queue if want.mode is Mode.EXCLUSIVE else lock.exclusives
         first = next(iter(before.values()), waiter.arrival)
@@ -199,10 +210,12 @@ class Turn:
         granted = Granted(hold.token, state.remaining_ms(hold.lease), self.now - waiter.parked_ms)
         self.answer(waiter.call, granted, waiter.key)
 
-    # -- what is in the way
+    # -- conflicts
 
     def conflict(self, names: tuple[str, ...]) -> Conflict:
-        """Who holds these names, at most HOLDERS_SHOWN of them, how many wait for them, and until when they rest."""
+        """Describes what blocks these locks: up to HOLDERS_SHOWN holders, the number of waiters, and the last lock
+        delay.
+        """
         holders: list[Holder] = []
         waiters = delayed_until_ms = 0
         for name in names:
@@ -217,7 +230,7 @@ class Turn:
 
 
 def holders(state: State, name: str, most: int) -> list[Holder]:
-    """The holds of this name, at most `most`, in the order of their grants."""
+    """Returns up to `most` holders of a lock, in the order in which they were granted."""
     found: list[Holder] = []
     for token, mode in state.lock(name).holders.items():
         if len(found) >= most:

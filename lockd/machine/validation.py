@@ -1,17 +1,19 @@
-"""What every command must keep to so that `apply` can answer it with values that a store can hold.
+"""Provides the checks that keep a command out of the log if applying or storing it would fail.
 
-Admission, at the node that took the call, has narrower bounds and says them to the caller. This is the leader's own
-look at what other members propose: what entered the log is applied by every node, again after every restart, so one
-command that made `apply` raise would end them all for good.
+The node that receives a call applies stricter limits (lockd/access/rules.py) and reports them to the caller. The checks
+here are the leader's defence against what other members propose. Every node applies every entry, and replays it after a
+restart, so one command that made `apply` raise would crash the whole cluster permanently.
+
+Each check returns a description of the problem, or an empty string. apply.validation_error() runs them.
 """
 
 from lockd.machine import commands as c
 
 DURATION_MAX_MS = 2**53
-"""Of a ttl or a wait. Added to any clock it stays below what 64 bits hold."""
+"""The longest valid TTL or wait. Adding it to any clock value still fits in 64 bits."""
 
 SEQUENCE_MAX = 2**63 - 1
-"""Of a client's requests, and of what it says is answered."""
+"""The highest sequence number that a client may use in a request ID or an acknowledgement."""
 
 _CLIENT_ID_BYTES = 1 + 16 + 8
 

@@ -1,9 +1,9 @@
-"""What came with which version of the machine.
+"""Names the state machine versions after the features that they introduced.
 
-A new command or rule takes effect once the version that brought it is in force: `state.scalars.version`. A leader
-raises that when all members know it (lockd/raft/version_gate.py). So a new rule begins with a look at the version in
-force, and a new command stands in SINCE. Whoever proposes such a command asks is_in_force() first, and says
-so if it is not.
+A new command or rule takes effect once its version is in force, which `state.scalars.version` shows. The leader raises
+that version when all members support it (lockd/raft/version_gate.py). A new rule must therefore check the version in
+force, and a new command sets `since` in its row of apply.COMMANDS. A service that proposes such a command checks
+apply.is_in_force() first, and returns an error if it is not.
 """
 
 from collections.abc import Mapping
@@ -12,21 +12,23 @@ from lockd.machine.commands import ChangeMember, Command, ListQuotas, SetQuota
 from lockd.machine.state import State
 
 FIRST = 1
-"""The version of all that has no other one."""
+"""The original version. It covers every command and rule that names no later one."""
 
 PACKED = 2
-"""Entries have their commands packed."""
+"""From this version on, log entries encode their commands with MessagePack instead of protobuf."""
 
 MEMBERS = 3
+"""From this version on, the log records the cluster's members, and ChangeMember can change them."""
 
 QUOTAS = 4
+"""From this version on, quotas can be set and are enforced."""
 
 IDENTITY = 5
-"""The cluster has an ID, nodes hold a pre-vote before each election, and replicas compare digests of their state."""
+"""From this version on, the cluster has an ID, elections start with a pre-vote, and replicas compare state digests."""
 
 ON_DEMAND = frozenset({QUOTAS})
-"""A leader raises the version to one of these only when a caller needs it, so that an upgrade can be undone until then.
-It raises to any other version as soon as all members know it.
+"""The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
+It enables any other version as soon as all members support it.
 """
 
 SINCE: Mapping[type[Command], int] = {ChangeMember: MEMBERS, SetQuota: QUOTAS, ListQuotas: QUOTAS}

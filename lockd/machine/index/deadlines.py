@@ -8,35 +8,36 @@ from lockd.machine.index.sorted_set import Ordered, SortedSet
 KeyT = TypeVar("KeyT", bound=Ordered)
 
 NEVER = 2**63
-"""Beyond every clock."""
+"""This deadline is later than any value of the cluster clock."""
 
 UNSORTED_MAX = 1024
-"""So many keys may wait to be sorted in."""
+"""At most this many keys are buffered before they are sorted into the index."""
 
 
 class Bounds(Generic[KeyT]):
-    """Keys of leases, waits, delays or records by their bound on the clock, the earliest first. A key has at most one.
+    """Orders the keys of leases, waits, lock delays or records by deadline. Each key has at most one deadline.
 
-    This is no heap: a heap keeps the bounds that were moved, and to clear a million of them stops a node for seconds.
-    Most keys are dropped long before their bound. So a key is sorted in only when the order matters.
+    It is not a heap, because a heap keeps stale entries for deadlines that moved, and clearing a million of them stalls
+    a node for seconds. Most keys are dropped long before their deadline, so new keys are sorted only when the order is
+    needed.
     """
 
     def __init__(self) -> None:
         self._unsorted: dict[KeyT, int] = {}
         self._of: dict[KeyT, int] = {}
-        """Those that are sorted in."""
+        """The deadline of each key that has been sorted in."""
         self._keys: dict[int, list[KeyT]] = {}
-        """Sorted, by their bound. What one entry puts has mostly the same one."""
+        """The sorted keys for each deadline. The keys that one log entry adds usually share a deadline."""
         self._sorted: SortedSet[int] = SortedSet()
         self.floor = NEVER
-        """No bound is earlier. It costs nothing to read, and may be that of a key that has gone."""
+        """A lower bound on all deadlines. It is free to read, but may belong to a key that has been dropped."""
 
     def __len__(self) -> int:
         return len(self._of) + len(self._unsorted)
 
     @property
     def first(self) -> int:
-        """The earliest bound; NEVER where there is none."""
+        """Returns the earliest deadline, or NEVER if there is none."""
         self._sort_in()
         return self.floor
 
@@ -62,7 +63,9 @@ class Bounds(Generic[KeyT]):
             self._sorted.remove(bound)
 
     def due(self, clock: int) -> KeyT | None:
-        """The first key whose bound the clock has passed. It stays until it is dropped or moved."""
+        """Returns the first key whose deadline is before `clock`, if any. The key stays until it is
+        dropped or moved.
+        """
         return self._keys[self.floor][0] if self.floor < clock and self.first < clock else None
 
     def _sort_in(self) -> None:

@@ -1,28 +1,29 @@
-"""The state's indices: what stands on a name, and what ends when.
-
-Most rows go before anybody asks about them. So a new row is only noted here, and indexed when that matters.
-"""
+"""Defers the indexing of new holds, because most of them are released before any query needs them."""
 
 from lockd.machine.index.locks import NO_LOCK, Index, Lock
 from lockd.machine.tables import Hold
 
 LONE_MAX = 512
-"""So many holds may wait to be indexed."""
+"""At most this many holds wait to be indexed."""
 
 
 class Claims:
-    """The index, kept lazily. Most holds have one name, are alone on it, and end before anybody asks about them. Such a
-    hold is only noted under its name. Nobody gets the index without these holds in it.
+    """Wraps the lock index, and postpones indexing a hold that is the only user of its single lock.
+
+    Most holds are like that, and end before anything looks them up. They are kept in a plain dict by lock name, and are
+    added to the index before any reader gets it.
     """
 
     def __init__(self) -> None:
         self._index = Index()
         self._locks = self._index.locks.by_name
         self._lone: dict[str, Hold] = {}
-        """Younger than all holds in the index, which has none of their names."""
+        """The holds that are not indexed yet, by lock name. They are newer than all indexed holds, and the index has
+        none of their names.
+        """
 
     def index(self) -> Index:
-        """Whole until the next hold is added."""
+        """Indexes the postponed holds and returns the index, which stays complete until the next hold is added."""
         if self._lone:
             for hold in self._lone.values():
                 self._index.add_hold(hold)
@@ -30,7 +31,7 @@ class Claims:
         return self._index
 
     def lock(self, name: str) -> Lock:
-        """What stands on this name: NO_LOCK where nothing does."""
+        """Returns the holders, waiters and delays of a lock name, or NO_LOCK if it has none."""
         if name in self._lone:
             self.index()
         return self._locks.get(name, NO_LOCK)

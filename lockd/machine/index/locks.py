@@ -1,4 +1,4 @@
-"""Derived from the tables: what stands on a name, and what hangs on a session, a lease or an agent."""
+"""Indexes holds, waiters and lock delays by lock name, and holds and waiters by lease and by agent."""
 
 from collections import OrderedDict, defaultdict
 from typing import TypeVar
@@ -13,21 +13,23 @@ KeyT = TypeVar("KeyT")
 _NOBODY: OrderedDict[Key, int] = OrderedDict()
 _NO_DELAYS: dict[Mode, int] = {}
 _NO_WAITERS: dict[Key, None] = {}
-"""Shared by all that has no waiters or delays, which is most. Never written to."""
+"""These empty containers are shared by all objects without waiters or delays, which is most. Never modify them."""
 
 
 class Lock:
-    """One name: what stands on it. It exists while it is held, waited for, or under a delay."""
+    """Tracks the holders, waiters and lock delays of one lock name. It exists only while there are any."""
 
     __slots__ = ("delays", "exclusives", "holders", "queue")
 
     def __init__(self) -> None:
         self.holders: dict[int, Mode] = {}
-        """By token, hence in the order of their grants: one EXCLUSIVE or any number of SHARED."""
+        """The mode of each hold, by fencing token in grant order. There is one exclusive hold or any number of shared
+        ones.
+        """
         self.queue = _NOBODY
-        """Arrival numbers, in their order."""
+        """The arrival number of each waiter, by request key in arrival order."""
         self.exclusives = _NOBODY
-        """Those of the queue that want it EXCLUSIVE."""
+        """The part of `queue` that wants the lock exclusively."""
         self.delays = _NO_DELAYS
 
     @property
@@ -36,8 +38,8 @@ class Lock:
 
     @property
     def is_exclusive(self) -> bool:
-        """Held, or as if held, EXCLUSIVE."""
-        alone = len(self.holders) == 1  # as whoever holds it EXCLUSIVE is
+        """Returns whether the lock is held exclusively, or is under the lock delay of an exclusive hold."""
+        alone = len(self.holders) == 1  # an exclusive holder is always the only one
         return Mode.EXCLUSIVE in self.delays or (alone and Mode.EXCLUSIVE in self.holders.values())
 
     @property
@@ -57,21 +59,21 @@ class Lock:
         self.delays[mode] = until_ms
 
     def admits(self, mode: Mode) -> bool:
-        """Whether holds and delays leave room for one more in this mode."""
+        """Returns whether the current holds and lock delays are compatible with another hold in this mode."""
         return not self.is_exclusive if mode is Mode.SHARED else not self.holders and not self.delays
 
 
 class Locks:
-    """All names on which something stands."""
+    """Indexes by name all locks that are held, waited for or under a lock delay."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, Lock] = {}
         self.names = Names()
         self._others: dict[str, Lock] = {}
-        """Those on which anything but one hold has stood. Each of the rest has one hold, and no waiter."""
+        """The locks that have had anything other than a single hold. Every other lock has one hold and no waiters."""
 
     def taken(self, name: str, *, by_hold: bool = False) -> Lock:
-        """The lock on which a hold, a waiter or a delay is about to be put. It is made where there is none."""
+        """Returns the lock to which a hold, waiter or delay is about to be added, and creates it if necessary."""
         lock = self.by_name.get(name)
         if lock is None:
             lock = self.by_name[name] = Lock()
@@ -88,14 +90,14 @@ class Locks:
             self.names.remove(name)
 
     def count(self, prefix: str) -> tuple[int, int]:
-        """The holds and the waiters of all names with this prefix, without a look at each name."""
+        """Returns the numbers of holds and waiters on the locks with this prefix, without visiting every lock."""
         others = [lock for name, lock in self._others.items() if name.startswith(prefix)]
         holds = self.names.count(prefix) + sum(len(lock.holders) - 1 for lock in others)
         return holds, sum(len(lock.queue) for lock in others)
 
 
 class Use:
-    """What hangs on a session, a lease, or an agent."""
+    """Tracks the holds and waiters that belong to one session, lease or agent."""
 
     __slots__ = ("holds", "waiters")
 
@@ -114,7 +116,7 @@ class Use:
 
 
 def use_of(uses: dict[KeyT, Use], key: KeyT) -> Use:
-    """Made where there is none yet."""
+    """Returns the holds and waiters that belong to a lease or agent, and creates an empty entry if there is none."""
     use = uses.get(key)
     if use is None:
         use = uses[key] = Use()
@@ -122,7 +124,7 @@ def use_of(uses: dict[KeyT, Use], key: KeyT) -> Use:
 
 
 def take_out(uses: dict[KeyT, Use], of: KeyT, hung: int | Key) -> None:
-    """A hold by its token, or a waiter by its key."""
+    """Removes a hold (by fencing token) or a waiter (by request key) from the entry of a lease or agent."""
     use = uses[of]
     if isinstance(hung, int):
         del use.holds[hung]
@@ -133,26 +135,29 @@ def take_out(uses: dict[KeyT, Use], of: KeyT, hung: int | Key) -> None:
 
 
 NO_LOCK, NO_USE = Lock(), Use()
-"""Of names and keys on which nothing stands."""
+"""These shared empty values are returned for a lock name, lease or agent that has no holds or waiters."""
 
 
 class Index:
-    """Agents are plain tuples here, which are quicker to make than named ones."""
+    """Finds holds and waiters by lock name, lease and agent, and counts them by owner and identity.
+
+    Agents are plain tuples here, because those are faster to create than named ones.
+    """
 
     def __init__(self) -> None:
         self.locks = Locks()
         self.leases: dict[int, Use] = {}
         self.agents: dict[tuple[str, int, str], Use] = {}
         self.owners: dict[str, int] = {}
-        """How many holds and waiters each has, if any."""
+        """The number of holds and waiters of each owner label that has any."""
         self.names_held: defaultdict[str, int] = defaultdict(int)
         self.names_awaited: defaultdict[str, int] = defaultdict(int)
-        """Both by identity: what a new quota begins with."""
+        """These count the locks that each identity holds and waits for. A new quota starts from these counts."""
         self.bytes = 0
-        """Of names and texts, besides what each row takes."""
+        """The bytes taken by the names and strings of holds and waiters, in addition to the fixed cost of each row."""
 
     def add_hold(self, hold: Hold) -> None:
-        """In the order of their tokens."""
+        """Indexes a new hold. Holds must be added in the order of their fencing tokens."""
         self.bytes += sizes.of_hold(hold)
         for name, mode in hold.wants:
             self.locks.taken(name, by_hold=True).holders[hold.token] = mode
@@ -176,7 +181,7 @@ class Index:
         self.names_held[hold.key.caller] -= len(hold.wants)
 
     def add_waiter(self, waiter: Waiter) -> None:
-        """At the ends of its queues."""
+        """Indexes a new waiter, and appends it to the queue of each lock that it wants."""
         self.bytes += sizes.of_waiter(waiter)
         for name, mode in waiter.wants:
             self.locks.taken(name).enqueue(waiter.key, waiter.arrival, mode)

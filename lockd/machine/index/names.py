@@ -1,38 +1,40 @@
-"""Names in their order, quick to change however many there are."""
+"""Keeps the names of the locks in use sorted, for listings and for counts by prefix."""
 
 from collections.abc import Iterable, Iterator
 
 from lockd.machine.index.sorted_set import SortedSet
 
 UNSORTED_MAX = 1_000
-"""How many changes may wait."""
+"""At most this many changes are buffered before they are applied to the sorted set."""
 
 
 class Names:
-    """Most names are gone again before anybody asks for them in their order: a change waits until somebody does."""
+    """Keeps lock names sorted. Changes are buffered until the next ordered read, because most locks end before anybody
+    lists them.
+    """
 
     def __init__(self, names: Iterable[str] = ()) -> None:
         self._sorted = SortedSet(names)
         self._changed: dict[str, bool] = {}
-        """Names that the sorted ones lack (True), or have too much (False)."""
+        """The buffered changes: True for a name to add to the sorted set, and False for one to remove."""
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._sort_in())
 
     def add(self, name: str) -> None:
-        """One that is not there yet."""
+        """Adds a name, which must not be present yet."""
         self._change(name, is_there=True)
 
     def remove(self, name: str) -> None:
-        """One that is there."""
+        """Removes a name, which must be present."""
         self._change(name, is_there=False)
 
     def beginning(self, name: str, *, after: bool) -> Iterator[str]:
-        """Those from this one on, itself included unless `after`."""
+        """Iterates over the names in order, starting at `name`, or just after it if `after` is set."""
         return self._sort_in().beginning(name, after=after)
 
     def count(self, prefix: str) -> int:
-        """How many names begin so. Only the parts at both ends of them are looked at name by name."""
+        """Returns how many names start with the prefix. Only the chunks at either end of that range are scanned."""
         count = 0
         for part in self._sort_in().parts:
             first, last = part[0][: len(prefix)], part[-1][: len(prefix)]
@@ -43,7 +45,7 @@ class Names:
         return count
 
     def _change(self, name: str, *, is_there: bool) -> None:
-        if self._changed.pop(name, None) is None:  # else it is as it was
+        if self._changed.pop(name, None) is None:  # otherwise the two changes cancel out
             self._changed[name] = is_there
             if len(self._changed) > UNSORTED_MAX:
                 self._sort_in()

@@ -1,8 +1,7 @@
-"""How much of each quota is used.
+"""Counts the holds and waiters that use each quota.
 
-Each name counts once for each request that holds it or waits for it. So a set of three names counts three times, a lock
-that two share counts twice, and a lock that was taken again re-entrantly still counts once. All of it is derived from
-the holds and waiters.
+A lock counts once for each request that holds it or waits for it. So a request for three locks counts three times, a
+lock with two shared holders counts twice, and a re-entered lock still counts once.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,30 +15,30 @@ from lockd.machine.tables import Hold, QuotaKey, Waiter
 
 @dataclass(slots=True)
 class Tally:
-    """Names under a prefix, or of an identity."""
+    """Counts the locks that are held and waited for under one quota."""
 
     holds: int = 0
     waiters: int = 0
 
 
 class Tallies:
-    """One for each quota."""
+    """Keeps a usage counter for each quota, and finds the quotas that apply to a request."""
 
     def __init__(self) -> None:
         self._of: dict[QuotaKey, Tally] = {}
         self._lengths: list[int] = []
-        """Of the prefixes, each once."""
+        """The distinct lengths of the quotas' prefixes, in ascending order."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Tallies) and self._of == other._of
 
-    __hash__ = None  # type: ignore[assignment]  # it changes
+    __hash__ = None  # type: ignore[assignment]  # it is mutable
 
     def __getitem__(self, key: QuotaKey) -> Tally:
         return self._of[key]
 
     def begin(self, key: QuotaKey, tally: Tally) -> None:
-        """Counts for a new quota from now on. tally: what there is already."""
+        """Starts to count for a new quota, beginning with the usage that exists already."""
         self._of[key] = tally
         self._lengths = sorted({len(prefix) for prefix, _ in self._of if prefix})
 
@@ -48,7 +47,7 @@ class Tallies:
         self._lengths = sorted({len(prefix) for prefix, _ in self._of if prefix})
 
     def add_hold(self, hold: Hold, times: int = 1) -> None:
-        """times: -1 for one that has ended."""
+        """Counts a hold towards the quotas that apply to it. Pass `times=-1` when the hold ends."""
         for key in self.counting(hold.key.caller, hold.wants):
             self._of[key].holds += times
 
@@ -57,7 +56,7 @@ class Tallies:
             self._of[key].waiters += times
 
     def counting(self, caller: str, wants: Iterable[Want]) -> Iterator[QuotaKey]:
-        """The quotas that count these names of a caller's request, each once for each name."""
+        """Yields, for each lock of a caller's request, the key of every quota that the lock counts towards."""
         own = QuotaKey("", caller)
         is_counted = own in self._of
         for name, _ in wants:

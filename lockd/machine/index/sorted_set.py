@@ -1,11 +1,11 @@
-"""A sorted set in which no change takes long, however large the set is."""
+"""Provides a sorted set whose insertions and removals stay fast however large it grows."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from typing import Any, Generic, Protocol, TypeVar
 
 PART = 1_000
-"""About how many items one part has. A change moves no more than twice as many."""
+"""The target number of items in a chunk. One insertion or removal moves at most twice as many."""
 
 
 class Ordered(Protocol):
@@ -16,7 +16,7 @@ ItemT = TypeVar("ItemT", bound=Ordered)
 
 
 class SortedSet(Generic[ItemT]):
-    """parts: sorted lists, one after the other. None is empty."""
+    """Stores distinct items in order, as a list of sorted chunks, none of which is empty."""
 
     def __init__(self, items: Iterable[ItemT] = ()) -> None:
         ordered = sorted(items)
@@ -28,7 +28,7 @@ class SortedSet(Generic[ItemT]):
             yield from part
 
     def beginning(self, item: ItemT, *, after: bool) -> Iterator[ItemT]:
-        """The items from this one on, itself included unless `after`."""
+        """Iterates over the items in order, starting at `item`, or just after it if `after` is set."""
         find = bisect_right if after else bisect_left
         first = find(self._lasts, item)
         for at in range(first, len(self.parts)):
