@@ -1,7 +1,7 @@
-"""A node whose state machine does nothing for locks: it grants and releases whatever it is asked, and keeps nothing.
+"""Runs a node whose state machine grants and releases every lock without checking or storing anything.
 
-bench/compare.py measures it to see how much of a lock's time is not the lock: gRPC, the client, Raft and the disks. Run
-as `hollow.py python -m lockd serve ...`. It must never serve anybody.
+bench/compare.py uses it to measure how much of a lock's latency comes from gRPC, the client, Raft and the disks. Run it
+as `hollow.py python -m lockd serve ...`. Never use it to serve real clients.
 """
 
 import runpy

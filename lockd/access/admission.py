@@ -1,7 +1,7 @@
-"""The one step between every edge and the log: whether a command may go there, and what its caller is told.
+"""Checks each command from a front end, submits it to the Raft log, and turns the result into the caller's answer.
 
-Who gives it, its fields and what its caller has already are looked at here, each once (rules.py). No answer guesses:
-what may have been done is never said to have failed.
+Authorization, field validation (rules.py) and per-caller limits are each checked here, once. An answer never guesses: a
+command that may have taken effect is never reported as failed.
 """
 
 import asyncio
@@ -40,7 +40,9 @@ REFUSALS = {
     o.Refusal.DENIED: Reason.PERMISSION_DENIED,
     o.Refusal.TOO_MANY_QUOTAS: Reason.LIMIT_REACHED,
 }
-"""STALE_EPOCH and STALE_NODE never get here: the replica asks again."""
+"""This maps the state machine's refusals to the reasons that callers see. STALE_EPOCH and STALE_NODE are missing
+because the replica retries those commands itself.
+"""
 
 NO_ANSWERS: dict[type, Reason] = {
     o.SessionEnded: Reason.SESSION_ENDED,
@@ -48,28 +50,28 @@ NO_ANSWERS: dict[type, Reason] = {
     o.Superseded: Reason.SUPERSEDED,
     o.OverQuota: Reason.QUOTA_REACHED,
 }
-"""Outcomes that callers see as errors."""
+"""These outcomes are reported to callers as errors, with the given reason."""
 
 OWN_ID_YOUNG_S = 200.0
-"""Less than it takes an id to become too old."""
+"""A request ID that this node generated counts as recent for this long, which is less than it takes to expire."""
 
 
 Answer = o.Outcome | Exception
-"""What a caller is told: an outcome, Refused, or a fault of ours."""
+"""A caller receives an outcome, a Refused error, or an unexpected exception that indicates a bug."""
 
 _AS_THEY_ARE = frozenset((o.Granted, o.Released, o.Renewed, o.Kept))
-"""Outcomes that end a call, and that every caller may see whole."""
+"""These outcomes end a call and need no redaction, so they are passed to the caller unchanged."""
 
 
 class Pending(Struct, eq=False):
-    """A caller's command, from its admission to its end."""
+    """Tracks one caller's command from admission until its final answer."""
 
     command: c.Command
     weight: int
     caller: Caller
     begun: float
     is_parked: bool = False
-    """Whether it waits for a lock."""
+    """True while the command waits for a lock."""
     is_audited: bool = False
     outcome: o.Outcome | RaftError | None = None
 
@@ -80,17 +82,21 @@ _weight_of: Callable[[Pending], int] = attrgetter("weight")
 _command_of: Callable[[Pending], c.Command] = attrgetter("command")
 
 Tell = Callable[[Sequence[tuple[P, Answer]]], None]
-"""Is given Queued once for a command that parks, and then its end. What one entry says comes together."""
+"""This callback receives Queued when a command starts to wait, and later its final answer. The answers from one log
+entry arrive in one call.
+"""
 
 
 class Admission:
+    """Guards the Raft log: every command from a caller is checked and submitted through this class."""
+
     def __init__(self, replica: Replica, limits: Limits, authority: Authority) -> None:
         self.replica, self.limits, self.authority = replica, limits, authority
         self.is_stopping = False
         self.unrepeatable = Unrepeatable()
         self.allowance = Allowance(replica, limits)
         self.parked: dict[Pending, asyncio.Future[o.Outcome]] = {}
-        """Those of commit() that wait for locks."""
+        """The commands submitted by commit() that are waiting for a lock, with the futures for their outcomes."""
         self._strays = Strays(replica, authority)
 
     @property
@@ -98,14 +104,17 @@ class Admission:
         return self.replica.state.scalars.clock_ms
 
     def patience(self, work_ms: int = 0) -> Patience:
-        """work_ms (0: the node's default) bounds the work, not the wait that was asked for."""
+        """Returns the timeout for a command: `work_ms`, or the node's default if that is 0, plus any
+        wait for the lock.
+        """
         return Patience((work_ms or self.limits.default_deadline_ms) / 1000, adds_wait=True)
 
     # -- one command
 
     async def commit(self, command: c.Command, caller: Caller, patience: Patience | None = None) -> o.Outcome:
-        """The command's outcome, within the caller's own time unless told otherwise. Raises Refused. A caller that is
-        cancelled has broken off.
+        """Submits one command to the log and returns its outcome, or raises Refused.
+
+        The timeout defaults to the caller's own deadline. Cancelling the task is treated as a disconnect of the caller.
         """
         patience = patience or (self.patience() if caller.timeout_s is None else Patience(caller.timeout_s))
         with self.unrepeatable.call() if has_own_id(command) else nullcontext():
@@ -132,10 +141,13 @@ class Admission:
             else:
                 ended.set_result(answer)
 
-    # -- what one caller asks for at a time
+    # -- a batch of commands
 
     def submit(self, asked: Sequence[P], patience: Patience, tell: Tell[P]) -> None:
-        """Checks each command, and sends those that pass to the log together. Of the others `tell` hears at once."""
+        """Checks a batch of commands from one caller, and submits those that pass to the log together.
+
+        The callback receives all answers. It is called immediately for the commands that are refused here.
+        """
         caller, limits, authority, allowance = asked[0].caller, self.limits, self.authority, self.allowance
         admitted: dict[int, P] = {}
         refused: list[tuple[P, Answer]] = []
@@ -151,12 +163,12 @@ class Admission:
                 rule.check(command, limits)
                 if not (is_roomy and type(command) in COMMON):
                     allowance.check(command, rule, caller)
-            except Exception as error:  # noqa: BLE001  # its caller has it; the others go on
+            except Exception as error:  # noqa: BLE001  # only this command fails
                 refused.append(_failed(pending, error))
             else:
                 pending.is_audited = rule.audit is not None
                 admitted[command.call.number] = pending
-                if not is_roomy:  # the next one may meet a limit because of this one
+                if not is_roomy:  # count it now, because it may push the next command over a limit
                     allowance.take(caller, [command], pending.weight)
         if admitted:
             if is_roomy:
@@ -166,11 +178,12 @@ class Admission:
             tell(refused)
 
     def _send(self, admitted: dict[int, P], caller: Caller, patience: Patience, tell: Tell[P]) -> None:
-        """admitted: by the numbers of their calls."""
+        """Hands admitted commands, keyed by call number, to the replica."""
         commands, hear = list(map(_command_of, admitted.values())), partial(self._hear, admitted, patience, tell)
         self.replica.calls.submit_all(commands, patience, hear, caller.credential, caller.key)
 
     def _hear(self, admitted: dict[int, P], patience: Patience, tell: Tell[P], told: Sequence[Told]) -> None:
+        """Turns the replica's outcomes into answers for the caller, and releases the capacity of finished calls."""
         answers: list[tuple[P, Answer]] = []
         ended = 0
         for number, outcome in told:
@@ -184,7 +197,7 @@ class Admission:
             else:
                 try:
                     answers.append((pending, self._answer(pending, outcome)))
-                except Exception as fault:  # noqa: BLE001  # its caller has it; it must not reach the replica's loop
+                except Exception as fault:  # noqa: BLE001  # it goes to the caller, not the replica's loop
                     answers.append(_failed(pending, fault))
         if ended:
             self.allowance.end(pending.caller.key, ended, is_parked=False)
@@ -192,6 +205,7 @@ class Admission:
             tell(answers)
 
     def _answer(self, pending: Pending, outcome: o.Outcome | RaftError) -> Answer:
+        """Accounts for one outcome, audits it if required, and returns what the caller may see of it."""
         caller, allowance = pending.caller, self.allowance
         if type(outcome) is o.Queued:
             if not pending.is_parked:
@@ -211,8 +225,9 @@ class Admission:
         return self.authority.shown(caller.credential, pending.command, outcome)
 
     def leave(self, pending: Pending) -> None:
-        """Its caller broke off, at whatever time: what was asked for without a session is withdrawn, unless its client
-        comes back.
+        """Abandons a command whose caller has disconnected, at whatever stage the command is.
+
+        A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
         """
         if pending.outcome is None:
             self.allowance.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)
@@ -221,10 +236,13 @@ class Admission:
         elif isinstance(pending.outcome, o.Granted):
             self.replica.calls.take_back(pending.command)
 
-    # -- beside the log
+    # -- without the log
 
     def read_stale(self, command: c.Command, caller: Caller) -> o.Outcome:
-        """From what this node has applied. Raises Refused."""
+        """Answers a read from this node's applied state, without going through the log.
+
+        Raises Refused if the command is unauthorized or invalid, or if the node is quarantined.
+        """
         self.authority.check(caller.credential, command)
         rule_of(command).check(command, self.limits)
         if self.replica.monitor.is_quarantined:
@@ -232,9 +250,10 @@ class Admission:
         return self.authority.shown(caller.credential, command, self.replica.read_stale(command))
 
     def end_unknown(self) -> None:
-        """The waits of those whose token was revoked, or who are not granted anything any more.
+        """Ends the waits of callers whose access token was revoked or no longer grants anything.
 
-        Who has another token of the same name may come back for a wait, as after a broken connection.
+        A caller that has another token for the same identity can resume its wait, as it could after a broken
+        connection.
         """
         for pending, ended in list(self.parked.items()):
             if not self.authority.knows(pending.caller.credential) and not ended.done():
@@ -244,21 +263,26 @@ class Admission:
             self._strays.end()
 
     def _has_young_id(self, pending: Pending) -> bool:
-        """Of this node's own making. A node that has just come back makes its ids from a clock that lies behind.
-        TOO_OLD for so young an id proves that nothing was done, and by now the clock is right.
+        """Returns whether this node generated the command's request ID recently.
+
+        A node that has just restarted generates IDs from a stale cluster clock. If such a recent ID is refused as
+        TOO_OLD, the command certainly did not take effect, and the clock is current by now, so it can be retried with a
+        new ID.
         """
         return has_own_id(pending.command) and time.monotonic() - pending.begun <= OWN_ID_YOUNG_S
 
 
 def _failed(pending: P, error: Exception) -> tuple[P, Answer]:
-    """It has ended: leave() has nothing to count any more."""
+    """Pairs a command with its error, and marks it as finished so that abandon() does not release its
+    capacity again.
+    """
     if pending.outcome is None:
         pending.outcome = o.Withdrawn()
     return pending, error
 
 
 def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
-    """For what callers see as an error."""
+    """Converts an outcome or Raft error into the Refused error that the caller receives."""
     match outcome:
         case NoLeader():
             return Refused(Reason.NO_LEADER, str(outcome))
@@ -267,7 +291,7 @@ def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
         case NodeStopping():
             return Refused(Reason.WAITS_ELSEWHERE)
         case o.Refusal.TOO_OLD if has_own_id(pending.command):
-            return Refused(Reason.OUTCOME_UNKNOWN)  # it may be done, and its record gone
+            return Refused(Reason.OUTCOME_UNKNOWN)  # it may have taken effect, and its record expired since
         case o.Refusal.TOO_MANY_QUOTAS:
             return Refused(REFUSALS[outcome], outcome.value)
         case o.Refusal():

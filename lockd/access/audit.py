@@ -1,5 +1,7 @@
-"""One line of the log for each thing that only an admin does, and for who was kept out. What breaks a hold is an event,
-too. No secret is ever part of a line. Of a declared token's hash there are the digits that tell it apart.
+"""Writes the audit log: one line for each administrative action, and rate-limited lines for denied callers.
+
+A line never contains a secret. An access token from cluster.yml is identified only by a short digest of its hash. A
+broken hold is also published as a lock event.
 """
 
 from collections import Counter
@@ -20,7 +22,7 @@ _KEPT_OUT = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 
 
 def note(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity: str, credential: str) -> None:
-    """What a command was answered; to be called once, by the node that took it. Of most commands nothing is said."""
+    """Logs an audited command with its outcome. The node that received the call does this once."""
     describe = rule_of(command).audit
     if describe is None:
         return
@@ -30,20 +32,24 @@ def note(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity
 
 
 def note_work(event: str, outcome: str, caller: Caller, **said: object) -> None:
-    """What an admin did that is no command of the log. outcome: `done`, or what came in between."""
+    """Logs an administrative action that does not go through the Raft log. `outcome` is "done" or describes the
+    failure.
+    """
     log.info(event, outcome=outcome, identity=caller.identity, credential=caller.credential, peer=caller.peer, **said)
 
 
 class Refusals:
-    """Counts what was refused since this process began, and says who was kept out: of each the first in a minute."""
+    """Counts the calls refused since the process started, and logs each denied caller at most once a minute."""
 
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
-        """By the limit's name where one was met, else by reason."""
+        """The number of refusals, by the name of the limit that was reached, or else by reason."""
         self._complaints = Complaints(log)
 
     def note(self, refused: Refused, peer: str, identity: str = "") -> None:
-        """peer: as gRPC writes it, with its port."""
+        """Counts one refusal, and logs it if access was denied. `peer` is the caller's address and port in gRPC's
+        format.
+        """
         self.counts[refused.limit or refused.reason.name] += 1
         if refused.reason in _KEPT_OUT:
             host = peer.rpartition(":")[0]

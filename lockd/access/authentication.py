@@ -1,4 +1,4 @@
-"""Who calls: known by a bearer token, or by the client certificate of the connection. The same for every edge."""
+"""Identifies callers by their access token or by their connection's client certificate, for all front ends."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, Protocol
@@ -15,34 +15,43 @@ CatchUp = Callable[[], Awaitable[bool]]
 
 
 class Certificate(NamedTuple):
-    """What a client certificate says of its owner."""
+    """Holds the names in a verified client certificate."""
 
     common_name: str = ""
     names: frozenset[str] = frozenset()
-    """Its subject alternative names: URIs, DNS names and addresses."""
+    """The subject alternative names: URIs, DNS names and IP addresses."""
 
 
 class KnowsCallers(Protocol):
+    """Describes the interface through which a front end authenticates its callers."""
+
     async def identity(self, authorization: Sequence[str], certificate: Certificate | None) -> Identity:
-        """authorization: the values of all headers of that name. Raises Refused."""
+        """Returns the caller's identity, given all its `authorization` headers. Raises Refused if
+        authentication fails.
+        """
         ...
 
 
 def nobody(_names: frozenset[str]) -> bool:
-    """Of a node that asks for no client certificates."""
+    """Reports that a certificate is not a node's. It is the default where client certificates are not required."""
     return False
 
 
 class Authentication:
-    def __init__(self, authority: Authority, catch_up: CatchUp, is_node: IsNode = nobody) -> None:
-        """catch_up: whether this node has come to know all tokens that there were when it was asked to.
+    """Authenticates callers against the access tokens and client certificates that the cluster accepts."""
 
-        is_node: whether a certificate with these subject alternative names is a member's.
+    def __init__(self, authority: Authority, catch_up: CatchUp, is_node: IsNode = nobody) -> None:
+        """Sets up authentication with two callbacks.
+
+        `catch_up` waits until this node has applied everything committed so far, and returns whether that succeeded.
+        `is_node` returns whether a certificate with the given subject alternative names belongs to a cluster member.
         """
         self._authority, self._catch_up, self._is_node = authority, catch_up, is_node
 
     async def identity(self, authorization: Sequence[str], certificate: Certificate | None) -> Identity:
-        """authorization: the values of all headers of that name. Raises Refused."""
+        """Returns the caller's identity, given all its `authorization` headers. Raises Refused if
+        authentication fails.
+        """
         name = self._client(certificate) if certificate else ""
         if self._authority.is_open:
             return self._authority.of_certificate(name) if name else Identity()
@@ -57,7 +66,9 @@ class Authentication:
         )
 
     async def _of_secret(self, secret: str) -> Identity:
-        """A token may have been made a moment ago, and this node may lag: it catches up before it judges."""
+        """Authenticates an access token. This node may lag behind a new token, so it catches up before
+        it rejects one.
+        """
         try:
             return self._authority.of_secret(secret)
         except Refused:
@@ -66,7 +77,9 @@ class Authentication:
         return self._authority.of_secret(secret)
 
     def _client(self, certificate: Certificate) -> str:
-        """The client's name in it. Raises Refused."""
+        """Returns the client's name from its certificate. Raises Refused if that is a node's, or names
+        several clients.
+        """
         if self._is_node(certificate.names):
             raise Refused(Reason.UNAUTHENTICATED, "this is the certificate of a node, and no client's")
         ours = sorted(name.removeprefix(CLIENT) for name in certificate.names if name.startswith(CLIENT))
@@ -76,7 +89,10 @@ class Authentication:
 
 
 def secret_of(authorization: Sequence[str]) -> str:
-    """The token in these headers; empty where there are none. Raises Refused where there is no one token in them."""
+    """Returns the bearer token in the `authorization` headers, or an empty string if there is no such header.
+
+    Raises Refused if there are several headers, or if the header uses another scheme.
+    """
     if not authorization:
         return ""
     text = authorization[0]

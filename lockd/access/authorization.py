@@ -1,10 +1,12 @@
-"""Who a caller is, and what they may do: tokens of the log and of cluster.yml, client certificates, roles, prefixes.
+"""Maps access tokens and client certificates to identities, and enforces their roles and lock name prefixes.
 
-A credential is one token or certificate, written `token:ID`, `file:DIGITS` or `cert:NAME`. An identity is the name that
-it gives; several credentials may give one name, and are one caller then.
+A credential is one access token or certificate. It is written `token:ID` (stored in the log), `file:DIGITS` (declared
+in cluster.yml) or `cert:NAME`. An identity is the name that a credential gives its caller. Several credentials may give
+the same name, and then count as one caller.
 
-A node looks before it proposes, by what it has applied. That may lag: so the leader looks again, at what its followers
-propose, by all that was committed before. After a revocation has been answered nothing of that token is done.
+A node authorizes a command against its applied state before proposing it. That state may lag, so the leader authorizes
+its followers' proposals again, against everything committed before. Once a revocation has been answered, no further
+command from that token takes effect.
 """
 
 import hashlib
@@ -28,36 +30,40 @@ from lockd.machine.tables import Credential, Link
 
 _TOKEN, _FILE, _CERT = "token:", "file:", "cert:"
 _DIGITS = 16
-"""Of a declared token's credential: as many as tell them apart."""
+"""The credential of an access token from cluster.yml has this many hex digits, enough to tell tokens apart."""
 
 _NUMBER_DIGITS = 19
-"""Of a token's id, at most."""
+"""The ID of an access token has at most this many decimal digits."""
 
 IDS_PER_PAGE = 5_000
-"""Of the registry, that a caller with prefixes gets: so many are looked at, whosever they are."""
+"""For a caller restricted to prefixes, one page of the registry scans this many IDs, whether or not they
+are visible.
+"""
 
 PREFIXES_SHOWN = 8
-"""In a refusal."""
+"""An error message lists at most this many of the caller's prefixes."""
 
 _ROLES: Mapping[RoleName, Role] = {"read": Role.READ, "lock": Role.LOCK, "admin": Role.ADMIN}
 
 
 class Identity(NamedTuple):
+    """Names an authenticated caller and the credential that it presented."""
+
     name: str = ""
-    """Empty where nobody is asked."""
+    """The caller's name. It is empty for an anonymous caller, when authentication is disabled."""
     credential: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """What a credential is good for. prefixes: of locks; none: all."""
+    """Describes what a credential allows: a role, on the locks with the given prefixes, or on all if there are none."""
 
     name: str
     role: Role
     prefixes: tuple[str, ...]
 
     def covers(self, text: str) -> bool:
-        """Whether a name, or all names with this prefix, are within the prefixes."""
+        """Returns whether the grant's prefixes include this lock name, or every name that starts with it."""
         return not self.prefixes or text.startswith(self.prefixes)
 
 
@@ -65,14 +71,19 @@ _UNSEEN = Link(owner="", session=0, agent="", name="")
 
 
 class Authority:
+    """Decides what each credential may do and see, according to cluster.yml and the replicated access tokens."""
+
     def __init__(self, auth: Auth | None, state: Callable[[], State]) -> None:
-        """auth: None where nobody is asked who they are, and everybody may do everything. state: as applied here."""
+        """Creates the policy. If `auth` is None, authentication is disabled and everybody may do everything.
+
+        `state` returns this node's applied state.
+        """
         self.is_open = auth is None
         self._state = state
         self.declare(auth or Auth())
 
     def declare(self, auth: Auth) -> None:
-        """What cluster.yml grants, from now on."""
+        """Replaces the access tokens and client certificates that come from cluster.yml."""
         self._declared = {_of_file(token.sha256): token for token in auth.tokens}
         self._certificates = {grant.name: grant for grant in auth.certificates}
         self._grants = {
@@ -81,13 +92,13 @@ class Authority:
         }
         """By credential."""
 
-    # -- who
+    # -- identities
 
     def of_secret(self, secret: str) -> Identity:
-        """Raises Refused.
+        """Returns the identity of an access token's secret. Raises Refused if the token is unknown or invalid.
 
-        Secrets are looked up by their hashes: how long that takes may tell something of a hash, but nobody can choose a
-        secret by its hash.
+        Secrets are looked up by hash. The timing of the lookup may leak something about a hash, but that does not help
+        an attacker to find a secret.
         """
         sha256 = hashlib.sha256(secret.encode("utf-8", "surrogatepass")).digest()
         credential = _of_file(sha256)
@@ -106,7 +117,9 @@ class Authority:
         return Identity(found.name, credential)
 
     def of_certificate(self, name: str) -> Identity:
-        """Of a client certificate that was verified. Raises Refused."""
+        """Returns the identity for the name in a verified client certificate. Raises Refused if it is invalid or not
+        listed.
+        """
         if not NAME.fullmatch(name):
             raise Refused(
                 Reason.UNAUTHENTICATED, f"the client certificate's name cannot be an identity: it takes {NAME_IS}"
@@ -118,16 +131,16 @@ class Authority:
         return Identity(name, _CERT + name)
 
     def knows(self, credential: str) -> bool:
-        """Whether it is good for anything (still)."""
+        """Returns whether the credential is currently valid."""
         return self.is_open or self._grant(credential) is not None
 
     def names(self) -> frozenset[str]:
-        """Who can call, by whatever token or certificate."""
+        """Returns every identity that has a valid access token or an accepted certificate."""
         made = (each.name for each in self._state().credentials.values() if _valid(each))
         return frozenset((*(token.name for token in self._declared.values()), *self._certificates, *made))
 
     def grant(self, credential: str) -> Grant | None:
-        """What it is good for. None where everybody may do everything, and where it is not known (any more)."""
+        """Returns what the credential allows, or None if it is unknown or authentication is disabled."""
         return None if self.is_open else self._grant(credential)
 
     def _grant(self, credential: str) -> Grant | None:
@@ -137,14 +150,16 @@ class Authority:
         return Grant(found.name, found.role, found.prefixes) if found else None
 
     def is_bound(self, credential: str) -> bool:
-        """Whether it is for some names alone."""
+        """Returns whether the credential is restricted to certain lock name prefixes."""
         grant = self.grant(credential)
         return grant is not None and bool(grant.prefixes)
 
-    # -- what
+    # -- permissions
 
     def admitted(self, credential: str, command: c.Command) -> c.Command:
-        """What is to be proposed for a command of a caller. Raises Refused."""
+        """Authorizes a caller's command and returns it, masked if necessary, for proposal. Raises Refused if it is
+        denied.
+        """
         if self.is_open and not isinstance(command, c.CreateCredential):
             return command
         if isinstance(command, c.Release | c.Unregister):
@@ -153,7 +168,7 @@ class Authority:
         return command
 
     def check(self, credential: str, command: c.Command) -> None:
-        """Before a command of a caller is proposed, or answered from here. Raises Refused."""
+        """Raises Refused unless the credential may run the command."""
         if not self.is_open:
             self._check(credential, command)
         elif isinstance(command, c.CreateCredential):
@@ -164,21 +179,27 @@ class Authority:
             )
 
     def check_watch(self, credential: str, prefix: str) -> None:
-        """Raises Refused."""
+        """Raises Refused unless the credential may read all the locks with this prefix."""
         if not self.is_open:
             _check_covers(self._granted(credential, Role.READ), prefix, repr(prefix))
 
     def check_known(self, credential: str) -> None:
-        """For what every caller may ask. Raises Refused."""
+        """Raises Refused unless the credential is valid. Use it for calls that every role may make."""
         if not self.is_open:
             self._granted(credential, Role.READ)
 
     def check_operator(self, credential: str) -> None:
-        """For what concerns the cluster and no lock: an admin for all names. Raises Refused."""
+        """Raises Refused unless the credential is an unrestricted admin, as operations on the cluster
+        itself require.
+        """
         self.check(credential, c.Barrier(call=c.Call(0, 0, 0)))
 
     def judge(self, credential: str, command: c.Command | None) -> Refusal | None:
-        """What a leader asks. The nodes' own commands need no credential, and callers' do."""
+        """Authorizes a proposal on the leader, and returns the refusal, or None if it is allowed.
+
+        The commands that nodes propose for themselves need no credential. If `command` is None, only the credential is
+        checked.
+        """
         if self.is_open or (not credential and (command is None or type(command) not in RULES)):
             return None
         try:
@@ -191,24 +212,24 @@ class Authority:
         return None
 
     def sees(self, credential: str, name: str) -> bool:
-        """Whether an event may show this name to this caller."""
+        """Returns whether this lock name may be revealed to the credential's caller."""
         if self.is_open:
             return True
         grant = self._grant(credential)
         return grant is not None and grant.covers(name)
 
     def sight(self, credential: str) -> Callable[[str], bool]:
-        """sees() for many names, as of now."""
+        """Returns a function that tells whether a lock name may be revealed to this caller, using its current grant."""
         if self.is_open:
             return lambda _name: True
         grant = self._grant(credential)
         return grant.covers if grant is not None else lambda _name: False
 
     def shown(self, credential: str, command: c.Command, outcome: o.Outcome) -> o.Outcome:
-        """The outcome, without what it tells of names that this caller may not know of.
+        """Removes from an outcome the lock names that the caller may not see.
 
-        A token leads to a hold's names, a list of resources to all of them, and a cycle to those for which others wait.
-        Of the rest the caller gave the names.
+        A fencing token can reveal the names of its hold, a registry listing all resources, and a deadlock cycle the
+        locks that others wait for. Other outcomes contain only names that the caller supplied.
         """
         if self.is_open:
             return outcome
@@ -228,7 +249,7 @@ class Authority:
         return outcome
 
     def quotas(self, credential: str) -> tuple[o.Used, ...]:
-        """Those that this caller may know of, as they are here now."""
+        """Returns the usage of the quotas that this caller may see, from this node's applied state."""
         state = self._state()
         found = list_quotas(state, c.ListQuotas(call=c.Call(0, 0, 0))).bounds if state.quotas else ()
         return found if self.is_open else self._told(credential, found)
@@ -238,8 +259,10 @@ class Authority:
         return tuple(bound for bound in bounds if grant is not None and _is_told(grant, bound))
 
     def veiled(self, credential: str, command: c.Command) -> c.Command:
-        """The command. Where it names by a number what this caller may not know of: one that is answered as if that
-        were not there. What is the caller's own is freed all the same.
+        """Rewrites a command that refers by number to a hold or resource that the caller may not see.
+
+        The rewritten command is answered as if that object did not exist, except that a caller's own hold is still
+        released. Any other command is returned unchanged.
         """
         by_number = (isinstance(command, c.Release) and command.force) or isinstance(command, c.Unregister)
         grant = self.grant(credential) if by_number else None
@@ -258,7 +281,10 @@ class Authority:
         return command
 
     def _registered(self, credential: str, ask: c.ListRegistered) -> o.Registered:
-        """A page of the resources within the prefixes, as they are here now. Where it ends tells nothing of others."""
+        """Returns a page of the registered resources within the caller's prefixes, from this node's applied state.
+
+        Pages cover fixed ranges of IDs, so the end of a page reveals nothing about other resources.
+        """
         state, sees, end = self._state(), self.sight(credential), ask.after + IDS_PER_PAGE
         ids, _ = state.registered_after(ask.kind, ask.after, IDS_PER_PAGE)
         entries = [state.registry[id] for id in ids if id <= end]
@@ -286,7 +312,9 @@ class Authority:
             _check_covers(grant, name, _said(command, name))
 
     def _granted(self, credential: str, role: Role) -> Grant:
-        """What the credential is good for. Raises Refused where that is less than this role."""
+        """Returns the credential's grant. Raises Refused if the credential is unknown or has a lower
+        role than `role`.
+        """
         grant = self._grant(credential)
         if grant is None:
             raise Refused(Reason.UNAUTHENTICATED, "the caller's token, or certificate, is not known here (any more)")
@@ -298,7 +326,10 @@ class Authority:
         return grant
 
     def _check_is_known(self, grant: Grant, command: c.Command) -> None:
-        """Tokens and ids are numbers in a row: a later one may be of any lock when the command is applied."""
+        """Raises Refused if the command refers to a fencing token or resource ID that has not been issued yet.
+
+        Those numbers are sequential, so a future one could belong to any lock by the time the command is applied.
+        """
         scalars = self._state().scalars
         match command:
             case c.Release(force=True, token=number):
@@ -316,7 +347,7 @@ class Authority:
 
 
 def _check_covers(grant: Grant, name: str, said: str) -> None:
-    """said: what a refusal calls it. Raises Refused."""
+    """Raises Refused if the lock name is outside the grant's prefixes. The error refers to the lock by `label`."""
     if not grant.covers(name):
         raise Refused(
             Reason.PERMISSION_DENIED,
@@ -325,12 +356,12 @@ def _check_covers(grant: Grant, name: str, said: str) -> None:
 
 
 def _valid(made: Credential | None) -> Credential | None:
-    """A token that nobody is known to have made comes from a time when the cluster asked nobody: it is void."""
+    """Returns the access token, or None if it has no recorded creator because it was made without authentication."""
     return made if made is not None and made.created_by else None
 
 
 def _is_told(grant: Grant, bound: o.Used) -> bool:
-    """Whether the quota counts nothing that its caller may not see."""
+    """Returns whether the caller may see a quota, which it may if the quota counts only locks that it can see."""
     return grant.covers(bound.prefix) or bound.identity == grant.name
 
 
@@ -341,24 +372,26 @@ def _listed(prefixes: tuple[str, ...]) -> str:
 
 
 def _of_file(sha256: bytes) -> str:
-    """The credential of a declared token: the same on every node, and no part of the hash that stands in the file."""
+    """Returns the credential for an access token in cluster.yml. It is the same on all nodes, and does not reveal the
+    hash.
+    """
     return _FILE + hashlib.sha256(b"lockd credential " + sha256).hexdigest()[:_DIGITS]
 
 
 def _number(digits: str) -> int:
-    """Of a credential that another node sent; 0, which no token has, where it is none."""
+    """Parses the token ID in a credential from another node. A malformed one gives 0, which no token has."""
     return int(digits) if digits.isdecimal() and len(digits) <= _NUMBER_DIGITS else 0
 
 
 def _caller(command: c.Command) -> str | None:
-    """Whose command it says it is; None of what belongs to nobody."""
+    """Returns the identity on whose behalf the command claims to act, or None if the command names no caller."""
     if request := c.request_of(command):
         return request.key.caller
     return command.key.caller if isinstance(command, c.Cancel) else getattr(command, "caller", None)
 
 
 def _said(command: c.Command, name: str | None) -> str:
-    """What a refusal calls this name: whoever gave only a number learns no name of a lock by it."""
+    """Returns how an error should refer to a lock, without revealing its name to a caller who gave only a number."""
     match command:
         case c.Release() if name != command.name:
             return f"hold {command.token}"

@@ -1,13 +1,13 @@
-"""Who calls, as every edge says it."""
+"""Defines how the front ends describe the caller of a request."""
 
 from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """timeout_s: how long they wait; None: as long as the node's default has it.
+    """Describes the caller of one request: its address, deadline and identity.
 
-    identity, credential: as Authority gave them; empty where nobody is asked.
+    If `timeout_s` is None, the node's default applies. `identity` and `credential` are empty for an anonymous caller.
     """
 
     peer: str
@@ -15,7 +15,9 @@ class Caller:
     identity: str = ""
     credential: str = ""
     key: str = field(init=False)
-    """Whose room a call takes: where nobody is asked who they are, each connection counts as a caller."""
+    """The key under which per-caller limits count this call. Without an identity, each connection counts
+    as a caller.
+    """
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "key", self.identity or self.peer)

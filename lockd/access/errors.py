@@ -1,4 +1,4 @@
-"""Why a call was not answered with an outcome: one list of reasons for every edge."""
+"""Defines the errors that a call can end with. All front ends share this list of reasons."""
 
 import shlex
 from enum import Enum
@@ -8,7 +8,7 @@ from lockd.machine.outcomes import Used
 
 
 class Reason(Enum):
-    """Travels to the client by name; an edge maps it to its own codes."""
+    """Lists the reasons why a call can fail. Clients receive the name, and each front end maps it to a status code."""
 
     INVALID_ARGUMENT = "a field is out of its bounds"
     ID_REUSED = "another request was made under this id"
@@ -31,7 +31,7 @@ class Reason(Enum):
     )
     STOPPING = "this node is stopping; nothing was done"
     WAITS_ELSEWHERE = "this node is stopping and the wait goes on: ask another one, with the same request id"
-    SECRET_IN_USE = "another token has this secret; nothing was done"  # noqa: S105  # a reason, no password
+    SECRET_IN_USE = "another token has this secret; nothing was done"  # noqa: S105  # a message, not a password
     UNAUTHENTICATED = "the caller is not known"
     PERMISSION_DENIED = "the caller may not do this; nothing was done"
     RECONNECT = "this node's certificates have changed: connect again; nothing was done"
@@ -44,14 +44,16 @@ class Reason(Enum):
 
 
 FULL = (Reason.LIMIT_REACHED, Reason.QUOTA_REACHED)
-"""Who gets one of these is told so after a pause: asking faster serves nobody."""
+"""Errors with these reasons are sent after a short pause, to slow down callers that retry immediately."""
 
 
 class Refused(Exception):
-    """A call that gets an error instead of an outcome."""
+    """The call ends with an error instead of an outcome."""
 
     def __init__(self, reason: Reason, message: str = "", *, limit: str = "") -> None:
-        """message: the reason's own words if there are no better ones. limit: the limit's name, where one was met."""
+        """Creates the error. `message` defaults to the reason's text, and `limit` names the limit that was reached, if
+        any.
+        """
         super().__init__(message or reason.value)
         self.reason, self.limit = reason, limit
 
@@ -61,11 +63,11 @@ _WHAT = {
     Counted.WAITERS: ("places in queues are taken", "wait for fewer locks at once"),
     Counted.SESSIONS: ("sessions are open", "close some"),
 }
-"""What is counted, and what a caller can do about it."""
+"""For each resource of a quota, this has the words that describe its usage and the advice for the caller."""
 
 
 def over_quota(bound: Used) -> Refused:
-    """The answer to a request beyond this bound."""
+    """Builds the error for a request that would exceed this limit of a quota."""
     if bound.prefix:
         whose, option = f"the prefix {bound.prefix!r}", f"--prefix {shlex.quote(bound.prefix)}"
     else:

@@ -1,4 +1,4 @@
-"""Catching up with the cluster, before this node says that it does not know something."""
+"""Lets a node catch up with the cluster before it rejects an access token as unknown."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -6,17 +6,21 @@ from collections.abc import Awaitable, Callable
 from lockd.raft.errors import RaftError
 
 BARRIER_S = 1.0
-"""How long a barrier is waited for. A node that reaches no leader knows nothing for certain."""
+"""A node waits this long for a barrier to commit. Without a leader, it cannot know whether its state is current."""
 
 PACE_S = 0.02
-"""Between two barriers: strangers with bad tokens must not fill the log."""
+"""The minimum pause between two barriers, so that callers with invalid tokens cannot flood the Raft log."""
 
 PassBarrier = Callable[[float], Awaitable[object]]
-"""Returns when all is applied here that was committed before; bounded in seconds. May raise RaftError."""
+"""This function returns once the node has applied everything committed before the call. It takes a timeout in seconds,
+and may raise RaftError.
+"""
 
 
 class Freshness:
-    """Whoever asks at the same time shares a barrier, but none that was begun before they asked."""
+    """Shares one barrier command among concurrent callers. A caller never relies on a barrier that began before its
+    call.
+    """
 
     def __init__(self, pass_barrier: PassBarrier) -> None:
         self._pass_barrier = pass_barrier
@@ -25,7 +29,9 @@ class Freshness:
         self._barrier: asyncio.Task[None] | None = None
 
     async def catch_up(self) -> bool:
-        """Whether all is applied here that was committed before this was called."""
+        """Waits until this node has applied everything committed before the call, and returns whether
+        that succeeded.
+        """
         self._asked += 1
         mine = self._asked
         while self._answered < mine:

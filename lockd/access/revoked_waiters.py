@@ -1,4 +1,4 @@
-"""Waits of callers who are not known any more: nobody could release what they would be granted."""
+"""Cancels the waiters of identities that have no valid credential left, because nobody could release their locks."""
 
 import asyncio
 
@@ -10,13 +10,18 @@ from lockd.raft.pending_calls import NODES
 from lockd.raft.replica import Replica
 
 LOOKS, EVERY_S = 20, 0.5
-"""After a token has gone. What was on its way then parks a little later, and the next leader may be another node."""
+"""After a revocation, the node scans for waiters this many times, at this interval. Requests that were in flight are
+queued late, and the leader may change.
+"""
 
 ENDED_A_LOOK = 1000
+"""One scan cancels at most this many waiters."""
 
 
 class Strays:
-    """The leader cancels them, whichever node they came through, and in a session too."""
+    """Cancels, on the leader, the waiters of revoked identities, whichever node parked them and even if they have a
+    session.
+    """
 
     def __init__(self, replica: Replica, authority: Authority) -> None:
         self._replica, self._authority = replica, authority
@@ -24,7 +29,7 @@ class Strays:
         self._next: asyncio.TimerHandle | None = None
 
     def end(self) -> None:
-        """Now, and for a while."""
+        """Scans for the waiters of revoked identities now, and schedules the repeated scans."""
         self._looks = LOOKS
         if self._next is not None:
             self._next.cancel()
@@ -48,4 +53,4 @@ class Strays:
 
 
 def _heard(_: Outcome | RaftError) -> None:
-    """The next look tells."""
+    """Ignores the outcome of a Cancel. If it failed, the next scan finds the waiter again."""

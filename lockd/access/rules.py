@@ -1,7 +1,7 @@
-"""What holds for each command that a caller can give, at every edge: the bounds of its fields, the role that it takes,
-and what it does. The table is at the end; commands that are missing there are the nodes' own.
+"""Defines the access rule of each command that callers can send: its validation, required role and audit entry.
 
-A refusal names the field and the bound.
+The RULES table is at the end of the file. A command that has no rule there is one that only nodes propose. The check_*
+functions raise Refused with a message that names the invalid field and its limit.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -243,21 +243,22 @@ def _none(_command: Any, _state: State) -> Iterable[str]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """check: the bounds of its fields; raises Refused."""
+    """Describes how one kind of command is validated, authorized, limited and audited."""
 
     check: Callable[[Any, Limits], None]
+    """The function that validates the command's fields, and raises Refused if one is invalid."""
     role: Role
-    """That it takes, or a higher one."""
+    """The lowest role that may send the command."""
     names: Callable[[Any, State], Iterable[str]] = _none
-    """Of locks, that a caller with prefixes must be allowed."""
+    """The function that returns the lock names that must lie within the caller's prefixes."""
     everywhere: bool = False
-    """It takes a caller without prefixes."""
+    """True if the command requires a caller that is not restricted to prefixes."""
     reads: bool = False
-    """It changes nothing: where no answer comes, nothing is in doubt."""
+    """True if the command changes nothing, so that a timeout leaves no doubt about its effect."""
     frees: bool = False
-    """It frees a hold, or keeps it: it has room where others find none."""
+    """True if the command releases or keeps alive what a caller has. It then gets extra capacity under load."""
     is_recorded: bool = False
-    """The cluster remembers its request id."""
+    """True if the command leaves a request record in the state."""
     audit: Callable[[Any, object], AuditEntry] | None = None
     """The function that describes the command and its outcome for the audit log, or None if it is not audited."""
 
@@ -275,14 +276,16 @@ def _listed(ask: c.ListHolds, _state: State) -> Iterable[str]:
 
 
 def _to_break(ask: c.Release, state: State) -> Iterable[str]:
-    """All names of the hold; its token is enough."""
+    """Returns the lock names that a forced release affects, which are all the names of the fencing token's hold."""
     hold = state.holds.get(ask.token)
     names = [name for name, _ in hold.wants] if hold else []
     return [ask.name, *names] if ask.name else names
 
 
 def _of_entry(ask: c.Register | c.ListRegistered, _state: State) -> Iterable[str]:
-    """A resource is a lock. A client is an owner, which is a label."""
+    """Returns the lock name of a resource entry. A client entry is only an owner label, so prefixes do
+    not apply to it.
+    """
     return (ask.name,) if ask.name and ask.kind is c.Kind.RESOURCE else ()
 
 
@@ -327,13 +330,14 @@ RULES: Mapping[type, Rule] = {
 }
 
 BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, audit=_audit_break)
-"""Of a Release that is forced."""
+"""This rule applies to a Release with `force`, which can break another caller's hold."""
 
 
 _OF_NODES = Rule(check=lambda _command, _limits: None, role=Role.ADMIN, everywhere=True)
 
 
 def rule_of(command: c.Command) -> Rule:
+    """Returns the rule for a command. A command that only nodes propose requires an unrestricted admin."""
     if type(command) is c.Release and command.force:
         return BREAK
     return RULES.get(type(command), _OF_NODES)

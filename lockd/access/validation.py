@@ -22,7 +22,10 @@ def check_name(name: str, limits: Limits, field: str = "name") -> None:
 
 
 def check_text(field: str, text: str, bytes_max: int, limit: str = "") -> None:
-    """Bounds the UTF-8 length and keeps control characters out. limit: the name of the limit that is the bound."""
+    """Raises Refused if the text exceeds `bytes_max` in UTF-8 or contains a control character.
+
+    `limit` is the name of the setting that `bytes_max` comes from, if there is one.
+    """
     size = len(text) if text.isascii() else len(text.encode())
     if size > bytes_max:
         raise invalid(field, f"has {size} bytes; the bound is {bytes_max}", limit)
@@ -62,7 +65,9 @@ def check_page(limit: int, limits: Limits) -> None:
 
 
 def check_id(id: bytes, client: bytes, sequence: int) -> None:
-    """Of the two forms of an id, one is given, and whole."""
+    """Raises Refused if a request ID mixes the free form with a client ID and sequence number, or has only half of
+    those.
+    """
     if not client and not sequence:
         return
     if id:
@@ -74,8 +79,10 @@ def check_id(id: bytes, client: bytes, sequence: int) -> None:
 
 
 def check_request(request: c.Request) -> None:
-    """not_after_ms has no upper bound: a node that lags would refuse honest callers by its clock, and a far one
-    harms nobody but the caller, whose late duplicate may act again once its record has gone.
+    """Raises Refused if the request ID, its expiry time or its acknowledgements are invalid.
+
+    `not_after_ms` has no upper limit, because a lagging node would refuse valid requests by its stale clock. A distant
+    value harms only the caller, whose late duplicate may take effect again once its record has expired.
     """
     key, _, not_after_ms, answered = request
     if not 1 < len(key.id) <= REQUEST_ID_BYTES_MAX:
@@ -110,4 +117,5 @@ def _check_answered(answered: c.Answered) -> None:
 
 
 def invalid(field: str, what: str, limit: str = "") -> Refused:
+    """Builds an INVALID_ARGUMENT error from a field's name and the rest of the sentence."""
     return Refused(Reason.INVALID_ARGUMENT, f"{field} {what}", limit=limit)

@@ -1,7 +1,7 @@
-"""What happens to locks, for those who watch. Each node feeds its own watchers from what it has applied.
+"""Distributes lock events to the watchers on this node, as the node applies them.
 
-The last events are kept, so that a watcher can begin in the past. An event is put to the watchers of its names when it
-is published, so a watcher costs nothing while other names are busy.
+Recent events are retained, so that a watcher can start from a past revision. Each event is routed by prefix when it is
+published, so a watcher costs nothing while only other locks are busy.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from lockd.machine.outcomes import Event
 
 
 class Watcher:
-    """One subscription. Events of its prefix, in order; or COMPACTED, once."""
+    """Queues the events of one watch on a prefix, in order, until they are sent or the watch fails."""
 
     def __init__(self, feed: "Feed", prefix: str, from_revision: int) -> None:
         self.prefix = prefix
@@ -24,13 +24,13 @@ class Watcher:
         self._failure: Refused | None = None
         self._alarm: asyncio.Future[None] | None = None
         self._told = feed.revision
-        """The revision that the watcher knows of."""
+        """The latest revision that was reported to this watcher."""
 
     async def next(self) -> tuple[list[Event], int]:
-        """What has happened since the last call, and the revision reached. Without events where only that is to tell.
+        """Waits for events, and returns them with the current revision. The list is empty if only progress is reported.
 
-        Raises Refused: COMPACTED where the watcher fell behind or the node does not know what happened meanwhile,
-        STOPPING where the node stops.
+        Raises Refused with COMPACTED if the watcher fell behind or the node skipped events, and with STOPPING on
+        shutdown.
         """
         while not self._waiting and not self._failure and not self.is_behind:
             self._alarm = asyncio.get_running_loop().create_future()
@@ -39,23 +39,27 @@ class Watcher:
         return self.take()
 
     def check(self) -> None:
-        """Raises Refused, as next() does."""
+        """Raises the error that ended this watch, if there is one."""
         if self._failure:
             raise self._failure
 
     def take(self) -> tuple[list[Event], int]:
-        """The same at once, perhaps without events."""
+        """Returns the queued events, which may be none, and the current revision, without waiting."""
         events, self._waiting = self._waiting, []
         self._told = self._feed.revision
         return events, self._told
 
     @property
     def is_behind(self) -> bool:
-        """Whether a watcher of quiet names, coming back from what it was told last, would soon be too late."""
+        """Returns whether the watcher needs a progress report, because it could soon not resume from its
+        last revision.
+        """
         return self._feed.revision - self._told > self._feed.kept_max // 2
 
     def remember(self, kept: "deque[Event]", skipped: int) -> None:
-        """What it asked for of the past. This is done for thousands of events at a time."""
+        """Queues the retained events that match the prefix, except the first `skipped`. This may scan thousands of
+        events.
+        """
         past, prefix = islice(kept, max(0, skipped), None), self.prefix
         self._waiting = [event for event in past if event.wants[0][0].startswith(prefix) or _concerns(event, prefix)]
 
@@ -81,26 +85,31 @@ class Watcher:
 
 
 class Feed:
+    """Retains the recent lock events of a node, and routes new ones to the watchers of matching prefixes."""
+
     def __init__(self, revision: int, kept_max: int, watchers_max: int) -> None:
-        """revision: of the last event that this node has applied."""
+        """Creates the hub. `revision` is that of the last event that this node has applied."""
         self.revision, self.kept_max = revision, kept_max
         self._watchers_max = watchers_max
         self._kept: deque[Event] = deque(maxlen=kept_max)
         self._watchers: dict[str, dict[Watcher, None]] = {}
-        """By prefix."""
+        """The open watchers, by prefix."""
         self._lengths: Counter[int] = Counter()
-        """Of the prefixes, with the number of watchers."""
+        """The number of watchers for each length of prefix."""
         self._count = 0
         self._failure: Refused | None = None
         self._checked_at = revision
 
     @property
     def first(self) -> int:
-        """The revision from which on everything is kept."""
+        """Returns the oldest revision from which a watch can start."""
         return self._kept[0].revision if self._kept else self.revision + 1
 
     def publish(self, events: Sequence[Event], revision: int) -> None:
-        """What an entry did, and the revision reached. Where events are missing before it, watchers are told so."""
+        """Delivers newly applied events to their watchers, and advances to `revision`.
+
+        If events are missing before these, all watchers fail with COMPACTED.
+        """
         reached = events[0].revision - 1 if events else revision
         if reached != self.revision:
             self._begin_again(reached)
@@ -113,9 +122,10 @@ class Feed:
             self._wake_those_behind()
 
     def watch(self, prefix: str, from_revision: int) -> Watcher:
-        """From this revision on; 0: from now on. One that is still to come is waited for. To be closed.
+        """Opens a watcher, which the caller must close. It starts at `from_revision`, which may lie ahead, or now if
+        that is 0.
 
-        Raises Refused: COMPACTED, LIMIT_REACHED, STOPPING.
+        Raises Refused with COMPACTED, LIMIT_REACHED or STOPPING.
         """
         if self._failure:
             raise self._failure
@@ -145,25 +155,29 @@ class Feed:
                 del self._watchers[watcher.prefix]
 
     def end(self) -> None:
-        """The node stops: so do the watchers."""
+        """Ends all watches, and refuses new ones, because the node is stopping."""
         self._failure = Refused(Reason.STOPPING)
         for watcher in self._all():
             watcher.fail(self._failure)
 
     def _begin_again(self, revision: int) -> None:
-        """A snapshot brought the state to this revision: what happened on the way is not known here."""
+        """Drops the retained events and fails all watchers, because a snapshot skipped ahead to this revision."""
         self._kept.clear()
         for watcher in self._all():
             watcher.fail(Refused(Reason.COMPACTED, f"this node does not know what happened up to revision {revision}"))
         self.revision = self._checked_at = revision
 
     def _watchers_of(self, event: Event) -> Iterator[Watcher]:
-        """Each once. There are few lengths of prefixes, and as many look-ups for a name."""
+        """Yields each watcher that matches the event once. It needs one lookup per lock name and distinct prefix
+        length.
+        """
         prefixes = {name[:length] for name, _ in event.wants for length in self._lengths if length <= len(name)}
         return (watcher for prefix in prefixes for watcher in self._watchers.get(prefix, ()))
 
     def _wake_those_behind(self) -> None:
-        """Looks at all watchers only once in so many revisions."""
+        """Wakes all watchers at intervals of a quarter of the retained events, so that idle ones can
+        report progress.
+        """
         if self.revision - self._checked_at > self.kept_max // 4:
             self._checked_at = self.revision
             for watcher in self._all():

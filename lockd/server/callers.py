@@ -1,4 +1,4 @@
-"""Who a gRPC call comes from, by its metadata and its connection."""
+"""Identifies the caller of a gRPC call from its metadata and its connection's client certificate."""
 
 from typing import Any
 
@@ -13,14 +13,18 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class Callers:
+    """Authenticates gRPC calls."""
+
     def __init__(self, authentication: KnowsCallers | None, guests: Guests | None = None) -> None:
-        """authentication: None asks nobody. So it is for health and reflection, which say nothing of any lock. guests:
-        None where there is no TLS.
+        """Sets up authentication for one group of services.
+
+        If `authentication` is None, all callers are anonymous. Health and reflection use that, since they reveal
+        nothing about locks. The tracker of client certificates is None if TLS is off.
         """
         self._authentication, self._guests = authentication, guests
 
     async def caller(self, context: Context, timeout_s: float | None = None) -> Caller:
-        """Raises Refused."""
+        """Returns the authenticated caller of a gRPC call. Raises Refused if authentication fails."""
         identity = await self._identity(context)
         return Caller(context.peer(), timeout_s, identity.name, identity.credential)
 

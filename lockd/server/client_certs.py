@@ -1,7 +1,7 @@
-"""Connections whose callers showed a certificate. gRPC looks at it once, when the connection begins.
+"""Closes connections whose client certificates are no longer valid, since gRPC verifies them only in the handshake.
 
-A connection ends a little after its certificate has, or after the authority that issued it is not believed any more.
-Its caller comes back by another one, if it has a certificate that is believed.
+A connection is closed shortly after its certificate expires, or after the CA that issued it is no longer trusted. A
+client that has a valid certificate by then simply reconnects.
 """
 
 import time
@@ -17,43 +17,54 @@ from lockd.server.sockets import Peer, connected, cut, peer_of
 log = structlog.get_logger("lockd")
 
 GRACE_S = 10.0
-"""As long as peers have to come back after a renewal."""
+"""A connection may stay open this long after its certificate becomes invalid. Peers get the same time
+after a reload.
+"""
 
 JUDGED_A_LOOK = 100
-"""Certificates: each takes a tenth of a millisecond, or a few."""
+"""One sweep verifies at most this many certificates. Each takes between 0.1 ms and a few milliseconds."""
 
 CONNECTIONS_MAX = 1000
-"""With more of them, those are forgotten that have gone."""
+"""Once more than this many connections are tracked, the closed ones are forgotten."""
 
 
 class Standing(NamedTuple):
-    """What this node thinks of a certificate now. Intermediate ones, which gRPC does not show, are not looked at."""
+    """Holds the result of checking a client certificate. Intermediate certificates are ignored, as gRPC hides them."""
 
     expires: float
-    """Unix time: of the certificate, or of the authority that issued it."""
+    """The Unix time at which the certificate, or the CA that issued it, expires."""
     is_issued: bool
-    """Whether an authority that is believed has issued it itself."""
+    """True if a trusted CA issued the certificate directly."""
 
 
 Judge = Callable[[bytes, bytes], Standing]
-"""Of authorities and a certificate, in PEM, which was believed when its connection began."""
+"""This function checks a client certificate that was trusted when it connected. It takes the current CAs and the
+certificate, both in PEM.
+"""
 
 
 class Guests:
+    """Tracks the client certificate of each connection, and closes the connection when the certificate
+    becomes invalid.
+    """
+
     def __init__(self, judge: Judge, ca: bytes) -> None:
         self._judge, self._ca = judge, ca
         self.port = 0
-        """That callers connect to."""
+        """The port to which clients connect."""
         self._certificates: dict[str, bytes] = {}
-        """By the other end of their connections, as gRPC writes it."""
+        """The certificate of each connection, by the peer's address in gRPC's format."""
         self._standings: dict[bytes, Standing] = {}
         self._outdated: frozenset[Peer] = frozenset()
-        """Connections from before the authorities changed."""
+        """The connections that were opened before the trusted CAs last changed."""
         self._cut_at = 0.0
         self._sweep_at = CONNECTIONS_MAX
 
     def check(self, peer: str, certificate: bytes) -> None:
-        """For each call. peer: as gRPC writes it. Raises Refused."""
+        """Records the certificate of a call's connection, and raises Refused if it has expired.
+
+        `peer` is the client's address in gRPC's format.
+        """
         self._certificates[peer] = certificate
         if certificate not in self._standings:
             self._standings[certificate] = self._judge(self._ca, certificate)
@@ -61,14 +72,14 @@ class Guests:
             raise Refused(Reason.RECONNECT, "the client certificate of this connection has expired: connect again")
 
     def renew(self, ca: bytes) -> None:
-        """These authorities are believed now."""
+        """Replaces the trusted CAs. After GRACE_S, connections whose certificates they did not issue are closed."""
         if ca != self._ca:
             self._ca, self._standings = ca, {}
             self._outdated |= connected(self.port)
             self._cut_at = time.monotonic() + GRACE_S
 
     def look(self) -> None:
-        """Once in a while: ends what is over."""
+        """Closes the connections whose certificates have expired or are no longer trusted. Call it periodically."""
         self._judge_some()
         over: set[Peer] = set()
         if any(map(_has_expired, self._standings.values())):
@@ -86,7 +97,9 @@ class Guests:
             self._sweep_at = 2 * max(CONNECTIONS_MAX // 2, len(self._certificates))
 
     def _judge_some(self) -> None:
-        """Of those who make no new calls. The others wait for the next look, so that nobody waits for this one."""
+        """Verifies some of the certificates that no recent call has checked. It leaves the rest, to keep each sweep
+        short.
+        """
         new = (each for each in self._certificates.values() if each not in self._standings)
         for certificate in list(islice(new, JUDGED_A_LOOK)):
             self._standings[certificate] = self._judge(self._ca, certificate)

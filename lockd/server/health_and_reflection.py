@@ -1,7 +1,7 @@
-"""What every gRPC server offers: health and reflection, through the same door as lockd's own services.
+"""Implements the standard gRPC health and reflection services on top of lockd's own call handling.
 
-The servicers that come with gRPC answer a request that does not decode with UNKNOWN and a traceback in the log. Their
-health holds a lock while it writes to a watcher, so that one who does not read stops it for all.
+The servicers that come with gRPC answer an undecodable request with UNKNOWN and log a traceback. Their health service
+also holds a lock while it writes to a watcher, so one client that does not read blocks all the others.
 """
 
 import asyncio
@@ -18,12 +18,12 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import Places
 from lockd.server.rpc import Receive, Send
 
-HEALTH: ServiceDescriptor = health.DESCRIPTOR.services_by_name["Health"]  # type: ignore[assignment]  # one class
+HEALTH: ServiceDescriptor = health.DESCRIPTOR.services_by_name["Health"]  # type: ignore[assignment]  # the stubs name two classes
 REFLECTION: ServiceDescriptor = asked.DESCRIPTOR.services_by_name["ServerReflection"]  # type: ignore[assignment]
 
 
 class Health:
-    """grpc.health.v1: one status for the node and each of its services."""
+    """Implements grpc.health.v1, with one status that applies to the node and all its services."""
 
     def __init__(self, services: Sequence[str], watchers_max: int) -> None:
         self._known = {"", *services}
@@ -32,7 +32,7 @@ class Health:
         self._watchers: set[asyncio.Event] = set()
 
     def tell(self, *, serving: bool) -> None:
-        """From now on."""
+        """Sets whether the node is serving, and notifies the watchers."""
         self._serving = serving
         for changed in self._watchers:
             changed.set()
@@ -48,7 +48,7 @@ class Health:
         )
 
     async def Watch(self, message: health.HealthCheckRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
-        """Until the client leaves. Raises Refused."""
+        """Streams the health status, and every change of it, until the client disconnects."""
         with self._places.one(caller.key):
             await self._tell(message, send)
 
@@ -75,14 +75,14 @@ class Health:
 
 
 class Reflection:
-    """grpc.reflection.v1alpha, which lets grpcurl do without .proto files."""
+    """Implements grpc.reflection.v1alpha, which lets tools such as grpcurl work without the .proto files."""
 
     def __init__(self, services: Sequence[str], watchers_max: int) -> None:
         self._servicer = reflection.aio.ReflectionServicer(services)
         self._places = Places("watchers_max", watchers_max)
 
     async def ServerReflectionInfo(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
-        """Until the client has asked for the last time. Raises Refused."""
+        """Answers reflection requests until the client closes its side of the stream."""
         with self._places.one(caller.key):
             await self._answer(receive, send)
 

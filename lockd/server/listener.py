@@ -1,4 +1,4 @@
-"""gRPC's server: what is read of a connection and of a call before our code sees it."""
+"""Creates the gRPC server, with the limits and timeouts that gRPC enforces before a call reaches lockd's code."""
 
 from collections.abc import Sequence
 
@@ -11,18 +11,20 @@ KEEPALIVE = (
     ("grpc.http2.min_recv_ping_interval_without_data_ms", 5_000),
     ("grpc.http2.max_ping_strikes", 0),
 )
-"""A connection whose other end has vanished breaks within 15 s, and what waits on it is withdrawn. Without
-ping_timeout_ms gRPC waits a minute for the answer to a ping, whatever keepalive_timeout_ms says.
+"""These options close the connection of a vanished client within 15 s, which withdraws its waiting calls. Without
+ping_timeout_ms, gRPC waits a minute for the answer to a ping, regardless of keepalive_timeout_ms.
 """
 
 MESSAGE_ROOM = 4
-"""So many times limits.message_bytes are read, so that what is too long gets our answer; gRPC refuses the rest."""
+"""gRPC accepts messages up to this multiple of `limits.message_bytes`, so that lockd can answer most oversized requests
+with its own error.
+"""
 
 IDLE = (
     ("grpc.server_handshake_timeout_ms", 10_000),
     ("grpc.max_connection_idle_ms", 300_000),
 )
-"""A connection that says nothing, or on which nothing is asked, is closed, so that others find room."""
+"""These options close connections that never finish the handshake or stay idle, to free capacity for other clients."""
 
 ServerOptions = Sequence[tuple[str, int]]
 
@@ -32,13 +34,15 @@ PENDING = (
     ("grpc.server.max_pending_requests", 20_000),
     ("grpc.server.max_pending_requests_hard_limit", 40_000),
 )
-"""Calls that have arrived and were not taken up. Beyond it gRPC cancels some, whoever made them, without a reason; by
-default from 1,000 on, which one client's burst reaches.
+"""These options limit the calls that have arrived but are not being handled yet. Above the limit, gRPC cancels
+arbitrary calls without a reason. Its default of 1,000 is low enough for one client's burst to reach.
 """
 
 
 def server(message_bytes: int, connections_max: int, options: ServerOptions = CONNECTIONS) -> grpc.aio.Server:
-    """Without a port. message_bytes: the longest request that is looked at."""
+    """Creates a gRPC server that has no port yet. `message_bytes` is the size of the largest request that lockd
+    accepts.
+    """
     return grpc.aio.server(
         options=[
             ("grpc.so_reuseport", 0),

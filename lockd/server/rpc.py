@@ -1,4 +1,4 @@
-"""gRPC's side of a call: decoding that answers, deadlines, and errors from the one table."""
+"""Wraps each gRPC method with request decoding, authentication, deadlines, limits and error reporting."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -24,47 +24,51 @@ from lockd.server.status_codes import CLUSTER_HEADER, CODES, LEADER_TRAILER, REA
 log = structlog.get_logger("lockd.server.rpc")
 
 ANSWER_MARGIN_S = 0.05
-"""A call is answered this long before its deadline, so that the answer still arrives."""
+"""A call is answered this long before its deadline, so that the answer still arrives in time."""
 
 LIMIT_PAUSE_S = 0.05
-"""Who met a limit is told so after this time: asking faster serves nobody."""
+"""An error about a limit or quota is delayed by this many seconds, to slow down callers that retry immediately."""
 
 _STATUS_TRAILER = "grpc-status-details-bin"
 
 REFUSAL_BYTES_MAX = 1024
-"""Of what a refusal says. It goes out twice, in trailers, which gRPC takes up to 8 KiB in all and lets grow on the way:
-a longer one would reach the caller as another error.
+"""Error messages are truncated to this many bytes. A message is sent twice in the trailers, where encoding expands it,
+and gRPC replaces trailers above 8 KiB with a different error.
 """
 
 Receive = Callable[[], Awaitable[Any]]
-"""The next message of a stream, Refused in place of one that does not decode, and something false after the last."""
+"""This function returns the next request of a stream. It returns a Refused for an undecodable one, and a false value at
+the end.
+"""
 
 Send = Callable[[bytes], Awaitable[None]]
-"""Sends one encoded message; returns when gRPC has taken it, which a slow reader delays."""
+"""This function sends one encoded message. It returns once gRPC has accepted the message, which a slow
+reader delays.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """What all calls of a node share."""
+    """Holds the objects that all gRPC calls of a server share."""
 
     callers: Callers
     refusals: Refusals
     leader_address: Callable[[], str]
     message_bytes: int
-    """The longest request that is looked at."""
+    """The size in bytes of the largest request that is accepted."""
     room: Room
     calls: Calls = field(default_factory=Calls)
     cluster_id: Callable[[], str] = str
-    """Returns this node's cluster ID, which is empty while it has none."""
+    """This function returns the node's cluster ID, which is empty while it has none."""
 
 
 def generic_handler(
     service: ServiceDescriptor, implementations: tuple[object, ...], edge: Edge
 ) -> grpc.GenericRpcHandler:
-    """Serves every method of the service with the method of the same name of the first implementation that has it.
+    """Builds the gRPC handler of a service. Each RPC goes to the first implementation that has a method of that name.
 
-    One that answers once is given the message and its Caller, and returns the response. One that streams its answers
-    is given the message (Receive where the requests are a stream, too), its Caller and Send. Each raises Refused.
+    A unary method takes the request and its Caller, and returns the response. A method with a response stream takes the
+    request (or a Receive, if the requests are a stream too), its Caller and a Send. Any method may raise Refused.
     """
     methods = {
         method.name: _method_handler(method, _implementation(method, implementations), edge)
@@ -79,7 +83,7 @@ def _implementation(method: MethodDescriptor, implementations: tuple[object, ...
 
 def _method_handler(method: MethodDescriptor, implementation: Any, edge: Edge) -> "grpc.RpcMethodHandler[Any, Any]":
     decode = partial(decoded, message_factory.GetMessageClass(method.input_type), edge.message_bytes)
-    # Serializers that are missing leave bytes as they are.
+    # Without a response serializer, gRPC sends the bytes as they are.
     if not method.server_streaming:
         return grpc.unary_unary_rpc_method_handler(
             _answering(implementation, method, edge), request_deserializer=decode, response_serializer=None
@@ -89,14 +93,14 @@ def _method_handler(method: MethodDescriptor, implementation: Any, edge: Edge) -
 
 
 def _decoded(request: Any) -> Any:
-    """Raises Refused."""
+    """Returns the decoded request, or raises the error that the deserializer returned in its place."""
     if isinstance(request, Refused):
         raise request
     return request
 
 
 def _check_cluster(context: Context, edge: Edge) -> None:
-    """Raise Refused if the call says that it is meant for another cluster."""
+    """Raises Refused if the call's metadata says that it is meant for another cluster."""
     for key, value in context.invocation_metadata() or ():
         if key == CLUSTER_HEADER and value != edge.cluster_id():
             raise Refused(Reason.CLUSTER_MISMATCH)
@@ -116,7 +120,7 @@ def _answering(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any
             response = found.SerializeToString()
         except Refused as refused:
             await _refuse(context, refused, edge)
-        except Exception as error:  # the edge: the caller is told that it failed, the log has the rest
+        except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
             log.exception("a call failed", method=method.full_name)
             await _fail(context, error)
         if leader := edge.leader_address():
@@ -146,8 +150,8 @@ def _streaming(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any
         except Refused as refused:
             await _refuse(context, refused, edge)
         except grpc.aio.InternalError:
-            raise  # the connection has gone: gRPC's own task knows
-        except Exception as error:  # the edge, as above
+            raise  # the connection is closed, and gRPC handles that itself
+        except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
             log.exception("a stream failed", method=method.full_name)
             await _fail(context, error)
 
@@ -182,7 +186,9 @@ def _shortened(text: str) -> str:
 
 
 def _timeout_s(context: Context) -> float | None:
-    """The call's own deadline, as far as it leaves time to answer."""
+    """Returns the time left until the call's deadline, less a margin for sending the answer, or None without a
+    deadline.
+    """
     remaining: float | None = context.time_remaining()
     if remaining is None:
         return None
@@ -190,7 +196,7 @@ def _timeout_s(context: Context) -> float | None:
 
 
 def _details(code: grpc.StatusCode, reason: Reason, message: str) -> bytes:
-    """google.rpc.Status with an ErrorInfo, as grpcurl prints it."""
+    """Encodes an error as a google.rpc.Status with an ErrorInfo, which tools such as grpcurl display."""
     status = status_pb2.Status(code=number(code), message=message)
     status.details.add().Pack(error_details_pb2.ErrorInfo(reason=reason.name, domain="lockd"))
     return bytes(status.SerializeToString())

@@ -1,4 +1,4 @@
-"""This process's own sockets, found by the address of their other end: gRPC names a connection so, and ends none."""
+"""Finds and closes this process's sockets by peer address, because gRPC has no API to close one connection."""
 
 import ipaddress
 import os
@@ -12,26 +12,26 @@ _OPEN_FILES = "/dev/fd"
 
 
 class Peer(NamedTuple):
-    """The other end of a connection."""
+    """Holds the address of the remote end of a connection."""
 
     host: str
     port: int
 
 
 def peer_of(text: str) -> Peer | None:
-    """As gRPC writes it: ipv4:10.0.0.1:40000, ipv6:%5B::1%5D:40000. None for other kinds."""
+    """Parses a gRPC peer string, such as `ipv4:10.0.0.1:40000` or `ipv6:%5B::1%5D:40000`. Other kinds give None."""
     kind, _, place = unquote(text).partition(":")
     host, _, port = place.rpartition(":")
     return _peer(host.strip("[]"), int(port)) if kind in ("ipv4", "ipv6") and port.isdecimal() else None
 
 
 def connected(port: int) -> frozenset[Peer]:
-    """The other ends of all connections to this port."""
+    """Returns the remote addresses of all connections to this local port."""
     return frozenset(peer for peer, _ in _connections(port))
 
 
 def cut(peers: Container[Peer], port: int) -> int:
-    """Ends these connections to this port, as if the network had. How many they were."""
+    """Shuts down the connections from these peers to this local port, and returns how many there were."""
     count = 0
     for peer, descriptor in _connections(port):
         if peer in peers:
@@ -40,7 +40,7 @@ def cut(peers: Container[Peer], port: int) -> int:
 
 
 def _connections(port: int) -> Iterator[tuple[Peer, int]]:
-    with suppress(OSError):  # where the system does not list them
+    with suppress(OSError):  # some systems cannot list open files
         for name in os.listdir(_OPEN_FILES):
             found = _ends(int(name))
             if found and found[1] == port:
@@ -48,23 +48,29 @@ def _connections(port: int) -> Iterator[tuple[Peer, int]]:
 
 
 def _ends(descriptor: int) -> tuple[Peer, int] | None:
-    """The other end of a connection, and the port of this one."""
+    """Returns the remote address and the local port of a file descriptor, or None if it is not a
+    connected IP socket.
+    """
     try:
         one = socket.socket(fileno=descriptor)
-    except OSError:  # no socket
+    except OSError:  # not a socket
         return None
     try:
         if one.family not in (socket.AF_INET, socket.AF_INET6):
             return None
         return _peer(*one.getpeername()[:2]), one.getsockname()[1]
-    except OSError:  # it listens, or its other end has gone
+    except OSError:  # a listening socket, or the peer has disconnected
         return None
     finally:
         one.detach()
 
 
 def _shut(descriptor: int, peer: Peer) -> bool:
-    """The descriptor may be that of another file by now: its copy cannot change any more."""
+    """Shuts down a socket if it is still connected to the peer, and returns whether it did.
+
+    The descriptor may have been reused for another file, so the check and the shutdown use a duplicate, which cannot
+    change.
+    """
     with suppress(OSError):
         copy = os.dup(descriptor)
         try:
@@ -82,7 +88,7 @@ def _shut(descriptor: int, peer: Peer) -> bool:
 
 
 def _peer(host: str, port: int) -> Peer:
-    """An IPv4 address that came by an IPv6 socket is written as what it is."""
+    """Normalizes a peer address, converting an IPv4-mapped IPv6 address to plain IPv4."""
     address = ipaddress.ip_address(host.partition("%")[0])
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
     return Peer(str(mapped or address), port)

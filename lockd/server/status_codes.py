@@ -1,4 +1,4 @@
-"""The one table from reasons to gRPC codes."""
+"""Maps lockd's error reasons to gRPC status codes, and names the metadata keys that lockd uses."""
 
 import grpc
 
@@ -37,15 +37,15 @@ CODES = {
 }
 
 REASON_TRAILER = "lockd-reason"
-"""ASCII; what lockd's own client reads."""
+"""This trailer carries the name of the error's reason in ASCII. lockd's own client reads it."""
 
 CLUSTER_HEADER = "lockd-cluster-id"
-"""Optional request metadata with the ID of the cluster that a call is meant for."""
+"""This optional request header carries the ID of the cluster that the call is meant for."""
 
 LEADER_TRAILER = "lockd-leader"
-"""Where the leader serves clients, as this node knows."""
+"""This trailer carries the client address of the leader, as far as this node knows it."""
 
 
 def number(code: grpc.StatusCode) -> int:
-    """gRPC's number of the code."""
+    """Returns the numeric value of a gRPC status code."""
     return int(code.value[0])

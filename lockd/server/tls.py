@@ -1,4 +1,4 @@
-"""gRPC's certificates, which new connections take as they are at that moment."""
+"""Provides the TLS credentials of the gRPC server, which can be replaced while it runs."""
 
 import grpc
 
@@ -6,8 +6,12 @@ from lockd.server.client_certs import Guests, Judge
 
 
 class ServerTls:
+    """Supplies the current certificate, key and trusted CAs to each new TLS connection."""
+
     def __init__(self, cert: bytes, key: bytes, ca: bytes, judge: Judge, *, asks_clients: bool) -> None:
-        """In PEM. asks_clients: whether a connection needs a client certificate of one of the authorities in ca."""
+        """Creates the credentials from PEM data. If `asks_clients` is set, clients need a certificate issued by a CA in
+        `ca`.
+        """
         self._asks_clients = asks_clients
         self.guests = Guests(judge, ca)
         self._next: grpc.ServerCertificateConfiguration | None = None
@@ -18,7 +22,9 @@ class ServerTls:
         )
 
     def renew(self, cert: bytes, key: bytes, ca: bytes) -> None:
-        """Connections that are there stay, but for those whose client certificates are not believed any more."""
+        """Replaces the certificate, key and CAs. Open connections stay, unless their client certificate is no longer
+        trusted.
+        """
         self._next = self._configuration(cert, key, ca)
         if self._asks_clients:
             self.guests.renew(ca)
@@ -27,6 +33,8 @@ class ServerTls:
         return grpc.ssl_server_certificate_configuration([(key, cert)], ca if self._asks_clients else None)
 
     def _take(self) -> grpc.ServerCertificateConfiguration | None:
-        """Asked by gRPC's threads at each handshake. None: what it was given before."""
+        """Returns the new TLS configuration, or None to keep the previous one. gRPC's threads call this at each
+        handshake.
+        """
         taken, self._next = self._next, None
         return taken

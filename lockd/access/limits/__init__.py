@@ -1,1 +1,1 @@
-"""Limits on the time, memory and calls that callers may use on a node."""
+"""Limits the CPU time, memory and concurrent calls that callers may use on a node."""

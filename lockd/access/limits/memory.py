@@ -1,6 +1,6 @@
-"""How much memory the replicated state may take. Every node has all of it, so what is new is refused in time.
+"""Limits the memory of the replicated state, which every node holds in full, by refusing commands that would add to it.
 
-What frees a hold or ends a wait is always taken in.
+A command that releases a known hold or ends a known wait is always accepted.
 """
 
 from time import monotonic
@@ -15,30 +15,34 @@ from lockd.rate_limited_log import Complaints
 log = structlog.get_logger("lockd")
 
 WARNED_FROM = 0.8
-"""Of the bound: from here on the log says so."""
+"""The node logs a warning once the state reaches this fraction of its memory limit."""
 
 RESERVE = 1.25
-"""Times the bound, for requests to free or to cancel what this node does not know of: it may lag."""
+"""Releases and cancellations of requests unknown to this node, which may lag, are accepted up to this multiple of the
+limit.
+"""
 
 COUNTED_S = 0.1
-"""So often it is counted. What comes meanwhile is a small part of any bound."""
+"""The state's size is recomputed at most this often, in seconds. It can grow only slightly in between."""
 
 LIMIT = "state_bytes_max"
 _MIB = 1024 * 1024
 
 
 class Memory:
+    """Enforces `state_bytes_max`, the limit on the size of the replicated state."""
+
     def __init__(self, bytes_max: int) -> None:
-        """bytes_max: 0 for no bound."""
+        """Creates the limit. If `bytes_max` is 0, the size is unlimited."""
         self._bytes_max = bytes_max
         self._complaints = Complaints(log)
         self._used = 0
         self._count_at = float("-inf")
         self.roomy_until = float("-inf") if bytes_max else float("inf")
-        """Until then is_roomy() need not be asked."""
+        """Until this monotonic time, callers may assume that has_headroom() is true without calling it."""
 
     def is_roomy(self, state: State) -> bool:
-        """Whether the bound is so far that nothing has to be said."""
+        """Returns whether the state is below the size at which the node starts to warn."""
         if not self._bytes_max:
             return True
         now = monotonic()
@@ -49,7 +53,9 @@ class Memory:
         return self._used < WARNED_FROM * self._bytes_max
 
     def check(self, command: c.Command, state: State) -> None:
-        """Of a command that leaves something in the state. Raises Refused."""
+        """Raises Refused if the state is too large to accept this command, which would add a row. It warns near the
+        limit.
+        """
         if self.is_roomy(state):
             return
         used, bound = self._used, self._bytes_max
@@ -68,7 +74,7 @@ class Memory:
 
 
 def _frees(command: c.Command, state: State) -> bool:
-    """Whether it is about a hold or a wait that this node knows."""
+    """Returns whether the command releases a hold, or cancels a request, that exists in this node's state."""
     match command:
         case c.Release():
             tokens = (command.token,) if command.token else state.lock(command.name).holders

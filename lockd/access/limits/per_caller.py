@@ -1,8 +1,7 @@
-"""What one caller may have of a node at a time: turns of its event loop, memory for answers that it has not read, calls
-in work, and places in the replicated state.
+"""Limits each caller's calls in flight and waiting calls on a node, and its rows in the replicated state.
 
-Places are checked against what this node has applied, which lags by the commands on their way: a burst may go over a
-limit by as much as its caller may have in flight.
+Rows are counted in this node's applied state, which does not include commands in flight. A burst can therefore exceed a
+limit by as many commands as the caller may have in flight.
 """
 
 from collections.abc import Container, Iterable
@@ -22,18 +21,18 @@ from lockd.machine.constants import MARK_RANGES_MAX, RECORD_KEEP_MS
 from lockd.machine.state import State
 
 SPAN_S = 10.0
-"""Requests are counted together that came within such a time."""
+"""The requests of an anonymous connection are counted in time buckets of this many seconds."""
 
 KEPT_SPANS = int(RECORD_KEEP_MS / 1000 / SPAN_S) + 1
 
 CONNECTIONS_MIN = 1000
-"""So many are kept without a look at whether they still have anything; later, twice as many as had something then."""
+"""Counters of anonymous connections are first swept at this number, and then at twice the number that survived."""
 
 COMMON = (c.Acquire, c.Release)
 
 _RECORDED = frozenset(kind for kind, rule in RULES.items() if rule.is_recorded)
 _PLACES_A_MARK = 1 + MARK_RANGES_MAX
-"""At most."""
+"""One client's mark counts as at most this many request records."""
 
 
 class _Replica(Protocol):
@@ -41,28 +40,32 @@ class _Replica(Protocol):
 
 
 class Allowance:
-    """Calls in work, and places in the state."""
+    """Counts what each caller uses, and refuses commands that would exceed a per-caller limit."""
 
     def __init__(self, replica: _Replica, limits: Limits) -> None:
         self._replica, self._limits = replica, limits
         self.in_work: dict[str, int] = {}
-        """Calls of this node by their callers' keys, and by weight; those that wait for locks are not among them. Who
-        has none takes no memory.
+        """The total weight of each caller's calls in flight on this node, not counting those that wait for a lock. Idle
+        callers have no entry.
         """
         self.waiting: dict[str, int] = {}
-        """Those."""
+        """The number of calls that are waiting for a lock, by caller key."""
         self._waiters_max = min(limits.waiters_per_name_max, limits.waiters_per_session_max)
         self._unnamed = Unnamed()
         self._memory = Memory(limits.state_bytes_max)
 
     def room(self, key: str, *, frees: bool = False) -> int:
-        """How much more weight a caller may have in work. What frees a hold or keeps it has room of its own: twice what
-        the others have.
+        """Returns how much more weight a caller may have in flight. Releases and renewals (`frees`) get twice the
+        limit.
         """
         return self._limits.calls_per_caller_max * (2 if frees else 1) - self.in_work.get(key, 0)
 
     def is_roomy(self, key: str, weight: int) -> bool:
-        """Whether check() would pass any COMMON commands of this weight. That is asked once for all of a message."""
+        """Returns True if every limit is so far off that Acquire and Release commands of this total weight need no
+        check().
+
+        Admission calls this once for a whole batch.
+        """
         state, limits = self._replica.state, self._limits
         return (
             self.in_work.get(key, 0) + weight <= limits.calls_per_caller_max
@@ -73,7 +76,7 @@ class Allowance:
         )
 
     def check(self, command: c.Command, rule: Rule, caller: Caller) -> None:
-        """Whether a call may begin. Raises Refused."""
+        """Raises Refused if the command would exceed one of the caller's limits, or the limit on the state's size."""
         room = 2 if rule.frees else 1
         used, bound = self.in_work.get(caller.key, 0), room * self._limits.calls_per_caller_max
         if used >= bound:
@@ -82,24 +85,24 @@ class Allowance:
             try:
                 self._check_places(command, caller, room)
             except Refused:
-                if not self._is_on_record(command):  # such a one takes no new place
+                if not self._is_on_record(command):  # a retry adds no row
                     raise
         elif isinstance(command, c.Register):
             self._check_registry(command)
 
     def take(self, caller: Caller, commands: Iterable[c.Command], weight: int) -> None:
-        """For calls that begin. weight: of all of them."""
+        """Counts newly admitted commands, whose total weight is `weight`, as in flight."""
         self.in_work[caller.key] = self.in_work.get(caller.key, 0) + weight
         if not caller.identity and (places := _places(commands)):
             self._unnamed.asked(caller.key, places)
 
     def park(self, key: str, weight: int) -> None:
-        """A call that was in work waits for a lock from now on."""
+        """Counts a call as waiting for a lock instead of in flight."""
         _drop(self.in_work, key, weight)
         self.waiting[key] = self.waiting.get(key, 0) + 1
 
     def end(self, key: str, weight: int, *, is_parked: bool) -> None:
-        """Of a call."""
+        """Stops counting a call that has ended."""
         if is_parked:
             _drop(self.waiting, key, 1)
         else:
@@ -110,7 +113,7 @@ class Allowance:
             self._unnamed.opened(caller.key, session, self._replica.state.leases)
 
     def _check_registry(self, command: c.Register) -> None:
-        """A name that has an entry takes no new place."""
+        """Raises Refused if the registry or the state is full, unless the name is already registered."""
         state = self._replica.state
         if not state.registered(command.kind, command.name):
             check_limit("registered_max", len(state.registry), self._limits.registered_max)
@@ -121,7 +124,10 @@ class Allowance:
         return key in self._replica.state.records
 
     def _check_places(self, command: c.Command, caller: Caller, room: int) -> None:
-        """Who has how much is looked up where all callers together have as much as one may."""
+        """Raises Refused if the command would add too many records, waiters, sessions or access tokens to the state.
+
+        A caller's own usage is looked up only once the total of all callers has reached the per-caller limit.
+        """
         state, limits = self._replica.state, self._limits
         self._memory.check(command, state)
         if len(state.records) + len(state.marks) * _PLACES_A_MARK >= limits.records_per_caller_max:
@@ -157,8 +163,10 @@ class Allowance:
 
 
 def _check_own(name: str, used: int, bound: int, caller: Caller, own: int) -> None:
-    """used: by the caller's identity, which all have in common whom nobody asks who they are. own: of that, what is
-    this connection's. Together they have twice the bound.
+    """Raises Refused if a caller has reached the limit `name`, given the amount `used` by its identity.
+
+    All anonymous callers share one identity, and `own` is this connection's part of its usage. Each connection may use
+    the limit, and all of them together twice the limit.
     """
     if caller.identity:
         check_limit(name, used, bound)
@@ -176,7 +184,7 @@ def _drop(counts: dict[str, int], key: str, count: int) -> None:
 
 
 def _places(commands: Iterable[Any]) -> int:
-    """How many they may take on record: their own, and one for each range of what their clients have answers to."""
+    """Returns how many request records the commands may count as: one each, and one for each acknowledged range."""
     places = 0
     for command in commands:
         if type(command) in _RECORDED:
@@ -186,9 +194,9 @@ def _places(commands: Iterable[Any]) -> int:
 
 
 class Unnamed:
-    """What those callers have whom nobody asks who they are: each connection counts as one. The state knows their sum.
+    """Estimates the sessions and request records of each anonymous connection, since the state knows only their total.
 
-    Records that outlive their time, since what they tell of is still held, count for all alone.
+    Records that outlive the usual retention time, because their lock is still held, count only towards the total.
     """
 
     def __init__(self) -> None:
@@ -204,7 +212,7 @@ class Unnamed:
             self._sweep_sessions_at = max(CONNECTIONS_MIN, 2 * len(self._sessions))
 
     def sessions(self, key: str, alive: Container[int]) -> int:
-        """How many this connection has opened that are alive."""
+        """Returns how many of the sessions that this connection opened still exist."""
         left = self._left(key, alive)
         if left:
             self._sessions[key] = left
@@ -216,7 +224,7 @@ class Unnamed:
         return {session for session in self._sessions.get(key, ()) if session in alive}
 
     def asked(self, key: str, records: int = 1) -> None:
-        """A request that takes so many places on record."""
+        """Counts new request records towards a connection."""
         span = int(monotonic() / SPAN_S)
         spans = self._requests.get(key)
         if spans is None:
@@ -229,6 +237,6 @@ class Unnamed:
             del spans[min(spans)]
 
     def requests(self, key: str) -> int:
-        """How many places its requests may still take."""
+        """Returns how many request records of this connection may not have expired yet."""
         first = int(monotonic() / SPAN_S) - KEPT_SPANS
         return sum(count for span, count in self._requests.get(key, {}).items() if span > first)

@@ -4,17 +4,17 @@ import asyncio
 from collections import OrderedDict, deque
 
 STARTS_A_TURN = 128
-"""Of what callers ask, whoever asks and on however many connections."""
+"""At most this many operations start in one event-loop iteration, across all callers and connections."""
 
 BYTES_A_START = 4096
-"""An answer that is made at once takes as much of a turn as so many more."""
+"""Producing this many bytes of a response uses as much of an iteration's budget as starting one operation."""
 
 
 class Turns:
-    """Callers take turns: one who asks for much does not stand before another.
+    """Starts operations round-robin by caller, so that a busy caller cannot delay the others.
 
-    A turn is one round of the loop. What is begun in it takes CPU at once: it is decoded, judged and answered, or put
-    before the log. Between two turns the node's own work has its: heartbeats above all.
+    Starting an operation takes CPU time immediately: it is decoded, checked, and answered or submitted to the log. Each
+    event-loop iteration therefore has a budget, which lets the node's own work, above all heartbeats, run in between.
     """
 
     def __init__(self) -> None:
@@ -23,14 +23,14 @@ class Turns:
         self._is_renewing = False
 
     async def take(self, key: str) -> None:
-        """Returns when this caller may begin something."""
+        """Waits until this caller may start an operation."""
         if not self.take_at_once():
             begins: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.setdefault(key, deque()).append(begins)
             await begins
 
     def take_at_once(self) -> bool:
-        """Whether something may begin now; else take() waits for it."""
+        """Takes one start from this iteration's budget and returns True, or returns False if the caller has to wait."""
         if not self._is_renewing:
             self._is_renewing = True
             asyncio.get_running_loop().call_soon(self._renew)
@@ -41,19 +41,19 @@ class Turns:
 
     @property
     def left(self) -> int:
-        """How much more may begin now, beside what has had its turn."""
+        """Returns how many more operations may start in this iteration without passing a waiting caller."""
         return 0 if self._waiting or self._left < 0 else self._left
 
     def spend(self, starts: int) -> None:
-        """Of those that are left."""
+        """Deducts operations that were started from this iteration's budget."""
         self._left -= starts
 
     def charge(self, answered_bytes: int) -> None:
-        """For an answer that was made at once."""
+        """Deducts the cost of producing a response of this size from the budget."""
         self._left -= answered_bytes // BYTES_A_START
 
     def use_up(self) -> None:
-        """Nothing more is begun in this turn."""
+        """Exhausts the budget, so that nothing more starts in this iteration."""
         self._left = min(self._left, 0)
 
     def _renew(self) -> None:

@@ -4,7 +4,7 @@ from lockd.access.errors import Reason, Refused
 
 
 class Unsent:
-    """Answers that their callers have not read yet wait in this node's memory. By the caller's key, in bytes."""
+    """Counts the bytes of responses that each caller has not read yet, and enforces `unsent_bytes_max`."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -21,7 +21,7 @@ class Unsent:
         return self._bytes.get(key, 0) <= self._bytes_max
 
     def check(self, key: str) -> None:
-        """Raises Refused."""
+        """Raises Refused if the caller's unread responses exceed the limit."""
         if not self.has_room(key):
             what = (
                 f"unsent_bytes_max: {self._bytes[key]} bytes of answers wait to be read; the bound is {self._bytes_max}"

@@ -8,7 +8,7 @@ from lockd.access.limits.send_buffers import Unsent
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """What all doors of a process share."""
+    """Holds the send buffer accounting and the scheduler that all front ends of a process share."""
 
     unsent: Unsent
     turns: Turns = field(default_factory=Turns)

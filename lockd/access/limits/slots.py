@@ -1,4 +1,4 @@
-"""Bounds, and places that callers share: whoever has many leaves some for those who have few."""
+"""Provides the basic limit checks, and pools of slots in which a heavy user must leave some for other callers."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -7,21 +7,22 @@ from contextlib import contextmanager
 from lockd.access.errors import Reason, Refused
 
 SHARE = 8
-"""A caller may have so many times what is still free. One alone gets eight ninths, and others always find a place."""
+"""A caller may hold at most this many times the number of free slots. A lone caller thus gets eight ninths of them."""
 
 
 def limit_met(name: str, used: int, bound: int) -> Refused:
+    """Builds the LIMIT_REACHED error for the limit with this name."""
     return Refused(Reason.LIMIT_REACHED, f"{name}: {used} of {bound} are in use; try again later", limit=name)
 
 
 def check_limit(name: str, used: int, bound: int) -> None:
-    """Raises Refused where nothing is left."""
+    """Raises Refused if the usage has reached the limit."""
     if used >= bound:
         raise limit_met(name, used, bound)
 
 
 def check_share(name: str, own: int, used: int, bound: int) -> None:
-    """own: what the caller has of those in use. Raises Refused where nothing is left, or nothing for this caller."""
+    """Raises Refused if all slots are in use, or if the caller's `own` slots have reached its fair share."""
     check_limit(name, used, bound)
     if own >= SHARE * (bound - used):
         what = f"{name}: this caller has {own} of {bound}, and the last ones are for others; try again later"
@@ -29,17 +30,19 @@ def check_share(name: str, own: int, used: int, bound: int) -> None:
 
 
 class Places:
-    """Of one kind, on this node."""
+    """Shares a limited number of slots, such as open streams, fairly among the callers of a node."""
 
     def __init__(self, limit: str, bound: int) -> None:
-        """limit: the name of the bound."""
+        """Creates a pool of slots. Errors refer to the limit by `name`."""
         self._limit, self._bound = limit, bound
         self._taken: Counter[str] = Counter()
         self._count = 0
 
     @contextmanager
     def one(self, key: str) -> Iterator[None]:
-        """For this caller, as long as the context lasts. Raises Refused."""
+        """Holds one slot for the caller while the context is open. Raises Refused if none is available
+        to this caller.
+        """
         check_share(self._limit, self._taken[key], self._count, self._bound)
         self._taken[key] += 1
         self._count += 1

@@ -1,4 +1,4 @@
-"""ClusterService.Backup: all that the cluster keeps, as a file, from any node and while it serves."""
+"""Implements ClusterService.Backup, which streams the cluster's whole state as a file from any running node."""
 
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
@@ -18,23 +18,23 @@ from lockd.server.rpc import Send
 from lockd_client.proto import lockd_pb2 as pb
 
 BACKUPS_MAX = 2
-"""Of one node at a time: what was deleted since keeps its place on disk until they end."""
+"""A node runs at most this many backups at once. While one runs, deleted data keeps its space on disk."""
 
 CATCH_UP_S = 3.0
-"""How long a leader is waited for that says what was committed before."""
+"""Before a backup, the node waits this long to catch up with the leader."""
 
 T = TypeVar("T")
 
 
 class Backups:
     def __init__(self, replica: Replica, authority: Authority, addresses: Mapping[int, str], version: str) -> None:
-        """addresses: where each member serves clients, by node id. version: of this lockd."""
+        """Creates the service. `addresses` maps node IDs to client addresses, and `version` is this lockd's release."""
         self._replica, self._authority = replica, authority
         self._addresses, self._version = addresses, version
         self._places = Places("backups", BACKUPS_MAX)
 
     async def Backup(self, _message: pb.BackupRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Streams a backup to an unrestricted admin, and records that in the audit log."""
         self._authority.check_operator(caller.credential)
         with self._places.one(caller.key):
             outcome = "broken off"
@@ -67,7 +67,10 @@ class Backups:
             whole.view.close()
 
     async def _catch_up(self) -> bool:
-        """Whether all is applied here that was committed before. Raises Refused where this node has nothing yet."""
+        """Tries to apply everything committed so far, and returns whether that succeeded.
+
+        Raises Refused if it fails on a new node, which has no state to back up.
+        """
         try:
             await self._replica.calls.pass_barrier(CATCH_UP_S)
         except RaftError:

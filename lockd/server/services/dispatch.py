@@ -1,4 +1,4 @@
-"""The table of calls: what each asks of the machine and how it is answered. A Stream's operations are the same."""
+"""Maps each unary RPC to its state machine command and its response. A stream's operations use the same table."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,19 +17,22 @@ from lockd_client.proto import lockd_pb2 as pb
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
-    """command: makes what goes to the log. Raises Refused where the message makes no sense."""
+    """Describes how one RPC is translated into a command, and how its outcome is translated into a response."""
 
     field: str
-    """Of Operation and of Result."""
+    """The name of this RPC's field in a stream's Operation and Result messages. It is empty if streams
+    do not carry it.
+    """
     response: type[Message]
     asks: type[c.Command]
-    """Which command that is."""
+    """The class of the command that the RPC becomes."""
     command: Callable[[Any, c.Call, Asker], c.Command]
+    """The function that builds the command from the request. It raises Refused if the request is malformed."""
     encode: Callable[[Outcome, int], Fields]
     may_be_stale: bool = False
-    """Its message has a consistency."""
+    """True if the request has a `consistency` field, with which the caller can ask for a stale read."""
     rule: Rule = set_later(init=False)
-    """What holds for that command."""
+    """The access rule of the RPC's command."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "rule", RULES[self.asks])
@@ -120,7 +123,7 @@ METHODS = {
 
 BY_FIELD = {method.field: method for method in METHODS.values()}
 NAMES = {"status": "Status", **{method.field: name for name, method in METHODS.items()}}
-"""Of the calls that a Stream's operations stand for, by their fields."""
+"""This maps the field name of a stream operation to the name of the equivalent RPC."""
 
 ACCESS_METHODS = {
     "CreateToken": Method(
@@ -145,7 +148,7 @@ ACCESS_METHODS = {
         encode=tokens.revoke_token_response,
     ),
 }
-"""Of AccessService. No stream carries them."""
+"""These are the RPCs of AccessService. They cannot be sent on a stream."""
 
 REGISTRY_METHODS = {
     "Register": Method(
@@ -170,4 +173,4 @@ REGISTRY_METHODS = {
         encode=registry.list_registered_response,
     ),
 }
-"""Of RegistryService. No stream carries them."""
+"""These are the RPCs of RegistryService. They cannot be sent on a stream."""

@@ -1,4 +1,4 @@
-"""LockService.History: what this node has written down, read from its own store."""
+"""Implements LockService.History, which reads past holds and waits from this node's own store."""
 
 from collections.abc import Callable
 
@@ -15,7 +15,7 @@ from lockd_client.proto import lockd_pb2 as pb
 LIMIT, LIMIT_MAX = 100, 1000
 
 READERS_MAX = 16
-"""Of one node at a time: they share its worker thread."""
+"""A node serves at most this many History calls at once, because they share its worker thread."""
 
 
 AFTER_BYTES_MAX = 1024
@@ -27,7 +27,9 @@ class Histories:
         self._places = Places("history_readers", READERS_MAX)
 
     async def History(self, message: pb.HistoryRequest, caller: Caller) -> pb.HistoryResponse:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Returns one page of the history of a lock or a prefix. Raises Refused if the request is invalid or not
+        allowed.
+        """
         admission, ask = self._admission, _ask(message)
         if ask.name:
             validation.check_name(ask.name, admission.limits)
@@ -50,7 +52,7 @@ class Histories:
 
 
 def _ask(message: pb.HistoryRequest) -> Ask:
-    """Raises Refused."""
+    """Converts a History request into a query. Raises Refused if its fields conflict or are out of range."""
     if message.name and message.prefix:
         raise Refused(Reason.INVALID_ARGUMENT, "name and prefix: one of them only")
     if message.limit > LIMIT_MAX:
@@ -66,7 +68,7 @@ def _ask(message: pb.HistoryRequest) -> Ask:
 
 
 def _place(message: pb.HistoryRequest) -> Place | None:
-    """Raises Refused for what is no `next` of these names."""
+    """Parses the request's page cursor. Raises Refused if it cannot have come from a query for the same locks."""
     if not message.after:
         return None
     number, _, name = message.after.partition("/")
@@ -81,7 +83,7 @@ def _place(message: pb.HistoryRequest) -> Place | None:
 
 
 def _entry(row: Past, sees: Callable[[str], bool]) -> pb.HistoryEntry:
-    """sees: whether the caller may know of a name."""
+    """Converts a history row into its message, leaving out the hold's other locks that the caller may not see."""
     wants = dict(row.wants)
     return pb.HistoryEntry(
         name=row.place.name,

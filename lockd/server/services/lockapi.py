@@ -1,9 +1,10 @@
-"""lockapi.Locking, the Go lockd's API: by name alone, True or False, never a gRPC error for a conflict.
+"""Implements lockapi.Locking, the API of the Go lockd.
 
-Take and Free are the same two changes for callers who are told who is in the way. gRPC does not offer them.
+It identifies locks by name alone, and reports a conflict as False, never as a gRPC error. Take and Free do the same as
+Lock and Unlock but also report who holds the lock. They are not offered over gRPC.
 
-It has no request ids. The node gives each call one of its own, so that the node's retries act once; a retry of
-the client's is another call.
+The API has no request IDs. The node generates one for each call, so that its own retries take effect once. A client's
+retry counts as a new call.
 """
 
 import structlog
@@ -21,7 +22,7 @@ log = structlog.get_logger("lockd.server.compat")
 
 
 class Locking:
-    """Every method raises Refused where the call gets an error."""
+    """Serves the lockapi calls. A method raises Refused if its call fails."""
 
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
@@ -37,7 +38,7 @@ class Locking:
     async def Unlock(self, message: pb.LockName, caller: Caller) -> pb.LockResult:  # noqa: N802 - gRPC's name
         return pb.LockResult(success=(await self.Free(message, caller)).released)
 
-    async def Take(self, message: pb.LockName, caller: Caller) -> LockResponse:  # noqa: N802 - as its neighbours
+    async def Take(self, message: pb.LockName, caller: Caller) -> LockResponse:  # noqa: N802 - named like the RPCs
         owner = f"lockapi@{caller.peer}"[: self._admission.limits.owner_bytes]
         call = self._new_call()
         wants = (c.Want(message.name, c.Mode.EXCLUSIVE),)
@@ -45,8 +46,8 @@ class Locking:
         outcome = await self._admission.commit(acquire, caller)
         return LockResponse(**translate.lock_response(outcome, self._admission.clock_ms))
 
-    async def Free(self, message: pb.LockName, caller: Caller) -> UnlockResponse:  # noqa: N802 - as its neighbours
-        """Only what was taken by name alone, without a lease, by this caller."""
+    async def Free(self, message: pb.LockName, caller: Caller) -> UnlockResponse:  # noqa: N802 - named like the RPCs
+        """Releases a lock by name, but only if this caller acquired it by name alone and without a lease."""
         call = self._new_call()
         release = c.Release(call=call, request=self._request(call, caller), name=message.name, by_name=True)
         outcome = await self._admission.commit(release, caller)

@@ -1,4 +1,4 @@
-"""lockd.v1, call by call: a message becomes a command, and its outcome an answer."""
+"""Serves the unary RPCs of lockd.v1, by turning each request into a command and its outcome into a response."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -15,9 +15,9 @@ from lockd.server.services.translate import Asker, Fields
 
 
 class Service:
-    """A service by its table (methods.py): every method there is a method of this, given a message and its Caller.
+    """Implements a gRPC service from a table of methods (see dispatch.py).
 
-    It returns the response, and raises Refused where the call gets an error instead of an outcome.
+    Each row becomes a method that takes the request and its Caller, and returns the response or raises Refused.
     """
 
     def __init__(self, admission: Admission, methods: Mapping[str, Method] = METHODS) -> None:
@@ -31,7 +31,7 @@ class Service:
 
 
 async def answer(admission: Admission, method: Method, message: Any, caller: Caller) -> Message:
-    """Raises Refused. Where the task is cancelled, the caller has broken off."""
+    """Runs one unary RPC and returns its response, or raises Refused. Cancelling the task counts as a disconnect."""
     asker = Asker(caller.identity, caller.credential, admission.clock_ms)
     command = method.command(message, admission.replica.calls.new_call(), asker)
     if method.may_be_stale and translate.is_stale(message):
@@ -41,7 +41,7 @@ async def answer(admission: Admission, method: Method, message: Any, caller: Cal
 
 
 def stale(admission: Admission, method: Method, command: Command, caller: Caller) -> Fields:
-    """The answer of the node itself. Raises Refused."""
+    """Answers a read from this node's applied state, and adds to the response how stale that state may be."""
     replica = admission.replica
     fields = method.encode(admission.read_stale(command, caller), admission.clock_ms)
     fields["staleness"] = {"applied_index": replica.journal.applied, "news_age_ms": replica.news_age_ms}

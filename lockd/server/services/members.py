@@ -1,4 +1,4 @@
-"""lockd.v1.ClusterService/ChangeMember, and the members that Status lists."""
+"""Implements ClusterService.ChangeMember, and builds the list of members that Status returns."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -26,7 +26,9 @@ class MemberService:
         self._admission = admission
 
     async def ChangeMember(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Adds a node to the cluster or removes one. Raises Refused if the caller may not, or if this node has not
+        joined.
+        """
         admission = self._admission
         if not admission.replica.has_joined:
             raise Refused(Reason.NO_LEADER, "this node is new, and does not know yet what the members know")
@@ -38,7 +40,9 @@ class MemberService:
         return await answer(admission, CHANGE_MEMBER, message, caller)
 
     async def _leave(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:
-        """This node's own removal. Afterwards it hears no outcomes, so it ends the calls without ids first."""
+        """Removes this node from the cluster. It learns no outcomes afterwards, so it first drains calls without
+        request IDs.
+        """
         self._check_caller(message, caller)
         await self._admission.unrepeatable.turn_away()
         response: Any = await answer(self._admission, CHANGE_MEMBER, message, caller)
@@ -47,13 +51,13 @@ class MemberService:
         return response
 
     def _check_caller(self, message: pb.ChangeMemberRequest, caller: Caller) -> None:
-        """Raises Refused unless the caller may change members."""
+        """Raises Refused unless the caller may change the cluster's members."""
         asked = c.ChangeMember(call=self._admission.replica.calls.new_call(), part=GONE, node=message.node_id)
         self._admission.authority.check(caller.credential, asked)
 
 
 def _command(message: pb.ChangeMemberRequest, call: c.Call, _asker: Asker) -> c.ChangeMember:
-    """Raises Refused."""
+    """Converts a ChangeMember request into its command. Raises Refused if the kind of change is unknown."""
     part = _PARTS.get(message.change)
     if part is None:
         raise Refused(Reason.INVALID_ARGUMENT, f"change is {message.change}; it takes 1 (LET_IN) or 2 (REMOVE)")
@@ -76,7 +80,9 @@ CHANGE_MEMBER = Method(
 
 
 def listed(members: Members, connected: set[int], addresses: Mapping[int, str]) -> list[pb.Member]:
-    """Who is a member, and who waits to be one, by their numbers. None: this node is new, and does not know."""
+    """Returns the members and the nodes that wait to join, by node ID. The list is empty if this node has not joined
+    yet.
+    """
     if not members.journal.joined:
         return []
     roster = members.roster

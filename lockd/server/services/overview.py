@@ -1,7 +1,7 @@
-"""What people ask who look at the whole: which locks are waited for, and which sessions there are.
+"""Implements ListAwaited and ListSessions, which give operators an overview of contended locks and open sessions.
 
-Answered from what this node has applied, and never by the log. A state may have 100,000 rows of a kind: they are walked
-in parts, and other calls go on in between.
+Both read this node's applied state without going through the log. A table may have 100,000 rows, so it is scanned in
+chunks, and other calls run in between.
 """
 
 import asyncio
@@ -32,7 +32,10 @@ class Overview:
         self._admission = admission
 
     async def ListAwaited(self, message: pb.ListAwaitedRequest, caller: Caller) -> pb.ListAwaitedResponse:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Returns a page of the locks that have waiters, longest wait first.
+
+        If the request has a fencing token, it returns the locks for which that hold's agent is waiting.
+        """
         admission, limit = self._admission, _limit(message.limit)
         authority, state = admission.authority, admission.replica.state
         validation.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
@@ -54,11 +57,11 @@ class Overview:
                 is_first = message.token or next(iter(state.lock(name).queue), None) == waiter.key
                 if is_first and name.startswith(message.prefix) and sees(name):
                     found.append(_awaited(state, name, waiter))
-                    last = waiter.arrival  # of one that the caller may know of
+                    last = waiter.arrival  # the cursor must not reveal a hidden waiter
         return pb.ListAwaitedResponse(locks=found, next=next_, clock_ms=admission.clock_ms, staleness=self._staleness())
 
     async def ListSessions(self, message: pb.ListSessionsRequest, caller: Caller) -> pb.ListSessionsResponse:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Returns a page of sessions in ID order. A caller that is restricted to prefixes sees only its own."""
         admission, limit = self._admission, _limit(message.limit)
         authority, state = admission.authority, admission.replica.state
         authority.check_known(caller.credential)
@@ -85,14 +88,16 @@ class Overview:
 
 
 def _limit(asked: int) -> int:
-    """Raises Refused."""
+    """Returns the page size for a request's `limit`. Raises Refused if that is too large."""
     if asked > LIMIT_MAX:
         raise Refused(Reason.INVALID_ARGUMENT, f"limit is {asked}; it takes 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
     return asked or LIMIT
 
 
 async def _in_parts(rows: Iterable[Row]) -> AsyncIterator[Row]:
-    """As they are now; what is gone by the time it is looked at is among them."""
+    """Iterates over a copy of the rows, yielding to the event loop between chunks. Rows deleted
+    meanwhile still appear.
+    """
     left = iter(list(rows))
     while part := list(islice(left, ROWS_AT_ONCE)):
         for row in part:
@@ -102,7 +107,7 @@ async def _in_parts(rows: Iterable[Row]) -> AsyncIterator[Row]:
 
 
 def _waits_of_holder(state: State, token: int) -> list[Waiter]:
-    """Of the same agent, in the order in which they came."""
+    """Returns the waiters of the agent that has the hold with this fencing token, in arrival order."""
     hold = state.holds.get(token)
     if hold is None or hold.who is None:
         return []

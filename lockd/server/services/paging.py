@@ -1,6 +1,6 @@
-"""Answers that may be long, cut to what every client takes: gRPC's take 4 MiB unless they are told otherwise. Pure.
+"""Truncates long responses to a size that every client accepts. gRPC clients accept 4 MiB by default.
 
-Sizes are those of the texts, with room for the rest of a message.
+Sizes are estimated from the lengths of the strings, plus an allowance for the rest of each entry.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -10,20 +10,23 @@ from lockd.machine import outcomes as o
 from lockd.machine.tables import Link
 
 BYTES_MAX = 1024 * 1024
-"""Of one list in an answer. It has at least one entry, if there is one."""
+"""One list in a response is truncated to this many bytes, but always keeps its first entry."""
 
 ENTRY_BYTES = 128
-"""Of an entry's numbers, and of the tags and lengths of its fields."""
+"""The estimated size of one entry's numeric fields, tags and lengths."""
 
 PAIR_BYTES = 8
-"""Of a pair of metadata, besides its texts."""
+"""The estimated size of one metadata pair, not counting its key and value."""
 
 T = TypeVar("T")
 EntryT = TypeVar("EntryT", o.Holder, o.Waiting)
 
 
 def page(found: o.Page) -> o.Page:
-    """Whole names, as many as fit. Of a name that is too long for a page by itself, the first holds and waiters."""
+    """Truncates a page of a listing to the whole locks that fit.
+
+    If a single lock does not fit, only its first holds and waiters are kept.
+    """
     holders, waiters = _by_name(found.holders), _by_name(found.waiters)
     shown: list[o.Holder] = []
     waiting: list[o.Waiting] = []
@@ -51,17 +54,19 @@ def registered(found: o.Registered) -> o.Registered:
 
 
 def of_one_lock(entries: Iterable[EntryT]) -> Sequence[EntryT]:
-    """Its first holds or waiters. Where that matters, the answer says how many there are."""
+    """Returns as many of one lock's holds or waiters as fit in a response. Where it matters, the response has the
+    total.
+    """
     return _fitting(tuple(entries), _entry_bytes)[0]
 
 
 def cycle(links: Sequence[Link]) -> Sequence[Link]:
-    """Its first links."""
+    """Returns as many links from the start of a deadlock cycle as fit in a response."""
     return _fitting(links, lambda link: _text_bytes((link.owner, link.agent, link.name)))[0]
 
 
 def _fitting(entries: Sequence[T], size_of: Callable[[T], int]) -> tuple[Sequence[T], int]:
-    """The first of them, and their bytes."""
+    """Returns the leading entries that fit in BYTES_MAX, and their total size."""
     total = 0
     for place, entry in enumerate(entries):
         size = size_of(entry)

@@ -1,4 +1,4 @@
-"""lockd.v1.QuotaService."""
+"""Implements QuotaService, which sets, removes and lists quotas."""
 
 import asyncio
 from collections.abc import Iterable, Iterator
@@ -20,10 +20,10 @@ from lockd.server.services.translate import Asker, Fields, request
 from lockd_client.proto import lockd_pb2 as pb
 
 IN_FORCE_S, LOOK_EVERY_S = 3.0, 0.02
-"""How long the first quota waits for the machine version that knows quotas, and how often it looks."""
+"""The first SetQuota waits this long for the state machine version with quotas, and polls at this interval."""
 
 NEARLY = 0.8
-"""From here on a quota is nearly used up."""
+"""Status reports a quota as nearly exhausted once this fraction of a limit is used."""
 
 
 class QuotaService:
@@ -31,7 +31,7 @@ class QuotaService:
         self._admission = admission
 
     async def SetQuota(self, message: pb.SetQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Sets a quota, after enabling the state machine version with quotas if this is the cluster's first."""
         if message.identity and self._admission.authority.is_open:
             what = "this cluster asks nobody who they are, so no caller has that name; set a quota by prefix"
             raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {what}")
@@ -39,27 +39,30 @@ class QuotaService:
         return await answer(self._admission, SET_QUOTA, message, caller)
 
     async def RemoveQuota(self, message: pb.RemoveQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Removes a quota. Until quotas have been enabled there are none, so the node then answers without the log."""
         if not self._is_in_force:
             self._check(_removed(message, *self._asks(caller)), caller)
             return pb.RemoveQuotaResponse(clock_ms=self._admission.clock_ms)
         return await answer(self._admission, REMOVE_QUOTA, message, caller)
 
     async def ListQuotas(self, message: pb.ListQuotasRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Lists the quotas that the caller may see, with their usage."""
         if not self._is_in_force:
             self._admission.authority.check_known(caller.credential)
             return pb.ListQuotasResponse(clock_ms=self._admission.clock_ms)
         return await answer(self._admission, LIST_QUOTAS, message, caller)
 
-    # -- the machine version that knows them
+    # -- enabling the state machine version with quotas
 
     @property
     def _is_in_force(self) -> bool:
         return is_in_force(self._admission.replica.state, c.SetQuota)
 
     async def _bring_into_force(self, message: pb.SetQuotaRequest, caller: Caller) -> None:
-        """The first quota does: until then each node may go back to a lockd that knows none. Raises Refused."""
+        """Enables the state machine version with quotas. Raises Refused if some node does not support it.
+
+        This waits for the first quota, so that until then any node can be downgraded to a release without quotas.
+        """
         if self._is_in_force:
             return
         self._check(_set(message, *self._asks(caller)), caller)
@@ -73,7 +76,7 @@ class QuotaService:
                 await asyncio.sleep(LOOK_EVERY_S)
 
     def _check(self, command: c.SetQuota, caller: Caller) -> None:
-        """Raises Refused."""
+        """Raises Refused if the command is unauthorized or invalid, without submitting it."""
         admission = self._admission
         admission.authority.check(caller.credential, command)
         rule_of(command).check(command, admission.limits)
@@ -96,7 +99,7 @@ def _who_is_older(nodes: list[int]) -> str:
 
 
 def _set(message: pb.SetQuotaRequest, call: c.Call, asker: Asker) -> c.SetQuota:
-    """Raises Refused."""
+    """Converts a SetQuota request into its command. Raises Refused if the request sets no limit."""
     bounds = [c.Bound(counts, getattr(message, field)) for counts, field in _FIELDS.items() if message.HasField(field)]
     if not bounds:
         raise Refused(
@@ -106,7 +109,7 @@ def _set(message: pb.SetQuotaRequest, call: c.Call, asker: Asker) -> c.SetQuota:
 
 
 def _removed(message: pb.RemoveQuotaRequest, call: c.Call, asker: Asker) -> c.SetQuota:
-    """Raises Refused."""
+    """Converts a RemoveQuota request into a SetQuota command without limits."""
     return _command(message, call, asker, ())
 
 
@@ -136,7 +139,7 @@ def _removed_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def _done(outcome: o.Outcome) -> o.QuotaSet:
-    """Raises Refused."""
+    """Returns the outcome of a SetQuota command. Raises Refused if the request was cancelled."""
     if isinstance(outcome, o.Cancelled):
         raise Refused(Reason.CANCELLED)
     assert isinstance(outcome, o.QuotaSet)
@@ -149,15 +152,16 @@ def _listed(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def nearly_used(authority: Authority, credential: str) -> list[Fields]:
-    """Quotas that this caller may see, as this node has them, with the bounds of which a fifth or less is left. What is
-    bound to 0 is meant to be full.
+    """Returns the quotas visible to this caller, each with only those limits that are nearly exhausted.
+
+    A limit of 0 is left out, because it is meant to be full.
     """
     seen = authority.quotas(credential)
     return list(_quotas(bound for bound in seen if bound.most and bound.used >= NEARLY * bound.most))
 
 
 def _quotas(bounds: Iterable[o.Used]) -> Iterator[Fields]:
-    """One for each prefix and identity, whose bounds stand together."""
+    """Groups consecutive limits that have the same prefix and identity into the fields of one Quota message."""
     for (prefix, identity), those in groupby(bounds, lambda bound: (bound.prefix, bound.identity)):
         found: Fields = {_FIELDS[bound.counts]: {"most": bound.most, "used": bound.used} for bound in those}
         yield {"prefix": prefix, "identity": identity, **found}

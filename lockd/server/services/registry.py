@@ -11,17 +11,14 @@ _KINDS: dict[int, c.Kind] = {pb.CLIENT: c.Kind.CLIENT, pb.RESOURCE: c.Kind.RESOU
 
 
 def register(message: pb.RegisterRequest, call: c.Call, _asker: Asker) -> c.Register:
-    """Raises Refused."""
     return c.Register(call=call, kind=_kind(message.kind), name=message.name)
 
 
 def unregister(message: pb.UnregisterRequest, call: c.Call, _asker: Asker) -> c.Unregister:
-    """Raises Refused."""
     return c.Unregister(call=call, kind=_kind(message.kind), id=message.id)
 
 
 def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _asker: Asker) -> c.ListRegistered:
-    """Raises Refused."""
     return c.ListRegistered(
         call=call,
         kind=_kind(message.kind),
@@ -33,6 +30,7 @@ def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _asker: Ask
 
 
 def _kind(number: int) -> c.Kind:
+    """Converts a protobuf enum value to a kind of registry entry. Raises Refused if the value is unknown."""
     kind = _KINDS.get(number)
     if kind is None:
         raise Refused(Reason.INVALID_ARGUMENT, f"kind is {number}; it takes 1 (CLIENT) or 2 (RESOURCE)")

@@ -1,4 +1,4 @@
-"""lockd.v1.ClusterService: how this node sees the cluster."""
+"""Implements ClusterService.Status, which reports this node's view of the cluster."""
 
 from collections.abc import Callable, Mapping
 from datetime import datetime
@@ -19,7 +19,7 @@ from lockd_client.proto import lockd_pb2 as pb
 
 
 class ClusterService:
-    """Each node's own view, read locally."""
+    """Reports the status of this node and its peers from local state, without going through the log."""
 
     def __init__(
         self,
@@ -35,8 +35,10 @@ class ClusterService:
         writes: Writes | None = None,
         disk: Disk | None = None,
     ) -> None:
-        """addresses, web: where each member serves clients, and HTTP, by node id. expires: when this node's
-        certificate does.
+        """Creates the service.
+
+        `addresses` and `web` map node IDs to gRPC and HTTP addresses. `expires` returns when this node's certificate
+        expires.
         """
         self._web, self._writes, self._disk = {} if web is None else web, writes, disk
         self._state_bytes_max, self._expires = state_bytes_max, expires
@@ -45,14 +47,14 @@ class ClusterService:
 
     @property
     def leader_address(self) -> str:
-        """Where the leader serves clients; empty where none is known."""
+        """Returns the leader's client address, or an empty string if no leader is known."""
         return self.addresses.get(self._replica.leader or 0, "")
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
         return self.status(caller)
 
     def status(self, caller: Caller) -> pb.StatusResponse:
-        """Raises Refused."""
+        """Builds the status response for a caller. Raises Refused if the caller's credential is not valid."""
         self._authority.check_known(caller.credential)
         grant = self._authority.grant(caller.credential)
         totals = {} if self._authority.is_bound(caller.credential) else self._totals()
@@ -116,7 +118,9 @@ class ClusterService:
         }
 
     def _totals(self) -> dict[str, Any]:
-        """Of what all callers do: not for those who are bound to prefixes."""
+        """Returns the usage totals across all callers, which are hidden from callers that are restricted
+        to prefixes.
+        """
         state = self._replica.state
         return {
             "held_locks": len(state.holds),

@@ -1,8 +1,8 @@
-"""LockService.Stream: many operations in flight on one connection, answered as they end.
+"""Implements LockService.Stream, which carries many concurrent operations and answers each as it finishes.
 
-No operation has a task of its own. What comes in one message goes one way together: all operations are translated, then
-checked, then submitted to the log. What an entry says to them goes back in one message. A client that
-reads slowly is not read from until it has caught up.
+Operations have no tasks of their own. Those in one request message are translated, checked and submitted to the log as
+a batch, and the answers from one log entry go back in one message. If a client reads slowly, the node stops reading
+from it until it has caught up.
 """
 
 import asyncio
@@ -32,30 +32,32 @@ from lockd_client.proto import lockd_pb2 as pb
 log = structlog.get_logger("lockd.server.stream")
 
 MESSAGE_BYTES_MAX = 1024 * 1024
-"""Results share a message up to this size: gRPC's clients take 4 MiB unless they are told otherwise."""
+"""Results are combined into messages of up to this size. gRPC clients accept 4 MiB by default."""
 
 UNSENT_BYTES_MAX = 1024 * 1024
-"""Of results that wait for the connection: beyond it nothing more is read from it."""
+"""The node stops reading from a stream while more than this many bytes of its results are waiting to be sent."""
 
 
 Pace = Callable[[], Awaitable[None]]
-"""Waited for after each that was told to come back, so that not all come at once."""
+"""Await this function after telling each client to reconnect, so that they do not all reconnect at once."""
 LIST = METHODS["List"]
 
 ROOM_S = 0.02
-"""How often it is looked whether a caller, who has as many calls in work as it may, has room for another."""
+"""A stream whose caller has reached its limit of calls in flight polls for capacity at this interval."""
 
 REFUSED_A_PAUSE, REFUSED_PAUSE_S = 16, 0.05
-"""For every so many operations that met a limit, the stream is not read for this time: asking faster serves nobody."""
+"""Each time this many operations have hit a limit, the node stops reading from the stream for this many seconds."""
 
 
 class _Operation(Pending, kw_only=True):
+    """Tracks one operation of a stream, with the ID that the client gave it."""
+
     id: int
     method: Method
 
 
 class Streams:
-    """Those that are open on this node."""
+    """Serves LockService.Stream, and tracks the streams that are open on this node."""
 
     def __init__(
         self,
@@ -65,7 +67,7 @@ class Streams:
         room: Room,
         calls: Calls | None = None,
     ) -> None:
-        """calls: where they are counted."""
+        """Creates the service. Operations are counted for the metrics in `calls`."""
         self._admission, self._cluster, self._refusals, self._room = admission, cluster, refusals, room
         self._calls = calls or Calls()
         self._open: set[_Stream] = set()
@@ -73,7 +75,7 @@ class Streams:
         self._is_ending = False
 
     async def Stream(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
-        """Until the client has sent its last operation and has all answers. Raises Refused."""
+        """Serves one stream until the client has sent its last operation and received every result."""
         if self._is_ending:
             raise Refused(Reason.STOPPING)
         self._admission.authority.check_known(caller.credential)
@@ -89,26 +91,32 @@ class Streams:
         return len(self._open)
 
     def end(self) -> None:
-        """The node stops: nothing more is read, and each stream ends when what is in flight is answered."""
+        """Stops reading from all streams because the node is stopping. Each ends once its operations are answered."""
         self._is_ending = True
         for stream in self._open:
             stream.end(Refused(Reason.STOPPING))
 
     def end_unknown(self) -> None:
-        """Those whose token was revoked since, at once, as if the connection broke; and what waits of unary calls."""
+        """Aborts the streams and the waiting unary calls of revoked access tokens, as if their
+        connections had broken.
+        """
         for stream in self._open:
             if not self._admission.authority.knows(stream.caller.credential):
                 stream.break_off(Refused(Reason.UNAUTHENTICATED, "the token was revoked"))
         self._admission.end_unknown()
 
     async def move(self, pace: Pace) -> None:
-        """To other connections: each ends when what is in flight is answered, or waits for locks."""
+        """Tells all streaming clients to reconnect. Each stream ends once its operations are answered or waiting for
+        locks.
+        """
         for stream in list(self._open):
             stream.end(Refused(Reason.RECONNECT))
             await pace()
 
 
 class _Stream:
+    """Runs one open stream, with one task that reads operations and one that writes results."""
+
     def __init__(
         self,
         admission: Admission,
@@ -124,22 +132,25 @@ class _Stream:
         self._refusals, self._shared, self._calls = refusals, room, calls
         self._receive, self._send = receive, send
         self._in_flight: dict[int, _Operation] = {}
-        """By their ids."""
+        """The operations that have no final result yet, by ID."""
         self._results: list[tuple[bytes, Sequence[_Operation | None]]] = []
-        """Each a StreamResponse of its own: joined, they are one with all their results. Beside it the operations that
-        it ends: their grants are taken back if the results are never sent."""
+        """The encoded results that wait to be sent, each with the operations that it finishes.
+
+        Each is a StreamResponse, and concatenating them gives one StreamResponse with all their results. The operations
+        are kept so that their grants can be withdrawn if the results are never sent.
+        """
         self._unsent = 0
-        """Bytes."""
+        """The total size in bytes of the results that wait to be sent."""
         self._alarm: asyncio.Future[None] | None = None
         self._room: asyncio.Future[None] | None = None
         self._failure: BaseException | None = None
         self._is_read_to_end = False
         self._refused = 0
-        """Operations that met a limit since the last pause."""
+        """The number of operations that hit a limit since the last pause."""
         self._leader = ("", b"")
 
     async def run(self) -> None:
-        """Raises Refused, and what the connection raises."""
+        """Serves the stream until it ends. Raises the Refused or the connection error that ended it, if any."""
         loop = asyncio.get_running_loop()
         reader, writer = loop.create_task(self._read_all()), loop.create_task(self._write_all())
         try:
@@ -149,16 +160,19 @@ class _Stream:
             self._leave_all()
 
     def end(self, why: Refused) -> None:
-        """Nothing more is read."""
+        """Stops reading operations, and ends the stream with this error."""
         self._fail(why)
 
     def break_off(self, why: Refused) -> None:
-        """Nothing more is read or answered. A client that does not read what was sent before may delay the end."""
+        """Ends the stream with this error, and abandons its operations.
+
+        A client that does not read what was already sent can delay the end.
+        """
         self._fail(why)
         self._leave_all()
 
     def _leave_all(self) -> None:
-        """What is in flight, and what was answered and is not sent."""
+        """Abandons the operations in flight, and those whose results have not been sent."""
         now = time.monotonic()
         in_flight = list(self._in_flight.values())
         unsent = [pending for _, ended in self._results for pending in ended if pending]
@@ -177,7 +191,7 @@ class _Stream:
         self._is_read_to_end = True
         _ring(self._alarm)
 
-    # -- what the client sends
+    # -- reading operations
 
     async def _read_all(self) -> None:
         try:
@@ -191,7 +205,7 @@ class _Stream:
         _ring(self._alarm)
 
     async def _begin_all(self, operations: Sequence[pb.Operation]) -> None:
-        """What came in one message: together, as far as there is room for it, and this caller's turn goes."""
+        """Starts the operations of one request message, in batches as large as the limits and the scheduler allow."""
         turns, place = self._shared.turns, 0
         while place < len(operations):
             if not (self._has_room(frees=False) and turns.take_at_once()):
@@ -203,7 +217,9 @@ class _Stream:
             place += begun
 
     def _has_room(self, *, frees: bool) -> bool:
-        """For an answer, and among the caller's calls in work, where what frees has more room."""
+        """Returns whether the send buffers and the caller's limits allow another operation. Releases (`frees`) get
+        more.
+        """
         return (
             self._unsent <= UNSENT_BYTES_MAX
             and self._refused < REFUSED_A_PAUSE
@@ -218,13 +234,14 @@ class _Stream:
         if self._refused >= REFUSED_A_PAUSE:
             pauses, self._refused = divmod(self._refused, REFUSED_A_PAUSE)
             await asyncio.sleep(pauses * REFUSED_PAUSE_S)
-        while not self._is_read_to_end and not self._has_room(frees=frees):  # noqa: ASYNC110  # any call's end may
-            await asyncio.sleep(ROOM_S)  # make room, and an event for each would cost more than looking
+        # The end of any call may free capacity, and signalling each of them would cost more than polling.
+        while not self._is_read_to_end and not self._has_room(frees=frees):  # noqa: ASYNC110  # see above
+            await asyncio.sleep(ROOM_S)
 
     def _begin(self, operations: Sequence[pb.Operation]) -> int:
-        """Translates and submits the first operation, and those after it that can go with it. Returns how many.
+        """Submits the first operation, with as many of the following ones as can share its batch, and returns how many.
 
-        Where an operation is answered at once, or may meet a limit, those before it go first.
+        An operation that is answered locally, or that may hit a limit, starts a new batch.
         """
         admission, caller, in_flight = self._admission, self.caller, self._in_flight
         asker = Asker(caller.identity, caller.credential, admission.clock_ms)
@@ -244,7 +261,7 @@ class _Stream:
                     return 1
                 assert method is not None
                 command = method.command(message, new_call(), asker)
-            except Exception as error:  # noqa: BLE001  # the edge: the others in flight go on
+            except Exception as error:  # noqa: BLE001  # only this operation fails
                 if asked:
                     break
                 self._put([self._error(id, error, what)])
@@ -256,7 +273,10 @@ class _Stream:
         return len(asked)
 
     def _is_answered_here(self, operation: pb.Operation, what: str | None, method: Method | None, asker: Asker) -> bool:
-        """Answers what takes no way through the log. Raises Refused, also for what this stream cannot take."""
+        """Answers a status request or a stale read locally, and returns whether it did.
+
+        Raises Refused if the operation is invalid, or if the stream has too many operations in flight.
+        """
         id, admission = operation.id, self._admission
         if id in self._in_flight:
             raise Refused(Reason.INVALID_ARGUMENT, f"operations.id: {id} is in flight already")
@@ -270,16 +290,18 @@ class _Stream:
             command = method.command(message, admission.replica.calls.new_call(), asker)
             self._put_at_once(id, method.field, locks.stale(admission, method, command, self.caller))
             if method is LIST:
-                self._shared.turns.use_up()  # it may have looked at thousands of names
+                self._shared.turns.use_up()  # it may have scanned thousands of names
             return True
         bound = admission.limits.stream_operations_max * (2 if method.rule.frees else 1)
         check_limit("stream_operations_max", len(self._in_flight), bound)
         return False
 
-    # -- what it is answered
+    # -- writing results
 
     def _hear(self, told: Sequence[tuple[_Operation, Answer]]) -> None:
-        """What an entry says to operations of this stream, or that they are refused, or that their time is over."""
+        """Encodes the outcomes and errors that admission reports for this stream's operations, and queues them for
+        sending.
+        """
         results: list[Fields] = []
         ended: list[_Operation | None] = []
         answered: list[Answered] = []
@@ -293,7 +315,7 @@ class _Stream:
                 if isinstance(answer, Exception):
                     raise answer
                 fields = method.encode(answer, clock_ms)
-            except Exception as error:  # noqa: BLE001  # the same; and it must not reach the replica's loop
+            except Exception as error:  # noqa: BLE001  # it must not reach the replica's loop
                 results.append(self._error(pending.id, error, method.field))
                 continue
             results.append({"id": pending.id, method.field: fields})
@@ -303,12 +325,12 @@ class _Stream:
             self._calls.note((time.monotonic(), answered))
         try:
             self._put(results, ended)
-        except (TypeError, ValueError):  # one of them does not fit its message: each is tried alone, and logged there
+        except (TypeError, ValueError):  # one result cannot be encoded, so encode each alone to find it
             for result, its_operation in zip(results, ended, strict=True):
                 self._put_alone(result, its_operation)
 
     def _error(self, id: int, error: Exception, field: str | None) -> Fields:
-        """The result of an operation that is refused, or that has met a fault of ours."""
+        """Builds the result for an operation that was refused or failed with an internal error."""
         if isinstance(error, Refused):
             refused = error
             self._refused += refused.reason is Reason.LIMIT_REACHED
@@ -323,18 +345,20 @@ class _Stream:
     def _put_alone(self, result: Fields, ended: _Operation | None) -> None:
         try:
             self._put([result], [ended])
-        except Exception as error:  # noqa: BLE001  # the same
+        except Exception as error:  # noqa: BLE001  # only this operation fails
             self._put([self._error(result["id"], error, list(result)[-1])])
 
     def _put_at_once(self, id: int, field: str, answer: Any) -> None:
-        """An answer that took no way through the log."""
+        """Queues the result of an operation that was answered locally, without going through the log."""
         before = self._unsent
         self._put([{"id": id, field: answer}])
         self._calls.count(_name(field), OK)
         self._shared.turns.charge(self._unsent - before)
 
     def _put(self, results: Sequence[Fields], ended: Sequence[_Operation | None] = ()) -> None:
-        """ended: beside each result the operation that it ends."""
+        """Encodes results and queues them for sending. `ended` has, for each result, the operation that it finishes or
+        None.
+        """
         data = pb.StreamResponse(results=results).SerializeToString()
         if len(data) > MESSAGE_BYTES_MAX and len(results) > 1:
             half = len(results) // 2
@@ -365,7 +389,7 @@ class _Stream:
 
     @property
     def _is_broken(self) -> bool:
-        """Whether the stream ends without waiting for what is in flight."""
+        """Returns whether the stream should end now, without waiting for its operations in flight."""
         if isinstance(self._failure, Refused) and self._failure.reason is Reason.STOPPING:
             return False
         if isinstance(self._failure, Refused) and self._failure.reason is Reason.RECONNECT:
@@ -373,7 +397,9 @@ class _Stream:
         return self._failure is not None
 
     def _take(self) -> bytes:
-        """The next message. What is in it counts as delivered from now on."""
+        """Removes as many queued results as fit in one message, and returns it. They count as delivered
+        from then on.
+        """
         results, size = self._results, 0
         parts: list[bytes] = []
         for data, _ in results:
@@ -403,5 +429,5 @@ def _ring(alarm: "asyncio.Future[None] | None") -> None:
 
 
 def _name(field: str | None) -> str:
-    """Of the call that an operation stands for."""
+    """Returns the name of the RPC that corresponds to a stream operation's field, for the metrics."""
     return NAMES.get(field or "", "Stream")

@@ -1,4 +1,4 @@
-"""The messages of AccessService and RegistryService <-> machine values. Pure."""
+"""Translates between the messages of AccessService and the state machine's commands and outcomes."""
 
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
@@ -11,7 +11,7 @@ _ROLES = {pb.READ: c.Role.READ, pb.LOCK: c.Role.LOCK, pb.ADMIN: c.Role.ADMIN}
 
 
 def create_token(message: pb.CreateTokenRequest, call: c.Call, asker: Asker) -> c.CreateCredential:
-    """Raises Refused."""
+    """Converts a CreateToken request into its command. Raises Refused if the role is unknown."""
     role = _ROLES.get(message.role)
     if role is None:
         raise Refused(Reason.INVALID_ARGUMENT, f"role is {message.role}; it takes 1 (READ), 2 (LOCK) or 3 (ADMIN)")
@@ -34,7 +34,7 @@ def revoke_token(message: pb.RevokeTokenRequest, call: c.Call, _asker: Asker) ->
 
 
 def create_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    """Raises Refused."""
+    """Builds the response to CreateToken. Raises Refused if the request was cancelled."""
     match outcome:
         case o.CredentialCreated(id):
             return {"token_id": id, "clock_ms": clock_ms}

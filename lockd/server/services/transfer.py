@@ -1,4 +1,4 @@
-"""ClusterService.Transfer: another node leads, and no call fails for it."""
+"""Implements ClusterService.Transfer, which moves leadership to another node without failing any call."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,12 +11,12 @@ from lockd.raft.replica import Replica
 from lockd_client.proto import lockd_pb2 as pb
 
 CATCH_UP_S, TAKE_OVER_S = 5.0, 1.0
-"""How long the node that is to lead may take to hold the log nearly, and then to be elected. In the second time no
-entry is closed while it holds all of the log.
+"""The transferee gets this long to nearly catch up with the log, and then this long to win the election. During the
+second period, the leader appends nothing while the transferee has the whole log.
 """
 
 NEARLY = 256
-"""Entries that it may lack when it is asked."""
+"""The transfer starts once the transferee is fewer than this many log entries behind."""
 
 LOOK_S = 0.005
 
@@ -26,7 +26,11 @@ class Leading:
         self._replica, self._authority = replica, authority
 
     async def Transfer(self, message: pb.TransferRequest, caller: Caller) -> pb.TransferResponse:  # noqa: N802 - gRPC's name
-        """Raises Refused."""
+        """Transfers leadership to the requested voter, or to any other one.
+
+        Raises Refused if the caller is not an unrestricted admin, this node is not the leader, or no voter takes over
+        in time.
+        """
         self._authority.check_operator(caller.credential)
         replica, to = self._replica, message.to_node
         members = sorted(replica.others | {replica.me})
@@ -68,6 +72,7 @@ class Leading:
 
 
 async def _comes(condition: Callable[[], bool], within_s: float) -> bool:
+    """Polls the condition until it holds or the time is up, and returns whether it held."""
     loop = asyncio.get_running_loop()
     end = loop.time() + within_s
     while not condition():

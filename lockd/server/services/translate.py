@@ -1,7 +1,8 @@
-"""The messages of locks and sessions <-> machine values. Pure.
+"""Translates between the protobuf messages for locks and sessions and the state machine's commands and outcomes.
 
-An answer is made as a dict of the response's fields, zeros left out: protobuf fills a message from it, also where the
-message is part of another, without an object in between.
+A function that builds a command raises Refused if the request is malformed. A response is built as a dict of its
+fields. Protobuf fills a message from such a dict without intermediate objects, even if the message is nested in
+another.
 """
 
 import hashlib
@@ -43,16 +44,19 @@ EVENT_KINDS = {
 
 
 class Asker(Struct, frozen=True):
-    """Who asks and when, as far as a command says it."""
+    """Holds the caller's identity and the current time, which are needed to turn a request into a command."""
 
     identity: str
     credential: str
     clock_ms: int
-    """The cluster's clock, as this node has it."""
+    """The cluster clock according to this node's applied state."""
 
 
 def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refused:
-    """Refused stands in for a request that cannot be looked at: to what is raised here, gRPC would answer UNKNOWN."""
+    """Decodes a request, and returns a Refused instead if it is too large or malformed.
+
+    The error is returned rather than raised, because gRPC answers an exception in a deserializer with UNKNOWN.
+    """
     if len(data) > bytes_max:
         what = f"message_bytes: the request has {len(data)} bytes; the bound is {bytes_max}"
         return Refused(Reason.INVALID_ARGUMENT, what, limit="message_bytes")
@@ -67,7 +71,7 @@ def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refus
 
 
 def request(message: Any, call: c.Call, asker: Asker) -> c.Request:
-    """What makes it act once: by the id that it brings, else by one that this node makes. Raises Refused."""
+    """Builds a command's Request from the message's `request` field, or generates a request ID if that is not set."""
     id = message.request
     not_after_ms = id.not_after_ms
     if not not_after_ms and not message.HasField("request"):
@@ -83,14 +87,16 @@ def request(message: Any, call: c.Call, asker: Asker) -> c.Request:
 
 
 def key(id: pb.RequestId, caller: str) -> c.Key:
-    """Raises Refused."""
+    """Converts a RequestId message into the key of a caller's request. Raises Refused if the ID is malformed."""
     free, client, sequence = id.id, id.client, id.sequence
     validation.check_id(free, client, sequence)
     return c.Key(caller, c.CLIENT_ID + client + sequence.to_bytes(8) if client else c.FREE_ID + free)
 
 
 def asked(message: Message) -> bytes:
-    """A digest of everything in the request but its id and the attempt: what a repeated id is compared by."""
+    """Returns a digest of the request without its ID and attempt number, which shows whether a retry is the same
+    request.
+    """
     kind = type(message)
     plain: Any = kind()
     plain.CopyFrom(message)
@@ -105,7 +111,6 @@ def asked(message: Message) -> bytes:
 
 
 def acquire(message: pb.LockRequest, call: c.Call, asker: Asker) -> c.Acquire:
-    """Raises Refused."""
     return c.Acquire(
         call=call,
         request=request(message, call, asker),
@@ -133,14 +138,13 @@ def _wants(message: pb.LockRequest) -> tuple[c.Want, ...]:
 
 
 def _one_of(values: Sequence[Value], field: str, number: int) -> Value:
-    """What a number of an enum stands for. Any number may come."""
+    """Returns the value for a protobuf enum number. Raises Refused if it is out of range, which protobuf allows."""
     if not 0 <= number < len(values):
         raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {number}; it takes 0 to {len(values) - 1}")
     return values[number]
 
 
 def release(message: pb.UnlockRequest, call: c.Call, asker: Asker) -> c.Release:
-    """Raises Refused."""
     return c.Release(
         call=call,
         request=request(message, call, asker),
@@ -156,12 +160,10 @@ def release(message: pb.UnlockRequest, call: c.Call, asker: Asker) -> c.Release:
 
 
 def open_session(message: pb.OpenSessionRequest, call: c.Call, asker: Asker) -> c.OpenSession:
-    """Raises Refused."""
     return c.OpenSession(call=call, request=request(message, call, asker), ttl_ms=message.ttl_ms, owner=message.owner)
 
 
 def cancel(message: pb.CancelRequest, call: c.Call, asker: Asker) -> c.Cancel:
-    """Raises Refused."""
     return c.Cancel(call=call, key=key(message.request, asker.identity))
 
 
@@ -186,7 +188,6 @@ def get(message: pb.GetRequest, call: c.Call, _asker: Asker) -> c.Get:
 
 
 def list_holds(message: pb.ListRequest, call: c.Call, _asker: Asker) -> c.ListHolds:
-    """Raises Refused."""
     return c.ListHolds(
         call=call,
         prefix=message.prefix,
@@ -204,7 +205,7 @@ def check_token(message: pb.CheckTokenRequest, call: c.Call, _asker: Asker) -> c
 
 
 def is_stale(message: pb.IsLockedRequest | pb.GetRequest | pb.ListRequest) -> bool:
-    """Whether the node itself is to answer. Raises Refused."""
+    """Returns whether the request asks for a stale read from this node. Raises Refused if `consistency` is unknown."""
     return _one_of(_IS_STALE, "consistency", message.consistency)
 
 
@@ -212,7 +213,7 @@ def is_stale(message: pb.IsLockedRequest | pb.GetRequest | pb.ListRequest) -> bo
 
 
 def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    if type(outcome) is o.Granted:  # quicker than a `case`
+    if type(outcome) is o.Granted:  # the common case, checked first
         return {
             "outcome": pb.GRANTED,
             "acquired": True,
@@ -271,7 +272,7 @@ def renew_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def open_session_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    """Raises Refused."""
+    """Builds the response to OpenSession. Raises Refused if the request was cancelled."""
     match outcome:
         case o.Opened(session, lease_remaining_ms, ttl_ms):
             return {
@@ -339,12 +340,12 @@ def check_token_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def holders(found: Iterable[o.Holder]) -> list[Fields]:
-    """Of one lock."""
+    """Converts the holders of one lock into message fields, keeping as many as fit in a response."""
     return [_holder(holder) for holder in paging.of_one_lock(found)]
 
 
 def waiters(found: Iterable[o.Waiting]) -> list[Fields]:
-    """Of one lock."""
+    """Converts the waiters of one lock into message fields, keeping as many as fit in a response."""
     return [_waiter(waiter) for waiter in paging.of_one_lock(found)]
 
 
@@ -384,7 +385,7 @@ def _waiter(waiter: o.Waiting) -> Fields:
 
 
 def event(found: o.Event, sees: Callable[[str], bool]) -> Fields:
-    """sees: whether the watcher may know of a name."""
+    """Converts a lock event into message fields, leaving out the lock names that the watcher may not see."""
     return {
         "revision": found.revision,
         "kind": EVENT_KINDS[found.what],

@@ -1,6 +1,7 @@
-"""LockService.Watch: the node's feed, as messages. What happens while one is on its way goes into the next.
+"""Implements LockService.Watch, which streams lock events to clients.
 
-Reading the past is work like any other. It goes in parts, and watchers take turns with them.
+Events that occur while a message is being sent go into the next one. Replaying past events takes CPU time like any
+other work, so it is done in chunks that are scheduled fairly among the watchers.
 """
 
 import asyncio
@@ -21,11 +22,11 @@ from lockd.server.services.stream import Pace
 from lockd_client.proto import lockd_pb2 as pb
 
 MESSAGE_BYTES_MAX = 1024 * 1024
-"""Events share a message up to this size."""
+"""Events are combined into messages of up to this size."""
 
 EVENTS_A_PART = 64
 EVENTS_A_START = 4
-"""So many events take as much of a turn as one call."""
+"""Encoding this many events uses as much of the scheduler's budget as starting one call."""
 
 QUIET_S = 2.0
 """After this long without events, a watch gets a progress message, or is ended if the node has stalled."""
@@ -35,20 +36,22 @@ STALLED_S = 2.0
 
 
 class Watches:
+    """Serves LockService.Watch, and tracks the watches that are open on this node."""
+
     def __init__(self, feed: Feed, admission: Admission) -> None:
         self._feed, self._admission = feed, admission
         self._open: dict[Watcher, str] = {}
-        """With their credentials."""
+        """The open watchers, each with its caller's credential."""
         self._places = Places("watchers_max", admission.limits.watchers_max)
         self._turns = Turns()
-        """Of their own: what calls begin has a turn beside."""
+        """Watches have their own scheduler, so they do not use up the budget of other calls."""
         self._encoded: dict[int, bytes] = {}
-        """By revision, as those see them who see all names."""
+        """A cache of encoded events by revision, for watchers that may see all of an event's lock names."""
 
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
-        """Until the client leaves. Raises Refused.
+        """Streams the events of a prefix until the client disconnects or the watch fails.
 
-        The first message comes at once, be it without events: from then on nothing is missed.
+        The first message is sent immediately, even if it has no events. It confirms that no later event will be missed.
         """
         authority, credential = self._admission.authority, caller.credential
         validation.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
@@ -60,7 +63,7 @@ class Watches:
         await self._turns.take(caller.key)
         watcher = self._feed.watch(message.prefix, message.from_revision)
         if message.from_revision:
-            self._turns.use_up()  # all that is kept was looked at
+            self._turns.use_up()  # every retained event was scanned
         self._open[watcher] = caller.credential
         try:
             events, revision = watcher.take()
@@ -72,7 +75,7 @@ class Watches:
             watcher.close()
 
     async def _next(self, watcher: Watcher, send: Send, *, progress: bool) -> tuple[list[Event], int]:
-        """Wait until there is something to send. Raises Refused if the node has stalled.
+        """Waits until there is something to send. Raises Refused if the node has stalled.
 
         A stalled node still accepts a new watch, and ends it only after QUIET_S. Clients thus move from node to node
         during an outage of the whole cluster, without running into their timeout.
@@ -91,7 +94,7 @@ class Watches:
                 raise stall
 
     def _stall(self) -> Refused | None:
-        """Return the reason why the other nodes may be applying events that this one does not see, if there is one."""
+        """Returns an error if other nodes may be applying events that this node does not see, and otherwise None."""
         replica = self._admission.replica
         if not replica.others:
             return None
@@ -105,7 +108,7 @@ class Watches:
         return len(self._open)
 
     def end_unknown(self) -> None:
-        """Those whose token was revoked since, or bound to other prefixes."""
+        """Ends the watches whose access token was revoked, or no longer covers their prefix."""
         for watcher, credential in self._open.items():
             try:
                 self._admission.authority.check_watch(credential, watcher.prefix)
@@ -113,7 +116,7 @@ class Watches:
                 watcher.fail(refused)
 
     async def move(self, pace: Pace) -> None:
-        """To other connections."""
+        """Ends all watches with an error that tells their clients to reconnect."""
         for watcher in list(self._open):
             watcher.fail(Refused(Reason.RECONNECT))
             await pace()
@@ -121,9 +124,9 @@ class Watches:
     async def _tell(
         self, watcher: Watcher, caller: Caller, send: Send, events: Sequence[Event], revision: int, *, progress: bool
     ) -> None:
-        """A message that is not the last says the revision of its own last event: who saw no more goes on from there.
+        """Sends events in as many messages as they need. Raises Refused if the watch fails meanwhile.
 
-        Raises Refused, where the watcher ends meanwhile.
+        Every message but the last carries the revision of its own last event, so a client can resume after any of them.
         """
         authority = self._admission.authority
         sees = authority.sight(caller.credential)
@@ -144,7 +147,9 @@ class Watches:
         await send(self._message(parts, revision, progress=progress))
 
     def _part(self, event: Event, sees: Callable[[str], bool]) -> bytes:
-        """A message with this event alone: joined, they are one with all their events."""
+        """Encodes one event as a WatchResponse. Concatenating such messages gives one response with all
+        their events.
+        """
         if not all(sees(name) for name, _ in event.wants):
             return pb.WatchResponse(events=[translate.event(event, sees)]).SerializeToString()
         part = self._encoded.get(event.revision)
