@@ -24,7 +24,7 @@ const (
 	clockFresh  = time.Minute
 )
 
-// Errors of this client. Those that a node gave a reason for are wrapped in a *Refused.
+// These are the client's errors. If a node gave a reason, the error is wrapped in a *Refused.
 var (
 	ErrHeld        = errors.New("others hold the lock")
 	ErrLost        = errors.New("the lock was lost: somebody else may have it")
@@ -32,7 +32,7 @@ var (
 	ErrUnknown     = errors.New("nobody knows whether the call was carried out")
 )
 
-// Refused is a node's refusal. Nothing was done.
+// Refused reports that a node rejected a call. Nothing changed.
 type Refused struct {
 	Reason  string // lockd's word, such as PERMISSION_DENIED
 	Message string
@@ -41,9 +41,9 @@ type Refused struct {
 func (r *Refused) Error() string { return r.Reason + ": " + r.Message }
 
 var (
-	// By these, nodes say that nothing was done, and that another node may do it.
+	// These reasons mean that nothing changed, and that the call can be retried on another node.
 	undone = map[string]bool{"NO_LEADER": true, "STOPPING": true, "RECONNECT": true}
-	// By these, they say that nothing is held under this request id, whatever became of earlier attempts.
+	// These reasons mean that nothing is held under this request id, whatever happened to earlier attempts.
 	final = map[string]bool{"TOO_OLD": true, "ANSWERED": true, "WITHDRAWN": true, "CANCELLED": true,
 		"INVALID_ARGUMENT": true, "ID_REUSED": true}
 	repeated = map[codes.Code]bool{codes.Unavailable: true, codes.DeadlineExceeded: true, codes.Canceled: true,
@@ -57,7 +57,7 @@ type node struct {
 	cluster lockdpb.ClusterServiceClient
 }
 
-// calls go to whichever node answers. With the same request id in each attempt they act once.
+// calls sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once.
 type calls struct {
 	nodes   []*node
 	token   string
@@ -94,7 +94,7 @@ func (c *calls) close() {
 	}
 }
 
-// reach finds a node that answers and knows a leader, and the cluster's clock.
+// reach finds a node that responds and knows a leader, and reads the cluster clock from it.
 func (c *calls) reach(ctx context.Context, end time.Duration) (*node, uint64, error) {
 	for tries := 1; ; tries++ {
 		c.mu.Lock()
@@ -131,7 +131,8 @@ func (c *calls) reach(ctx context.Context, end time.Duration) (*node, uint64, er
 
 type ask func(ctx context.Context, locks lockdpb.LockServiceClient, attempt uint32, trailer grpc.CallOption) error
 
-// do repeats a call until it is answered, and says when the attempt left that was. waits: for a lock, until ctx ends.
+// do retries a call until it gets a response, and returns when that attempt was sent. If waits is set, the call may
+// wait for a lock until ctx is done.
 func (c *calls) do(ctx context.Context, waits bool, timeout time.Duration, ask ask) (time.Duration, error) {
 	end, inDoubt := now()+timeout, false
 	failed := func(err error) error {
@@ -180,14 +181,14 @@ func (c *calls) do(ctx context.Context, waits bool, timeout time.Duration, ask a
 	}
 }
 
-// rest pauses after each round of all nodes.
+// rest pauses after all nodes have been tried.
 func (c *calls) rest(tries int) {
 	if tries%len(c.nodes) == 0 {
 		time.Sleep(time.Duration(100+rand.Intn(200)) * time.Millisecond)
 	}
 }
 
-// share is one attempt's of the time that is left: a node that hangs leaves some for another one.
+// share returns one attempt's share of the remaining time, so that a hung node leaves time to try another.
 func share(end time.Duration) time.Duration {
 	part := (end - now()) / 2
 	if part > attemptTime {
@@ -199,7 +200,7 @@ func share(end time.Duration) time.Duration {
 	return part
 }
 
-// leave gives the next node its turn, unless another call has done so.
+// leave switches to the next node, unless another call has already done so.
 func (c *calls) leave(node *node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,8 +16,9 @@ var clock = struct {
 	value time.Duration
 }{last: time.Now()}
 
-// now is what leases are counted down on. It advances by whichever clock advanced further: the steady one stands still
-// while the machine sleeps, and the wall clock may be set back. One that is set forward ends leases early, never late.
+// now reads the clock for leases, which advances by whichever clock has advanced further. The monotonic clock stops
+// while the machine sleeps, and the wall clock may be set back. A wall clock that is set forward ends leases early,
+// never late.
 func now() time.Duration {
 	clock.Lock()
 	defer clock.Unlock()
@@ -33,7 +34,8 @@ func now() time.Duration {
 	return clock.value
 }
 
-// deadline is when a lease may have ended whose request left at sent; the milliseconds are those of the answer.
+// deadline returns the earliest time at which a lease can expire, given when its request was sent and the times in the
+// response.
 func deadline(sent time.Duration, leftMs, waitedMs uint64) time.Duration {
 	span := time.Duration(leftMs+waitedMs) * time.Millisecond
 	return sent + span - time.Duration(2*rateBound*float64(span)) - margin

@@ -1,4 +1,4 @@
-// Package lockd takes locks of lockd, a Raft-replicated lock service, and renews them in the background.
+// Package lockd is a client for lockd, a Raft-replicated lock service. It renews locks in the background.
 package lockd
 
 import (
@@ -22,11 +22,11 @@ const (
 	longestNap = time.Second // a timer does not count what the machine sleeps
 )
 
-// Config says where the nodes are, and who calls. Its zero value is one node on 127.0.0.1:2080.
+// Config holds the nodes' addresses and the caller's credentials. The zero value connects to 127.0.0.1:2080.
 type Config struct {
 	Endpoints []string      // all nodes, as HOST:PORT
-	Token     string        // if the nodes ask who calls
-	TLS       *tls.Config   // nil: nothing is encrypted
+	Token     string        // the access token, if the cluster requires one
+	TLS       *tls.Config   // nil disables TLS
 	Timeout   time.Duration // of one call, with all its attempts; 0: 10 s
 }
 
@@ -37,7 +37,7 @@ type Client struct {
 	close  context.CancelFunc
 }
 
-// Open connects when the first call is made.
+// Open returns a client, which connects on its first call.
 func Open(config Config) (*Client, error) {
 	if len(config.Endpoints) == 0 {
 		config.Endpoints = []string{"127.0.0.1:2080"}
@@ -53,21 +53,22 @@ func Open(config Config) (*Client, error) {
 	return &Client{calls, closed, cancel}, nil
 }
 
-// Close renews nothing any more. Locks that were not released end with their leases.
+// Close stops all renewals. Locks that were not released expire with their leases.
 func (c *Client) Close() {
 	c.close()
 	c.calls.close()
 }
 
-// Options of one lock.
+// Options configures one lock.
 type Options struct {
 	TTL    time.Duration // how long it lives without a renewal; 0: 30 s
-	Shared bool          // many may hold it at once, and nobody exclusively
-	Owner  string        // for people: who holds it
-	Reason string        // and why
+	Shared bool          // takes a shared lock instead of an exclusive one
+	Owner  string        // a label that shows others who holds the lock
+	Reason string        // why the lock is held
 }
 
-// Lock waits for the lock until ctx ends. The lock is then renewed until it is released or lost, whatever becomes of ctx.
+// Lock waits for the lock until ctx is done. Once granted, the lock is renewed until it is released or lost, even after
+// ctx is done.
 func (c *Client) Lock(ctx context.Context, name string, options Options) (*Lock, error) {
 	for {
 		lock, err := c.acquire(ctx, name, options, -1)
@@ -77,7 +78,7 @@ func (c *Client) Lock(ctx context.Context, name string, options Options) (*Lock,
 	}
 }
 
-// TryLock does not wait: if others have the lock, it returns ErrHeld.
+// TryLock acquires the lock without waiting. It returns ErrHeld if the lock is not free.
 func (c *Client) TryLock(ctx context.Context, name string, options Options) (*Lock, error) {
 	for tries := 0; tries < 3; tries++ {
 		lock, err := c.acquire(ctx, name, options, 0)
@@ -88,7 +89,7 @@ func (c *Client) TryLock(ctx context.Context, name string, options Options) (*Lo
 	return nil, fmt.Errorf("%s: %w", name, ErrLost)
 }
 
-// Do runs work while the lock is held. The context of work ends if the lock is lost; Do then returns ErrLost.
+// Do runs work under the lock. If the lock is lost, work's context is cancelled and Do returns ErrLost.
 func (c *Client) Do(ctx context.Context, name string, options Options, work func(context.Context, *Lock) error) error {
 	lock, err := c.Lock(ctx, name, options)
 	if err != nil {
@@ -110,7 +111,8 @@ func (c *Client) Do(ctx context.Context, name string, options Options, work func
 	return err
 }
 
-// acquire returns neither a lock nor an error where the request was lost on its way, and another may be made.
+// acquire returns neither a lock nor an error if the request was withdrawn, in which case the caller can send a new
+// one.
 func (c *Client) acquire(ctx context.Context, name string, options Options, waitMs int64) (*Lock, error) {
 	ttl := options.TTL
 	if ttl == 0 {
@@ -171,7 +173,7 @@ func (c *Client) request(ctx context.Context) (*lockdpb.RequestId, error) {
 	return &lockdpb.RequestId{Id: id, NotAfterMs: clockMs + notAfterMs}, err
 }
 
-// undo sees to it in the background that the request will hold nothing. If it fails, the lease ends what was granted.
+// undo cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
 func (c *Client) undo(request *lockdpb.RequestId) {
 	go c.calls.do(c.closed, false, undoWithin, func(ctx context.Context, locks lockdpb.LockServiceClient, _ uint32,
 		trailer grpc.CallOption) error {
@@ -188,7 +190,7 @@ func owners(holders []*lockdpb.Holder) string {
 	return strings.Join(found, ", ")
 }
 
-// Lock is one hold. Believe it only while Held says so, by this process's own clock.
+// Lock is a granted lock. Rely on it only while Held returns true.
 type Lock struct {
 	Name  string
 	Token uint64 // the fencing token: greater than that of every grant before
@@ -203,10 +205,10 @@ type Lock struct {
 	isOver bool
 }
 
-// Lost is closed when the lock is lost, before anybody else can get it.
+// Lost returns a channel that is closed when the lock is lost, before anyone else can acquire it.
 func (l *Lock) Lost() <-chan struct{} { return l.lost }
 
-// Held looks at the clock: it is right also after the process was stopped for a while.
+// Held reports whether the lock is still held. It checks the clock, so it is correct even after the process was paused.
 func (l *Lock) Held() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -217,13 +219,13 @@ func (l *Lock) Held() bool {
 	return !l.isOver
 }
 
-// end is called with mu held, once.
+// end must be called only once, with mu held.
 func (l *Lock) end() {
 	l.isOver = true
 	close(l.over)
 }
 
-// Release returns ErrLost if the lock was lost before.
+// Release releases the lock. It returns ErrLost if the lock had already been lost.
 func (l *Lock) Release(ctx context.Context) error {
 	if !l.Held() {
 		return fmt.Errorf("%s: %w", l.Name, ErrLost)
@@ -249,7 +251,7 @@ func (l *Lock) Release(ctx context.Context) error {
 	return err
 }
 
-// tend renews the lock, and notices its loss also while a renewal is under way.
+// tend renews the lock, and detects its loss even while a renewal is in progress.
 func (l *Lock) tend(renewAt time.Duration) {
 	next := make(chan time.Duration, 1)
 	isRenewing := false
@@ -277,7 +279,8 @@ func (l *Lock) tend(renewAt time.Duration) {
 	}
 }
 
-// renew returns when the next renewal is due. The deadline is looked at before the answer is.
+// renew renews the lock and returns the time of the next renewal. It checks the deadline before it accepts the
+// response.
 func (l *Lock) renew() time.Duration {
 	l.mu.Lock()
 	timeout := l.until - now()

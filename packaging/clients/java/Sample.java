@@ -3,7 +3,7 @@ import lockd.client.Lock;
 import lockd.client.LockdClient;
 import lockd.client.LockdException;
 
-/** Run it twice: the second waits until the first is done. LOCKD_ENDPOINTS has the nodes, with commas. */
+/** Run this twice at the same time, and the second run waits. LOCKD_ENDPOINTS lists the nodes, separated by commas. */
 public final class Sample {
     public static void main(String[] arguments) throws LockdException, InterruptedException {
         String endpoints = System.getenv().getOrDefault("LOCKD_ENDPOINTS", "127.0.0.1:2080");

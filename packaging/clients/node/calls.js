@@ -1,4 +1,4 @@
-// Calls to whichever node answers, repeated where that is safe.
+// Sends calls to whichever node responds, and retries them when that is safe.
 
 import { existsSync } from 'node:fs'
 import { setTimeout as pause } from 'node:timers/promises'
@@ -12,9 +12,9 @@ const ATTEMPT = 2.5 // seconds that a node has for an answer, at most
 const CLOCK_FRESH = 60
 const OPTIONS = { 'grpc.keepalive_time_ms': 5000, 'grpc.keepalive_timeout_ms': 5000, 'grpc.enable_http_proxy': 0 }
 
-/** Reasons of nodes which say that nothing was done, and that another node may do it. */
+/** These reasons mean that nothing changed, and that the call can be retried on another node. */
 const UNDONE = new Set(['NO_LEADER', 'STOPPING', 'RECONNECT'])
-/** Reasons which say that nothing is held under this request id, whatever became of earlier attempts. */
+/** These reasons mean that nothing is held under this request id, whatever happened to earlier attempts. */
 const FINAL = new Set(['TOO_OLD', 'ANSWERED', 'WITHDRAWN', 'CANCELLED', 'INVALID_ARGUMENT', 'ID_REUSED'])
 
 const { status } = grpc
@@ -27,7 +27,7 @@ const { LockService, ClusterService } = grpc.loadPackageDefinition(
   loader.loadSync(PROTO, { keepCase: true, longs: Number, enums: String, defaults: true }),
 ).lockd.v1
 
-/** Calls with the same request id in each attempt act once, whichever node takes them. */
+/** Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once. */
 export class Calls {
   #nodes
   #metadata = new grpc.Metadata()
@@ -48,7 +48,7 @@ export class Calls {
     this.#timeout = timeout
   }
 
-  /** The cluster's clock in milliseconds, from a node that answers. Rejects with Unavailable. */
+  /** Resolves to the cluster clock in milliseconds. Rejects with Unavailable if no node responds. */
   async clock(end = now() + this.#timeout) {
     for (let tries = 1; ; tries++) {
       if (this.#clock && now() - this.#clock.seen < CLOCK_FRESH) return this.#clock.ms
@@ -67,8 +67,8 @@ export class Calls {
   }
 
   /**
-   * The answer, and when the attempt left that brought it. `wait`: seconds that the call may wait for a lock. `signal`
-   * ends the call; the outcome is unknown then.
+   * Resolves to the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
+   * waiting for a lock. If `signal` aborts the call, its outcome is unknown.
    */
   async call(method, message, { wait = 0, timeout = this.#timeout, signal } = {}) {
     let end = now() + timeout
@@ -105,14 +105,14 @@ export class Calls {
     }
   }
 
-  /** The next node's turn, unless another call has left this one already. */
+  /** Switches to the next node, unless another call has already done so. */
   #leave(node) {
     if (this.#nodes[this.#place] !== node) return
     this.#clock = undefined
     this.#place = (this.#place + 1) % this.#nodes.length
   }
 
-  /** After each round of all nodes. */
+  /** Pauses after all nodes have been tried. */
   async #rest(tries) {
     if (tries % this.#nodes.length === 0) await pause(100 + 200 * Math.random())
   }
@@ -133,7 +133,7 @@ export class Calls {
   }
 }
 
-/** Of the time that is left: a node that hangs leaves some for another one. */
+/** Returns one attempt's share of the remaining time, so that a hung node leaves time to try another. */
 const share = (end) => Math.min(ATTEMPT, Math.max(0.1, (end - now()) / 2))
 const reasonOf = (error) => error.reason ?? error.metadata?.get('lockd-reason')[0] ?? ''
 const refusal = (error) => new LockdError(error.details ?? error.message, reasonOf(error))

@@ -8,8 +8,8 @@ let steady = process.hrtime.bigint()
 let wall = Date.now()
 
 /**
- * Advances by whichever clock advanced further. The steady one stands still while the machine sleeps, and the wall clock
- * may be set back. One that is set forward ends leases early, never late.
+ * Advances by whichever clock has advanced further. The monotonic clock may stop while the machine sleeps, and the wall
+ * clock may be set back. A wall clock that is set forward ends leases early, never late.
  */
 export function now() {
   const [steadyNow, wallNow] = [process.hrtime.bigint(), Date.now()]
@@ -18,7 +18,9 @@ export function now() {
   return value
 }
 
-/** When a lease may have ended whose request left at `sent`. `left`, `waited`: milliseconds, from the answer. */
+/**
+ * Returns the earliest time at which a lease can expire. `left` and `waited` come from the response, in milliseconds.
+ */
 export function deadline(sent, left, waited = 0) {
   const span = (left + waited) / 1000
   return sent + span - (2 * RATE_BOUND * span + MARGIN)

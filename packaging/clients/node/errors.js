@@ -1,4 +1,4 @@
-/** All errors of this client. `reason`: lockd's word for it, such as PERMISSION_DENIED; empty if no node gave one. */
+/** The base class of the client's errors. `reason`, such as PERMISSION_DENIED, is empty if no node gave one. */
 export class LockdError extends Error {
   constructor(message, reason = '') {
     super(message)
@@ -7,7 +7,7 @@ export class LockdError extends Error {
   }
 }
 
-/** The lock was not free in time. `holders`: who is in the way. */
+/** The lock was not granted within the wait. `holders` lists who holds it. */
 export class LockTimeout extends LockdError {
   constructor(message, holders) {
     super(message)
@@ -15,11 +15,11 @@ export class LockTimeout extends LockdError {
   }
 }
 
-/** The lock ended before it was released: somebody else may have it. */
+/** The lock was lost before it was released, so someone else may hold it. */
 export class LockLost extends LockdError {}
 
-/** No node answered, or none reached a leader. Nothing was changed. */
+/** No node responded, or none could reach a leader. Nothing changed. */
 export class Unavailable extends LockdError {}
 
-/** Nobody knows whether the call was carried out. What it may have taken is given back, or ends with its lease. */
+/** The call may or may not have taken effect. Any lock that it acquired is released, or expires with its lease. */
 export class OutcomeUnknown extends LockdError {}

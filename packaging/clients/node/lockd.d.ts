@@ -3,25 +3,25 @@
 export interface ClientOptions {
   /** All nodes, as HOST:PORT. Default: 127.0.0.1:2080 */
   endpoints?: string[]
-  /** Says who calls, if the nodes ask for that. */
+  /** The access token, if the cluster requires one. */
   token?: string
-  /** In PEM. `ca`: the authorities whose nodes are believed. Without `tls` nothing is encrypted. */
+  /** TLS certificates and key (PEM). `ca` has the trusted CA certificates. Without `tls`, nothing is encrypted. */
   tls?: { ca?: Buffer; cert?: Buffer; key?: Buffer }
-  /** Seconds for one call, with all its attempts. Default: 10 */
+  /** The timeout of a call in seconds, including retries. Default: 10 */
   timeout?: number
 }
 
 export interface LockOptions {
-  /** Seconds that the lock lives without a renewal. Default: 30 */
+  /** The lock expires this many seconds after its last renewal. Default: 30 */
   ttl?: number
-  /** Seconds; 0: do not wait. Default: as long as it takes */
+  /** How many seconds to wait for the lock; 0 does not wait. Default: forever */
   wait?: number
-  /** Many may hold it at once, and nobody exclusively. */
+  /** Takes a shared lock, which other shared holders can hold at the same time. */
   shared?: boolean
-  /** For people: who holds it, and why. */
+  /** Labels that show others who holds the lock, and why. */
   owner?: string
   reason?: string
-  /** Ends the wait. */
+  /** Cancels the wait. */
   signal?: AbortSignal
 }
 
@@ -34,39 +34,39 @@ export interface Holder {
 
 export declare class LockdClient {
   constructor(options?: ClientOptions)
-  /** Rejects with LockTimeout if others have the lock for too long. */
+  /** Acquires a lock. Rejects with LockTimeout if it is not granted within `wait`. */
   lock(name: string, options?: LockOptions): Promise<Lock>
-  /** Rejects with LockLost if the lock was lost while `work` ran. */
+  /** Runs `work` under a lock. Rejects with LockLost if the lock was lost in the meantime. */
   withLock<T>(name: string, options: LockOptions, work: (lock: Lock) => Promise<T> | T): Promise<T>
-  /** Renews nothing any more. Locks that were not released end with their leases. */
+  /** Stops all renewals. Locks that were not released expire with their leases. */
   close(): void
 }
 
 export declare class Lock {
   readonly name: string
-  /** The fencing token: greater than that of every grant before. */
+  /** The fencing token, which is greater than that of every earlier grant. */
   readonly token: number
-  /** By this process's own clock. */
+  /** Whether the lock is still held, by the local clock. */
   readonly held: boolean
-  /** Fires when the lock is lost, before anybody else can get it. */
+  /** An AbortSignal that fires when the lock is lost, before anyone else can acquire it. */
   readonly lost: AbortSignal
   /** Throws LockLost unless the lock is held. */
   check(): void
-  /** Rejects with LockLost if the lock was lost before. */
+  /** Releases the lock. Rejects with LockLost if it had already been lost. */
   release(): Promise<void>
 }
 
 export declare class LockdError extends Error {
-  /** lockd's word for it, such as PERMISSION_DENIED; empty if no node gave one. */
+  /** The error's reason, such as PERMISSION_DENIED. Empty if no node gave one. */
   readonly reason: string
 }
-/** The lock was not free in time. */
+/** The lock was not granted within the wait. */
 export declare class LockTimeout extends LockdError {
   readonly holders: Holder[]
 }
-/** The lock ended before it was released: somebody else may have it. */
+/** The lock was lost before it was released, so someone else may hold it. */
 export declare class LockLost extends LockdError {}
-/** No node answered, or none reached a leader. Nothing was changed. */
+/** No node responded, or none could reach a leader. Nothing changed. */
 export declare class Unavailable extends LockdError {}
-/** Nobody knows whether the call was carried out. */
+/** The call may or may not have taken effect. */
 export declare class OutcomeUnknown extends LockdError {}

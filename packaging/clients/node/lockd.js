@@ -1,4 +1,4 @@
-// Locks of lockd: held while their lease is renewed, which happens in the background.
+// A client for lockd, a Raft-replicated lock service. It renews locks in the background.
 
 import { randomBytes } from 'node:crypto'
 import { Calls } from './calls.js'
@@ -16,14 +16,14 @@ export class LockdClient {
   #calls
   #locks = new Set()
 
-  /** `endpoints`: all nodes, as HOST:PORT. `tls`: { ca, cert, key }, each a Buffer. `timeout`: seconds for one call. */
+  /** Creates a client. lockd.d.ts describes the options. */
   constructor({ endpoints = ['127.0.0.1:2080'], token, tls, timeout = 10 } = {}) {
     this.#calls = new Calls({ endpoints, token, tls, timeout })
   }
 
   /**
-   * Waits for the lock, `wait` seconds at most, and resolves to it. It is renewed until it is released or lost. Rejects
-   * with LockTimeout if others have it. `signal` ends the wait.
+   * Acquires a lock, which is renewed until it is released or lost. Rejects with LockTimeout if it is not granted
+   * within `wait` seconds. `signal` cancels the wait.
    */
   async lock(name, { ttl = 30, wait = Infinity, shared = false, owner = '', reason = '', signal } = {}) {
     if (!(ttl > 0)) throw new RangeError(`ttl is ${ttl}; it is a number of seconds, more than 0`)
@@ -64,7 +64,7 @@ export class LockdClient {
     return result
   }
 
-  /** Renews nothing any more. Locks that were not released end with their leases. */
+  /** Stops all renewals. Locks that were not released expire with their leases. */
   close() {
     for (const lock of this.#locks) lock.abandon()
     this.#calls.close()
@@ -74,7 +74,9 @@ export class LockdClient {
     return { id: randomBytes(16), not_after_ms: (await this.#calls.clock()) + NOT_AFTER }
   }
 
-  /** The token and the deadline; undefined: nothing is held, and another request may be made. */
+  /**
+   * Resolves to the fencing token and the deadline, or to undefined if the request was withdrawn and can be sent again.
+   */
   async #acquire(message, wait, signal) {
     let found
     try {
@@ -98,13 +100,13 @@ export class LockdClient {
     return undefined
   }
 
-  /** In the background: the request will hold nothing. */
+  /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */
   #undo(request) {
     this.#calls.call('Cancel', { request }, { timeout: UNDO_WITHIN }).catch(() => {}) // then its lease ends it
   }
 }
 
-/** One hold. Believe it only while `held` is true: that is judged by this process's own clock. */
+/** A granted lock. Rely on it only while `held` is true. */
 export class Lock {
   #calls
   #ttl
@@ -122,12 +124,12 @@ export class Lock {
     this.#renewAt = sent + ttl / 3
     this.#forget = forget
     this.name = name
-    /** The fencing token: greater than that of every grant before. */
+    /** The fencing token, which is greater than that of every earlier grant. */
     this.token = token
     this.#sleep()
   }
 
-  /** An AbortSignal that fires when the lock is lost, before anybody else can get it. */
+  /** An AbortSignal that fires when the lock is lost, before anyone else can acquire it. */
   get lost() {
     this.#look()
     return this.#lost.signal
@@ -143,7 +145,7 @@ export class Lock {
     if (!this.held) throw new LockLost(`${this.name} is not held any more`)
   }
 
-  /** Rejects with LockLost if the lock was lost before. */
+  /** Releases the lock. Rejects with LockLost if it had already been lost. */
   async release() {
     this.check()
     this.abandon()
@@ -156,14 +158,14 @@ export class Lock {
     return this.held ? this.release() : Promise.resolve()
   }
 
-  /** Renews it no more: it ends with its lease. */
+  /** Stops renewing the lock, so that it expires with its lease. */
   abandon() {
     this.#isOver = true
     clearTimeout(this.#timer)
     this.#forget()
   }
 
-  /** The deadline is looked at before any answer. */
+  /** Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock. */
   #look() {
     if (!this.#isOver && now() >= this.#until) this.#lose()
   }

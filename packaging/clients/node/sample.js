@@ -1,4 +1,4 @@
-// Run it twice: the second waits until the first is done.
+// Run this twice at the same time. The second run waits until the first has released the lock.
 //     LOCKD_ENDPOINTS=127.0.0.1:2080 node sample.js nightly-report
 
 import { setTimeout as work } from 'node:timers/promises'

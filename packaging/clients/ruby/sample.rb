@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-# Run it twice: the second waits until the first is done.
+# Run this twice at the same time. The second run waits until the first has released the lock.
 #     LOCKD_ENDPOINTS=127.0.0.1:2080 ruby -I lib sample.rb
 
 require 'lockd'

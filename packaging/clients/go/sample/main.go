@@ -1,4 +1,4 @@
-// Run it twice: the second waits until the first is done.
+// Run this twice at the same time. The second run waits until the first has released the lock.
 package main
 
 import (

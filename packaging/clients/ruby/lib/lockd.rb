@@ -5,7 +5,7 @@ require 'securerandom'
 require 'lockd/calls'
 require 'lockd/lock'
 
-# Locks of lockd, a Raft-replicated lock service. They are renewed in the background.
+# A client for lockd, a Raft-replicated lock service. It renews locks in the background.
 module Lockd
   # Safe for use by many threads.
   class Client
@@ -13,14 +13,15 @@ module Lockd
     TRIES = 3 # of a request that was lost on its way
     UNDO_WITHIN = 300 # seconds
 
-    # endpoints: all nodes, as HOST:PORT. credentials: a GRPC::Core::ChannelCredentials; nil: nothing is encrypted.
-    # timeout: seconds for one call, with all its attempts.
+    # Creates a client for the given nodes (HOST:PORT). Pass a GRPC::Core::ChannelCredentials as `credentials` to use
+    # TLS. `timeout` is the timeout of a call in seconds, including retries.
     def initialize(endpoints: ['127.0.0.1:2080'], token: nil, credentials: nil, timeout: 10)
       @calls = Calls.new(endpoints, token, credentials, timeout)
     end
 
-    # Waits for the lock, at most `wait` seconds (nil: as long as it takes), and raises LockTimeout if others have it.
-    # With a block, holds it while the block runs, and raises LockLost if it was lost meanwhile. Without one, returns it.
+    # Acquires a lock, and raises LockTimeout if it is not granted within `wait` seconds (nil waits forever). With a
+    # block, it holds the lock while the block runs, and raises LockLost if the lock was lost. Otherwise it returns the
+    # lock.
     def lock(name, ttl: 30, wait: nil, shared: false, owner: '', reason: '')
       raise ArgumentError, "ttl is #{ttl}; it is a number of seconds, more than 0" unless ttl.positive?
 
@@ -37,7 +38,7 @@ module Lockd
       result
     end
 
-    # A new id, under which a request acts once however often it is sent.
+    # Returns a new request id, which makes a request take effect only once, however often it is sent.
     def request
       V1::RequestId.new(id: SecureRandom.bytes(16), not_after_ms: @calls.clock + NOT_AFTER_MS)
     end
@@ -56,7 +57,8 @@ module Lockd
       end
     end
 
-    # Its token, when the attempt left, and its deadline; nil: nothing is held, and another request may be made.
+    # Returns the fencing token, the time at which the request was sent, and the deadline. Returns nil if the request
+    # was withdrawn, in which case the caller can send a new one.
     def ask(message, wait)
       answer, sent = @calls.call(:lock, message, wait: wait || Float::INFINITY)
       return if answer.outcome == :LOST
@@ -76,7 +78,7 @@ module Lockd
       raise
     end
 
-    # In the background: the request will hold nothing. If this fails, its lease ends what was granted.
+    # Cancels the request in the background. If that fails, any lock that it acquired expires with its lease.
     def undo(request)
       cancel = V1::CancelRequest.new(request: request)
       Thread.new { quietly { @calls.call(:cancel, cancel, timeout: UNDO_WITHIN) } }

@@ -5,19 +5,19 @@ require 'lockd_services_pb'
 module Lockd
   class Error < StandardError; end
 
-  # The lock was not free in time.
+  # The lock was not granted within the wait.
   class LockTimeout < Error; end
 
-  # The lock ended before it was released: somebody else may have it.
+  # The lock was lost before it was released, so someone else may hold it.
   class LockLost < Error; end
 
-  # No node answered, or none reached a leader. Nothing was changed.
+  # No node responded, or none could reach a leader. Nothing changed.
   class Unavailable < Error; end
 
-  # Nobody knows whether the call was carried out. What it may have taken is given back, or ends with its lease.
+  # The call may or may not have taken effect. Any lock that it acquired is released, or expires with its lease.
   class OutcomeUnknown < Error; end
 
-  # A node refused the call, and nothing was done. reason: lockd's word, such as PERMISSION_DENIED.
+  # A node rejected the call, and nothing changed. `reason` is a name such as PERMISSION_DENIED.
   class Refused < Error
     attr_reader :reason
 
@@ -31,26 +31,26 @@ module Lockd
   MARGIN = 0.05
   CLOCK = Process.const_defined?(:CLOCK_BOOTTIME) ? Process::CLOCK_BOOTTIME : Process::CLOCK_MONOTONIC
 
-  # The clock on which leases are counted down, in seconds. On Linux it also counts what the machine sleeps.
+  # Reads the clock for leases, in seconds. On Linux, it keeps counting while the machine sleeps.
   def self.now
     Process.clock_gettime(CLOCK)
   end
 
-  # When a lease may have ended whose request left at `sent`. left, waited: milliseconds, from the answer.
+  # Returns the earliest time at which a lease can expire. `left` and `waited` come from the response, in milliseconds.
   def self.deadline(sent, left, waited = 0)
     span = (left + waited) / 1000.0
     sent + span - ((2 * RATE_BOUND * span) + MARGIN)
   end
 
-  # Calls to whichever node answers. With the same request id in each attempt they act once.
+  # Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once.
   class Calls
     ATTEMPT = 2.5 # seconds that a node has for an answer, at most
     CLOCK_FRESH = 60
     OPTIONS = { 'grpc.keepalive_time_ms' => 5000, 'grpc.keepalive_timeout_ms' => 5000,
                 'grpc.enable_http_proxy' => 0 }.freeze
-    # By these reasons, nodes say that nothing was done, and that another node may do it.
+    # These reasons mean that nothing changed, and that the call can be retried on another node.
     UNDONE = %w[NO_LEADER STOPPING RECONNECT].freeze
-    # By these, that nothing is held under this request id, whatever became of earlier attempts.
+    # These reasons mean that nothing is held under this request id, whatever happened to earlier attempts.
     FINAL = %w[TOO_OLD ANSWERED WITHDRAWN CANCELLED INVALID_ARGUMENT ID_REUSED].freeze
     REPEATED = [GRPC::Unavailable, GRPC::DeadlineExceeded, GRPC::Cancelled, GRPC::Aborted].freeze
 
@@ -69,12 +69,13 @@ module Lockd
       @guard = Mutex.new
     end
 
-    # The cluster's clock. Raises Unavailable.
+    # Returns the cluster clock. Raises Unavailable if no node responds.
     def clock(last = Lockd.now + @timeout)
       reach(last)[1]
     end
 
-    # The answer, and when the attempt left that brought it. wait: seconds that it may wait for a lock.
+    # Returns the response, and the time at which the successful attempt was sent. The call may spend `wait` seconds
+    # waiting for a lock.
     def call(method, message, wait: 0, timeout: @timeout)
       last = Lockd.now + timeout
       in_doubt = false
@@ -101,7 +102,7 @@ module Lockd
 
     private
 
-    # A node that answers and knows a leader, and the cluster's clock.
+    # Finds a node that responds and knows a leader, and reads the cluster clock from it.
     def reach(last, in_doubt = false)
       (1..).each do |tries|
         node, clock = @guard.synchronize { [@nodes[@place], @clock] }
@@ -126,19 +127,19 @@ module Lockd
       end
     end
 
-    # After each round of all nodes.
+    # Pauses after all nodes have been tried.
     def rest(tries)
       sleep(0.1 + (0.2 * rand)) if (tries % @nodes.size).zero?
     end
 
-    # A node that hangs leaves some of the time for another one.
+    # Returns one attempt's share of the remaining time, so that a hung node leaves time to try another.
     def till(wait, last)
       return nil if wait == Float::INFINITY
 
       Time.now + (wait.positive? ? wait + ATTEMPT : ((last - Lockd.now) / 2).clamp(0.1, ATTEMPT))
     end
 
-    # The next node's turn, unless another call has left this one already.
+    # Switches to the next node, unless another call has already done so.
     def leave(node)
       @guard.synchronize do
         next unless @nodes[@place].equal?(node)

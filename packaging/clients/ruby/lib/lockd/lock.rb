@@ -1,11 +1,11 @@
 # frozen_string_literal: true
 
 module Lockd
-  # One hold. Believe it only while `held?` says so, by this process's own clock.
+  # A granted lock. Rely on it only while `held?` returns true.
   class Lock
     LONGEST_NAP = 1 # second: a sleeping thread may not count what the machine sleeps
 
-    # The fencing token is greater than that of every grant before.
+    # The fencing token, which is greater than that of every earlier grant.
     attr_reader :name, :token
 
     def initialize(client, calls, name, ttl, token, sent, till)
@@ -23,7 +23,7 @@ module Lockd
       @watch = Thread.new { sleep([@till - Lockd.now, LONGEST_NAP].min.clamp(0, LONGEST_NAP)) while held? }
     end
 
-    # Looks at the clock: it is right also after the process was stopped for a while.
+    # Returns whether the lock is still held. It checks the clock, so it is correct even after the process was paused.
     def held?
       lose if @guard.synchronize { !@is_over && Lockd.now >= @till }
       !@is_over
@@ -34,8 +34,8 @@ module Lockd
       raise LockLost, "#{name} is not held any more" unless held?
     end
 
-    # The block is called when the lock is lost, in another thread, before anybody else can get the lock; at once if
-    # that has happened already.
+    # Calls the block in another thread when the lock is lost, before anyone else can acquire it, or immediately if it
+    # is already lost.
     def on_lost(&listener)
       is_lost = @guard.synchronize do
         @listeners << listener
@@ -44,7 +44,7 @@ module Lockd
       listener.call if is_lost
     end
 
-    # Raises LockLost if the lock was lost before.
+    # Releases the lock. Raises LockLost if it had already been lost.
     def release
       check!
       @guard.synchronize { @is_over = true }
@@ -72,7 +72,7 @@ module Lockd
       end
     end
 
-    # The deadline is looked at before the answer is.
+    # Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock.
     def renew
       renewal = V1::RenewRequest.new(token: token, ttl_ms: (1000 * @ttl).round)
       answer, sent = @calls.call(:renew, renewal, timeout: [0, @till - Lockd.now].max)

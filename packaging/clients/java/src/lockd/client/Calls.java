@@ -18,15 +18,18 @@ import lockd.v1.LockServiceGrpc.LockServiceBlockingStub;
 import lockd.v1.Lockd.StatusRequest;
 import lockd.v1.Lockd.StatusResponse;
 
-/** Calls to whichever node answers. With the same request id in each attempt they act once. Times are milliseconds. */
+/**
+ * Sends calls to whichever node responds. Retries have the same request id, so a call takes effect only once. Times are
+ * in milliseconds.
+ */
 final class Calls {
     static final long FOR_EVER = Long.MAX_VALUE;
     private static final long ATTEMPT = 2500; // that a node has for an answer, at most
     private static final long CLOCK_FRESH = 60_000;
 
-    /** By these reasons, nodes say that nothing was done, and that another node may do it. */
+    /** These reasons mean that nothing changed, and that the call can be retried on another node. */
     private static final Set<String> UNDONE = Set.of("NO_LEADER", "STOPPING", "RECONNECT");
-    /** By these, that nothing is held under this request id, whatever became of earlier attempts. */
+    /** These reasons mean that nothing is held under this request id, whatever happened to earlier attempts. */
     private static final Set<String> FINAL =
             Set.of("TOO_OLD", "ANSWERED", "WITHDRAWN", "CANCELLED", "INVALID_ARGUMENT", "ID_REUSED");
     private static final Set<Status.Code> REPEATED = EnumSet.of(
@@ -37,7 +40,7 @@ final class Calls {
         T of(LockServiceBlockingStub locks, int attempt);
     }
 
-    /** sent: when the attempt left that was answered. */
+    /** A response, and the time at which the successful attempt was sent. */
     static final class Answer<T> {
         final T message;
         final long sent;
@@ -82,7 +85,7 @@ final class Calls {
         return timeout;
     }
 
-    /** The cluster's clock, from a node that answers. */
+    /** Returns the cluster clock, as reported by a node that responds. */
     long clock() throws LockdException {
         reach(Clock.now() + timeout, false);
         synchronized (this) {
@@ -94,7 +97,7 @@ final class Calls {
         return call(ask, 0, timeout);
     }
 
-    /** wait: how long the call may wait for a lock. */
+    /** Retries a call until it gets a response. The call may spend up to `wait` waiting for a lock. */
     <T> Answer<T> call(Ask<T> ask, long wait, long timeout) throws LockdException {
         long end = Clock.now() + timeout;
         boolean inDoubt = false;
@@ -137,7 +140,7 @@ final class Calls {
         nodes.forEach(node -> node.channel.shutdownNow());
     }
 
-    /** A node that answers and knows a leader. */
+    /** Finds a node that responds and knows a leader. */
     private Node reach(long end, boolean inDoubt) throws LockdException {
         for (int tries = 1; ; tries++) {
             Node node;
@@ -176,12 +179,12 @@ final class Calls {
         }
     }
 
-    /** Of the time that is left: a node that hangs leaves some for another one. */
+    /** Returns one attempt's share of the remaining time, so that a hung node leaves time to try another. */
     private static long share(long end) {
         return Math.min(ATTEMPT, Math.max(100, (end - Clock.now()) / 2));
     }
 
-    /** After each round of all nodes. */
+    /** Pauses after all nodes have been tried. */
     private void rest(int tries, boolean inDoubt) throws LockdException {
         if (tries % nodes.size() != 0) {
             return;
@@ -194,7 +197,7 @@ final class Calls {
         }
     }
 
-    /** The next node's turn, unless another call has left this one already. */
+    /** Switches to the next node, unless another call has already done so. */
     private synchronized void leave(Node node) {
         if (nodes.get(place) == node) {
             place = (place + 1) % nodes.size();

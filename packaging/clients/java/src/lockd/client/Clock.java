@@ -12,8 +12,8 @@ final class Clock {
     private Clock() {}
 
     /**
-     * Advances by whichever clock advanced further. The steady one may stand still while the machine sleeps, and the wall
-     * clock may be set back. One that is set forward ends leases early, never late.
+     * Advances by whichever clock has advanced further. The monotonic clock may stop while the machine sleeps, and the
+     * wall clock may be set back. A wall clock that is set forward ends leases early, never late.
      */
     static synchronized long now() {
         long steadyNow = System.nanoTime();
@@ -24,7 +24,7 @@ final class Clock {
         return (long) value;
     }
 
-    /** When a lease may have ended whose request left at `sent`. */
+    /** Returns the earliest time at which a lease can expire, given when its request was sent. */
     static long deadline(long sent, long left, long waited) {
         long span = left + waited;
         return sent + span - (long) Math.ceil(2 * RATE_BOUND * span) - MARGIN;

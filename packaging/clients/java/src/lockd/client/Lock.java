@@ -10,12 +10,12 @@ import lockd.v1.Lockd.RenewResponse;
 import lockd.v1.Lockd.UnlockRequest;
 import lockd.v1.Lockd.UnlockResponse;
 
-/** One hold. Believe it only while isHeld() says so, by this process's own clock. */
+/** A granted lock. Rely on it only while isHeld() returns true. */
 public final class Lock implements AutoCloseable {
     private static final long LOOK_EVERY = 50; // milliseconds
 
     public final String name;
-    /** The fencing token: greater than that of every grant before. */
+    /** The fencing token, which is greater than that of every earlier grant. */
     public final long token;
 
     private final LockdClient client;
@@ -37,7 +37,9 @@ public final class Lock implements AutoCloseable {
         tending = client.watch.scheduleAtFixedRate(this::tend, 0, LOOK_EVERY, TimeUnit.MILLISECONDS);
     }
 
-    /** Looks at the clock: it is right also after the process was stopped for a while. */
+    /**
+     * Returns whether the lock is still held. It checks the clock, so it is correct even after the process was paused.
+     */
     public boolean isHeld() {
         synchronized (this) {
             if (isOver || Clock.now() < until) {
@@ -55,7 +57,10 @@ public final class Lock implements AutoCloseable {
         }
     }
 
-    /** Runs in a thread of its own when the lock is lost, before anybody else can get it; at once if that has happened already. */
+    /**
+     * Runs the callback in a new thread when the lock is lost, before anyone else can acquire it, or immediately if it
+     * is already lost.
+     */
     public void onLost(Runnable listener) {
         synchronized (this) {
             listeners.add(listener);
@@ -66,7 +71,7 @@ public final class Lock implements AutoCloseable {
         client.background.execute(listener);
     }
 
-    /** Releases the lock. Throws LockdException.Lost if it was lost before. */
+    /** Releases the lock. Throws LockdException.Lost if it had already been lost. */
     @Override
     public void close() throws LockdException {
         check();
@@ -110,7 +115,7 @@ public final class Lock implements AutoCloseable {
         client.background.execute(this::renew);
     }
 
-    /** The deadline is looked at before the answer is. */
+    /** Checks the deadline before it accepts a response, so that a late renewal cannot revive a lost lock. */
     private void renew() {
         RenewRequest renewal = RenewRequest.newBuilder().setToken(token).setTtlMs(ttl).build();
         long next;

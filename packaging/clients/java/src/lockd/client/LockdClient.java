@@ -14,19 +14,19 @@ import lockd.v1.Lockd.LockResponse;
 import lockd.v1.Lockd.Outcome;
 import lockd.v1.Lockd.RequestId;
 
-/** Locks of lockd, a Raft-replicated lock service. They are renewed in the background. Safe for use by many threads. */
+/** A thread-safe client for lockd, a Raft-replicated lock service. It renews locks in the background. */
 public final class LockdClient implements AutoCloseable {
     private static final long NOT_AFTER = 240_000; // milliseconds for which a new request id is accepted
     private static final int TRIES = 3; // of a request that was lost on its way
     private static final long UNDO_WITHIN = 300_000;
 
     final Calls calls;
-    /** Looks at the deadlines, and does nothing that takes time. */
+    /** Checks the locks' deadlines. Its tasks must never block. */
     final ScheduledThreadPoolExecutor watch = new ScheduledThreadPoolExecutor(1, LockdClient::thread);
     final ExecutorService background = Executors.newCachedThreadPool(LockdClient::thread);
     private final SecureRandom random = new SecureRandom();
 
-    /** endpoints: all nodes, as HOST:PORT. token: null if the nodes do not ask who calls. */
+    /** Creates a client for the given nodes (HOST:PORT). The access token is null if authentication is off. */
     public LockdClient(List<String> endpoints, String token, boolean tls, Duration timeout) {
         calls = new Calls(endpoints, token, tls, timeout.toMillis());
         watch.setRemoveOnCancelPolicy(true);
@@ -36,17 +36,17 @@ public final class LockdClient implements AutoCloseable {
         this(List.of(endpoints), null, false, Duration.ofSeconds(10));
     }
 
-    /** Waits for the lock as long as it takes, or until the thread is interrupted. ttl: how long it lives unrenewed. */
+    /** Waits until the lock is granted or the thread is interrupted. The lock expires `ttl` after its last renewal. */
     public Lock lock(String name, Duration ttl) throws LockdException {
         return acquire(name, ttl, Calls.FOR_EVER);
     }
 
-    /** Waits for at most so long. Throws LockdException.Timeout if others have the lock. */
+    /** Waits for the lock for at most `wait`, and then throws LockdException.Timeout. */
     public Lock lock(String name, Duration ttl, Duration wait) throws LockdException {
         return acquire(name, ttl, wait.toMillis());
     }
 
-    /** Renews nothing any more. Locks that were not released end with their leases. */
+    /** Stops all renewals. Locks that were not released expire with their leases. */
     @Override
     public void close() {
         watch.shutdownNow();
@@ -60,7 +60,7 @@ public final class LockdClient implements AutoCloseable {
         return thread;
     }
 
-    /** A new id, under which a request acts once however often it is sent. */
+    /** Returns a new request id, which makes a request take effect only once, however often it is sent. */
     RequestId request() throws LockdException {
         byte[] id = new byte[16];
         random.nextBytes(id);
@@ -81,7 +81,7 @@ public final class LockdClient implements AutoCloseable {
         }
     }
 
-    /** null: nothing is held, and another request may be made. */
+    /** Returns null if the request was withdrawn, in which case the caller can send a new one. */
     private Lock ask(String name, Duration ttl, long wait) throws LockdException {
         LockRequest.Builder message = LockRequest.newBuilder()
                 .setName(name)
@@ -116,7 +116,7 @@ public final class LockdClient implements AutoCloseable {
         return new Lock(this, name, said.getToken(), ttl.toMillis(), answer.sent, until);
     }
 
-    /** In the background: the request will hold nothing. If this fails, its lease ends what was granted. */
+    /** Cancels the request in the background. If that fails, any lock that it acquired expires with its lease. */
     private void undo(RequestId request) {
         CancelRequest cancel = CancelRequest.newBuilder().setRequest(request).build();
         background.submit(() -> calls.call((locks, attempt) -> locks.cancel(cancel), 0, UNDO_WITHIN));

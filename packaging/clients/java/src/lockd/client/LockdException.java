@@ -1,10 +1,10 @@
 package lockd.client;
 
-/** What goes wrong with a call. The subclasses say what that means for the lock. */
+/** The base class of the client's errors. */
 public class LockdException extends Exception {
     private static final long serialVersionUID = 1;
 
-    /** lockd's word for it, such as PERMISSION_DENIED; empty if no node gave one. */
+    /** The error's reason, such as PERMISSION_DENIED. Empty if no node gave one. */
     public final String reason;
 
     LockdException(String message, String reason) {
@@ -12,7 +12,7 @@ public class LockdException extends Exception {
         this.reason = reason;
     }
 
-    /** The lock was not free in time. */
+    /** The lock was not granted within the wait. */
     public static final class Timeout extends LockdException {
         private static final long serialVersionUID = 1;
 
@@ -21,7 +21,7 @@ public class LockdException extends Exception {
         }
     }
 
-    /** The lock ended before it was released: somebody else may have it. */
+    /** The lock was lost before it was released, so someone else may hold it. */
     public static final class Lost extends LockdException {
         private static final long serialVersionUID = 1;
 
@@ -30,7 +30,7 @@ public class LockdException extends Exception {
         }
     }
 
-    /** No node answered, or none reached a leader. Nothing was changed. */
+    /** No node responded, or none could reach a leader. Nothing changed. */
     public static final class Unavailable extends LockdException {
         private static final long serialVersionUID = 1;
 
@@ -39,7 +39,7 @@ public class LockdException extends Exception {
         }
     }
 
-    /** Nobody knows whether the call was carried out. What it may have taken is given back, or ends with its lease. */
+    /** The call may or may not have taken effect. Any lock that it acquired is released, or expires with its lease. */
     public static final class OutcomeUnknown extends LockdException {
         private static final long serialVersionUID = 1;
 
