@@ -1,15 +1,16 @@
-# Three nodes on one host, for trying things out: `make run` starts them.
-# By hand, one terminal each:  lockd serve --cluster cluster.example.yml --id 1   (then 2, then 3)
+# Three nodes on one host, for trying lockd out. `make run` starts them. To start them by hand, run this in three
+# terminals, with --id 1, 2 and 3:
+#   lockd serve --cluster cluster.example.yml --id 1
 #
-# A real cluster has one node a host. Give every host the same file; a node finds its own entry by its
-# address, or is told with --id or the environment variable LOCKD_ID.
+# In production, run one node per host and give every host the same file. A node finds its own entry by its address, or
+# from --id or the environment variable LOCKD_ID. docs/configuration.md describes all fields.
 
 nodes:
   - id: 1
     host: 127.0.0.1
     port: 2080       # gRPC for clients
     http_port: 2081  # HTTP
-    peer_port: 2082  # the other nodes
+    peer_port: 2082  # Raft, between nodes
   - id: 2
     host: 127.0.0.1
     port: 2090
@@ -21,24 +22,24 @@ nodes:
     http_port: 2101
     peer_port: 2102
 
-# `host` is what others are told. A node binds there too, unless its entry says otherwise: where the host's name leads
-# to 127.0.1.1 on the host itself, as Debian has it, and in containers.
+# Clients and peers connect to `host`, and by default the node listens there too. Set `listen` and `peer_listen` in a
+# container, or on Debian and Ubuntu, where a host's own name resolves to 127.0.1.1:
 #   - {id: 1, host: db1, listen: 0.0.0.0, peer_listen: 0.0.0.0}
 
-# Where a node keeps its log and its locks. The node's id is appended: ./lockd-data/1, …
+# The data directory. The node's id is appended: ./lockd-data/1, …
 data_dir: ./lockd-data
 
-# The secret that nodes prove to each other. Needed as soon as an address is not loopback; the same file
-# on every host, readable by the daemon's user alone.
+# The secret with which nodes authenticate each other. Required unless all nodes are on loopback. Use the same file on
+# every host, and make it readable only by lockd's user.
 # peer_secret_file: /etc/lockd/peer.secret
 
-# Certificates, and tokens for callers: cluster.tls.example.yml has both.
+# For TLS and access tokens, see cluster.tls.example.yml.
 
-# Listen beyond loopback without TLS, or with TLS and for everybody. Refused unless this is true.
+# Set this to true to allow non-loopback addresses without TLS or authentication.
 # insecure: false
 
-# A follower that hears nothing for a random time between these two stands for election. A TTL must be at
-# least twice the larger one. heartbeat_ms must be well below the smaller one.
+# A follower starts an election if it does not hear from the leader for a random time between these two timeouts. A TTL
+# must be at least twice the maximum, and heartbeat_ms less than a third of the minimum.
 # election_timeout_min_ms: 400
 # election_timeout_max_ms: 1000
 # heartbeat_ms: 100

@@ -1,7 +1,8 @@
-# Three nodes on one host that speak TLS and ask their callers for a token.
-#   lockd certs init --cluster cluster.tls.example.yml            makes ./pki: an authority, certificates, secrets
-#   lockd serve --cluster cluster.tls.example.yml --id 1          (then 2, then 3; one terminal each)
-# Callers need pki/ca.crt and the secret in pki/admin.token. More: docs/security.md
+# Three nodes on one host, with TLS and access tokens. Create the CA, certificates and secrets in ./pki:
+#   lockd certs init --cluster cluster.tls.example.yml
+# Then run this in three terminals, with --id 1, 2 and 3:
+#   lockd serve --cluster cluster.tls.example.yml --id 1
+# Clients need pki/ca.crt and an access token, such as pki/admin.token. See docs/security.md.
 
 nodes:
   - {id: 1, host: 127.0.0.1, port: 2080, http_port: 2081, peer_port: 2082}
@@ -10,18 +11,18 @@ nodes:
 
 data_dir: ./lockd-data
 
-# Nodes prove to each other that they know this, in a connection that their certificates secure.
+# Nodes authenticate each other with this secret, in addition to their certificates.
 peer_secret_file: pki/peer.secret
 
 tls:
-  ca: pki/ca.crt               # the authorities that are believed; may hold several certificates
+  ca: pki/ca.crt               # one or more trusted CA certificates
   cert: pki/node-{id}.crt      # {id} is replaced by the node's id
   key: pki/node-{id}.key       # mode 0600
-  client_certificates: none    # required: callers need a certificate, too
+  client_certificates: none    # use "required" to make clients present a certificate
 
 auth:
   tokens:
     - {name: admin, role: admin, file: pki/admin.token}
-    # A role is read, lock or admin. With prefixes, only the locks whose names begin so. Instead of a file, the hash
-    # of the secret, as printf %s SECRET | sha256sum prints it.
+    # The role is read, lock or admin. `prefixes` restricts a token to locks whose names start with one of them. Instead
+    # of a file, you can give the secret's hash: printf %s SECRET | sha256sum
     # - {name: ci, role: lock, prefixes: [ci/, db/], sha256: 64 hexadecimal digits}

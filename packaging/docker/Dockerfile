@@ -1,4 +1,4 @@
-# From the top of a checkout:  docker build --tag lockd --file packaging/docker/Dockerfile .
+# Build from the repository's root:  docker build --tag lockd --file packaging/docker/Dockerfile .
 FROM python:3.12-slim-bookworm AS build
 WORKDIR /source
 COPY . .
@@ -16,9 +16,9 @@ ENV PATH=/opt/lockd/bin:$PATH \
     PYTHONUNBUFFERED=1
 USER 10001
 VOLUME /var/lib/lockd
-# clients, HTTP, the other nodes
+# gRPC, HTTP and Raft
 EXPOSE 2080 2081 2082
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["ready"]
-# The daemon is process 1: it heeds SIGTERM, and starts no others.
+# lockd can run as PID 1, because it handles SIGTERM and starts no child processes.
 ENTRYPOINT ["lockd"]
 CMD ["serve", "--cluster", "/etc/lockd/cluster.yml"]

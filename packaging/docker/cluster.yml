@@ -1,5 +1,5 @@
-# Three containers in a network that only they share: packaging/docker/compose.yml. `insecure` lets them do without
-# certificates there.
+# The three nodes of packaging/docker/compose.yml. They share a private network, so `insecure` lets them run without
+# certificates.
 nodes:
   - {id: 1, host: lockd1, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}
   - {id: 2, host: lockd2, http_port: 2081, listen: 0.0.0.0, peer_listen: 0.0.0.0}

@@ -1,8 +1,8 @@
-# Three nodes on one machine, to develop against:
+# Three nodes on one machine, for development:
 #   (umask 077; head -c 32 /dev/urandom | base64 > packaging/docker/peer.secret)
 #   docker compose --file packaging/docker/compose.yml up --build --wait
 #   lockd status
-# A node that is stopped with `docker compose stop lockd2` hands over first.
+# If you stop the leader, as with `docker compose stop lockd2`, it transfers leadership first.
 x-node: &node
   image: lockd
   build: {context: ../.., dockerfile: packaging/docker/Dockerfile}

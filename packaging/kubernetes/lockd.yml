@@ -1,7 +1,6 @@
-# Three nodes, each with a disk of its own, of which at most one is taken away at a time.
+# Three nodes, each with its own volume. Kubernetes may evict only one at a time.
 #
-# Certificates, tokens and the secret of the nodes come from the files that cluster.yml names, which `lockd certs init`
-# makes. In a folder with the cluster.yml below:
+# To create the certificates, the admin token and the peer secret, copy the cluster.yml below into a directory and run:
 #   lockd certs init --cluster cluster.yml
 #   kubectl create secret generic lockd --from-file=ca.crt --from-file=peer.secret \
 #     --from-file=admin.token $(for n in 1 2 3; do echo --from-file=node-$n.crt --from-file=node-$n.key; done)
@@ -30,7 +29,7 @@ kind: Service
 metadata: {name: lockd, labels: {app: lockd}}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true  # nodes find each other before any of them can serve
+  publishNotReadyAddresses: true  # nodes must find each other before they are ready
   selector: {app: lockd}
   ports:
     - {name: clients, port: 2080}

@@ -1,5 +1,5 @@
-# Alert rules for Prometheus: docs/monitoring.md says how to use them. They expect the nodes of a cluster under a job of
-# their own, whose name begins with "lockd". severity is page (somebody should look now) or ticket (this week).
+# Prometheus alert rules; see docs/monitoring.md. Each cluster needs its own job, with a name that starts with "lockd".
+# The severity is page (act now) or ticket (act this week).
 groups:
   - name: lockd
     rules:
@@ -8,31 +8,31 @@ groups:
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.job }} has no leader: no lock is granted, renewed or released"
+          summary: "{{ $labels.job }} has no leader and cannot grant, renew or release locks"
           description: >-
-            A cluster leads itself again as soon as a majority of its nodes runs and reaches each other. Start the nodes
-            that are down, and look into /readyz of those that run. Locks stay held; clients whose leases run out
-            meanwhile take them for lost.
+            The cluster elects a leader as soon as a quorum of nodes can reach each other. Start the nodes that are
+            down, and check /readyz on the others. The cluster keeps all locks, but clients consider a lock lost when
+            its TTL passes.
 
       - alert: LockdNodeDown
         expr: up{job=~"lockd.*"} == 0
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
           description: >-
-            The cluster goes on as long as a majority of its nodes runs, so do not wait for the next one to fail. The
-            end of the node's log says why it ended. A node whose disk is lost starts with an empty data directory.
+            The cluster works as long as it has a quorum, but now tolerates one failure fewer. The end of the node's log
+            shows why it stopped. If its disk is lost, start it with an empty data directory.
 
       - alert: LockdNotReady
         expr: lockd_ready == 0
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} runs and cannot serve"
+          summary: "{{ $labels.instance }} is running but cannot serve requests"
           description: >-
-            Ask it for the check that fails: curl http://{{ $labels.instance }}/readyz. If that is "leader", the node
-            does not reach the others: look at the network between them, at their peer_port and at their certificates.
+            Find the failing check with curl http://{{ $labels.instance }}/readyz. If it is "leader", the node cannot
+            reach its peers. Check the network, the peer_port and the certificates.
 
       - alert: LockdReplicasDiverged
         expr: max by (job) (lockd_problems{kind="diverged"}) > 0
@@ -50,8 +50,8 @@ groups:
         annotations:
           summary: "A node of {{ $labels.job }} is ignored by the others: {{ $labels.kind }}"
           description: >-
-            It runs on the data directory of another cluster or on an old copy of its own, or two processes use one
-            node ID. The cluster may tolerate one failure less. Run lockd doctor, which says what to do.
+            A node is running on another cluster's data directory or on an old copy of its own, or two processes use the
+            same node ID. The cluster may tolerate one failure fewer. Run lockd doctor for instructions.
 
       - alert: LockdCallsFail
         expr: >-
@@ -60,11 +60,10 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.job }} fail"
+          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.job }} are failing"
           description: >-
-            NO_LEADER and OUTCOME_UNKNOWN mean that the nodes do not reach each other in time: look at LockdSlowDisk,
-            and at whether their machines are out of CPU. INTERNAL is a fault of lockd, and the node's log has its
-            traceback.
+            NO_LEADER and OUTCOME_UNKNOWN mean that the nodes cannot reach each other in time. Check for slow disks and
+            overloaded CPUs. INTERNAL is a bug in lockd, and the node's log has the traceback.
 
       - alert: LockdSlowDisk
         expr: >-
@@ -72,10 +71,10 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a write"
+          summary: "Disk writes on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
           description: >-
-            Each lock waits until a majority of the nodes has written it. Give the data directory a disk of its own, or
-            find out what else writes to it. From an election timeout on, 0.4 s, nodes may take their leader for dead.
+            Every grant waits until a quorum has written it. Give the data directory its own disk, or find out what else
+            is writing there. Writes that exceed the election timeout (0.4 s by default) can trigger elections.
 
       - alert: LockdSlowCalls
         expr: >-
@@ -83,30 +82,29 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.method }} takes {{ $value | humanizeDuration }} at {{ $labels.job }}"
+          summary: "{{ $labels.method }} calls to {{ $labels.job }} take {{ $value | humanizeDuration }}"
           description: >-
-            The time in which a Lock waits for others is not in it. Look at the disks (LockdSlowDisk), at the CPU of
-            the leader (a node uses one core at most), and at whether one caller sends very much.
+            This does not include time spent waiting for a lock. Check the disks, the leader's CPU (a node uses at most
+            one core), and whether one caller is sending an unusual number of requests.
 
       - alert: LockdManyElections
         expr: max by (job) (delta(lockd_raft_term[15m])) > 3
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.job }} has elected a leader {{ $value | humanize }} times in 15 minutes"
+          summary: "{{ $labels.job }} has had {{ $value | humanize }} elections in 15 minutes"
           description: >-
-            Calls are held up in each election. Nodes stand still for too long, or do not reach each other: look for
-            machines without CPU, slow disks and a network that drops packets. On a slow network raise
-            timing.election_timeout_min_ms and timing.election_timeout_max_ms in cluster.yml.
+            Every election delays calls. Check for overloaded CPUs, slow disks and packet loss. On a slow network, raise
+            election_timeout_min_ms and election_timeout_max_ms in cluster.yml.
 
       - alert: LockdPeerLags
         expr: lockd_raft_peer_lag_entries > 1000
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Node {{ $labels.peer }} of {{ $labels.job }} lacks {{ $value }} log entries"
+          summary: "Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value }} log entries behind"
           description: >-
-            It does not count for the majority until it has caught up. If it is down, start it. If it runs, look at its
-            disk and at its log.
+            The node cannot help to commit new entries until it has caught up. If it is down, start it. Otherwise, check
+            its disk and its log.
 
       - alert: LockdDiskNearlyFull
         expr: lockd_disk_free_bytes < 1073741824 and lockd_disk_free_bytes < 0.2 * lockd_disk_size_bytes
@@ -115,8 +113,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left for its data"
           description: >-
-            Without room the node stops. The others go on while they are a majority, and no lock is lost. Make room on
-            the file system of data_dir; the node needs a few hundred MiB.
+            The node stops when its disk is full. No lock is lost, and the cluster works as long as it has a quorum.
+            Free some space on the file system of data_dir; the node needs a few hundred MiB.
 
       - alert: LockdCertificateExpires
         expr: lockd_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -124,18 +122,18 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            From then on neither clients nor the other nodes connect to it. Put new files in the places that tls in
-            cluster.yml names: the node takes them within a second. docs/security.md has the commands.
+            After that, clients and peers cannot connect to the node. Replace the files listed under tls in cluster.yml,
+            and the node picks them up within a second. See docs/security.md for the commands.
 
       - alert: LockdLimitReached
         expr: sum by (job, limit) (rate(lockd_limit_refusals_total[5m])) > 0.1
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.job }} refuses calls because of {{ $labels.limit }}"
+          summary: "{{ $labels.job }} is rejecting calls because of {{ $labels.limit }}"
           description: >-
-            Find the caller: clients print the reason LIMIT_REACHED. Often it asks again without a pause, or leaves
-            locks and sessions behind. If it needs more, raise {{ $labels.limit }} under limits in cluster.yml.
+            Find the client that gets LIMIT_REACHED errors. It may be retrying without a delay, or leaking locks or
+            sessions. If it needs more, raise {{ $labels.limit }} under limits in cluster.yml.
 
       - alert: LockdStateFull
         expr: lockd_state_size_bytes / lockd_state_size_max_bytes > 0.8
@@ -144,8 +142,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its memory for locks"
           description: >-
-            At 100 % nobody gets a new lock; what is held can still be renewed and released. Find out who takes so many
-            (lockd list). Remembered requests go by themselves within minutes. If the machine has more memory, raise
+            At 100%, new locks are rejected, but existing ones can still be renewed and released. Use lockd list to see
+            who holds so many. Remembered request ids expire within minutes. If the machine has spare memory, raise
             limits.state_bytes_max in cluster.yml.
 
       - alert: LockdQuotaNearlyUsed
@@ -155,8 +153,8 @@ groups:
         annotations:
           summary: "{{ $labels.prefix }}{{ $labels.identity }} has used {{ $value | humanizePercentage }} of its quota of {{ $labels.counted }}"
           description: >-
-            At 100 % new requests are refused with QUOTA_REACHED; what is held can still be renewed and released. See
-            who holds them: lockd list. If the team needs more, raise the quota: lockd quota set.
+            At 100%, new requests are rejected with QUOTA_REACHED, but existing locks can still be renewed and released.
+            Use lockd list to see the holders, and lockd quota set to raise the quota.
 
       - alert: LockdLeasesExpire
         expr: >-
@@ -165,10 +163,11 @@ groups:
           > 0.1 * max by (job) (increase(lockd_lock_events_total{event="granted"}[30m]))
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanize }} locks of {{ $labels.job }} were not released within their time"
+          summary: "{{ $value | humanize }} locks of {{ $labels.job }} expired instead of being released"
           description: >-
-            Their holders died, stood still for longer than the ttl, or lost the network, and others may work on the
-            same thing by now. See who it is with: lockd watch. Holders that forget to release should use a with block.
+            Their holders died, were paused for longer than the TTL or lost the network, and may now be working
+            alongside the next holder. Use lockd watch to see whose locks expire. A with block ensures that a lock is
+            released.
 
       - alert: LockdFilesRunOut
         expr: process_open_fds{job=~"lockd.*"} / process_max_fds{job=~"lockd.*"} > 0.8
@@ -177,5 +176,5 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its file descriptors"
           description: >-
-            Then it takes no more connections. Raise the limit of the process (LimitNOFILE= in systemd), or have clients
-            share a connection: one LockdClient serves all threads of a process.
+            At the limit, the node accepts no more connections. Raise the limit (LimitNOFILE= in systemd), or have
+            clients share connections. One LockdClient can serve all threads of a process.
