@@ -111,8 +111,8 @@ func (c *Client) Do(ctx context.Context, name string, options Options, work func
 	return err
 }
 
-// acquire returns neither a lock nor an error if the request was withdrawn, in which case the caller can send a new
-// one.
+// acquire returns neither a lock nor an error if the request was withdrawn or its lease has already expired. The
+// caller can then send a new request.
 func (c *Client) acquire(ctx context.Context, name string, options Options, waitMs int64) (*Lock, error) {
 	ttl := options.TTL
 	if ttl == 0 {

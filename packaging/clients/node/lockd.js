@@ -75,7 +75,7 @@ export class LockdClient {
   }
 
   /**
-   * Resolves to the fencing token and the deadline, or to undefined if the request was withdrawn and can be sent again.
+   * Resolves to the fencing token and the deadline, or to undefined if the request was withdrawn or has expired.
    */
   async #acquire(message, wait, signal) {
     let found

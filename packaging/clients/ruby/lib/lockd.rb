@@ -58,7 +58,7 @@ module Lockd
     end
 
     # Returns the fencing token, the time at which the request was sent, and the deadline. Returns nil if the request
-    # was withdrawn, in which case the caller can send a new one.
+    # was withdrawn or its lease has already expired, so that a new one is needed.
     def ask(message, wait)
       answer, sent = @calls.call(:lock, message, wait: wait || Float::INFINITY)
       return if answer.outcome == :LOST

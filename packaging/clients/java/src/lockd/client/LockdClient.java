@@ -81,7 +81,7 @@ public final class LockdClient implements AutoCloseable {
         }
     }
 
-    /** Returns null if the request was withdrawn, in which case the caller can send a new one. */
+    /** Returns null if the request was withdrawn or its lease has already expired, so that a new one is needed. */
     private Lock ask(String name, Duration ttl, long wait) throws LockdException {
         LockRequest.Builder message = LockRequest.newBuilder()
                 .setName(name)
