@@ -20,23 +20,23 @@ from lockd_client._config import files as saved
 from lockd_client._config.strict_yaml import load, number, truth, whole
 
 NAMES: Final[Mapping[str, str]] = {
-    "jobs_uri": "database of jobs: sqlite:///PATH, or postgresql:// or mysql:// for workers on several machines",
-    "broker_uri": "RabbitMQ that wakes workers on other machines, amqp://USER:PASSWORD@HOST/; none: the service works",
-    "at_once": "how many jobs a process works on at a time",
-    "outage_max": "seconds for which trouble is waited out before a job fails",
-    "report_server": "RabbitMQ that gets reports, amqp://USER:PASSWORD@HOST/",
-    "report_exchange": "exchange for the reports there",
-    "smtp_server": "mail server that tells the contact of a failure, HOST:PORT",
-    "mail_from": "sender of these mails",
+    "jobs_uri": "job database: sqlite:///PATH, or postgresql:// or mysql:// for workers on several machines",
+    "broker_uri": "RabbitMQ that wakes remote workers, amqp://USER:PASSWORD@HOST/ (default: the service runs the jobs)",
+    "at_once": "maximum number of jobs that one process runs at a time",
+    "outage_max": "how long transient errors are retried before a job fails, in seconds",
+    "report_server": "RabbitMQ server for reports, amqp://USER:PASSWORD@HOST/",
+    "report_exchange": "RabbitMQ exchange for reports",
+    "smtp_server": "mail server for notifying a job's contact of a failure, HOST:PORT",
+    "mail_from": "sender address of those notifications",
     "smtp_security": "starttls, tls or none (default: STARTTLS if offered; required with smtp_user or smtp_cacert)",
     "smtp_cacert": "CA certificate file (PEM) for verifying the mail server (default: the system's)",
     "smtp_user": "user name for logging in to the mail server",
     "smtp_password_file": "file with that user's password",
-    "lockd_endpoints": "nodes of lockd, separated by commas",
-    "lockd_cacert": "certificates that lockd's nodes are checked by",
-    "lockd_cert": "certificate that this service shows to lockd",
-    "lockd_key": "its key",
-    "lockd_token_file": "file with the token that this service shows to lockd",
+    "lockd_endpoints": "addresses of the lockd nodes, separated by commas",
+    "lockd_cacert": "CA certificate file (PEM) for verifying the lockd nodes",
+    "lockd_cert": "client certificate file (PEM) for connecting to lockd",
+    "lockd_key": "private key file (PEM) for lockd_cert",
+    "lockd_token_file": "file with this service's access token for lockd",
 }
 """Maps the name of each setting that both services have to its help text."""
 
@@ -71,7 +71,7 @@ def count(values: Mapping[str, Any], name: str, default: int, least: int, most: 
     given = values.get(name, default)
     value = whole(given)
     if value is None or not least <= value <= most:
-        raise BadSetting(f"{name} is {given!r}; it is a whole number, {least} to {most}")
+        raise BadSetting(f"{name} is {given!r}; it must be an integer from {least} to {most}")
     return value
 
 
@@ -80,7 +80,7 @@ def seconds(values: Mapping[str, Any], name: str, default: float, least: float, 
     given = values.get(name, default)
     value = number(given)
     if value is None or not least <= value <= most:
-        raise BadSetting(f"{name} is {given!r}; it is a number of seconds, {least:g} to {most:g}")
+        raise BadSetting(f"{name} is {given!r}; it must be a number of seconds from {least:g} to {most:g}")
     return float(value)
 
 
@@ -89,7 +89,7 @@ def yes_or_no(values: Mapping[str, Any], name: str, default: bool) -> bool:
     given = values.get(name, default)
     value = bool(int(given)) if given in ("0", "1") else truth(given)
     if value is None:
-        raise BadSetting(f"{name} is {given!r}; it is true or false")
+        raise BadSetting(f"{name} is {given!r}; it must be true or false")
     return value
 
 
@@ -97,7 +97,7 @@ def text(values: Mapping[str, Any], name: str, default: str = "") -> str:
     """Returns a string setting without surrounding whitespace. Raises BadSetting if it is a list or a mapping."""
     value = values.get(name, default)
     if not isinstance(value, str | Path):
-        raise BadSetting(f"{name} is a list or a mapping; it is a text")
+        raise BadSetting(f"{name} must be a string, not a list or a mapping")
     return str(value).strip()
 
 
@@ -108,7 +108,7 @@ def state_folder(environ: Mapping[str, str], service: str) -> Path:
         return Path(data) / "lockd" / service
     home = environ.get("HOME", "")
     if not home:
-        raise BadSetting("neither XDG_DATA_HOME nor HOME is set, so that there is no folder for the state")
+        raise BadSetting("neither XDG_DATA_HOME nor HOME is set, so there is no default data directory; use --data-dir")
     return Path(home) / ".local" / "share" / "lockd" / service
 
 
@@ -218,17 +218,19 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
     except saved.BadFile as error:
         raise BadSetting(f"{path} {error}") from None
     if not isinstance(found, dict):
-        raise BadSetting(f"{path} has no lines such as `staging_uri: mysql://...`")
+        raise BadSetting(f"{path} must contain settings such as `staging_uri: mysql://...`")
     for name in found:
         if name not in names:
             near = difflib.get_close_matches(str(name), names, n=1)
-            raise BadSetting(f"{path}: {name} is not known; " + (f"did you mean {near[0]}?" if near else _known(names)))
+            raise BadSetting(
+                f"{path}: unknown setting {name}; " + (f"did you mean {near[0]}?" if near else _known(names))
+            )
     if mode & (stat.S_IROTH | stat.S_IWOTH) and (_PASSWORD.search(content) or has_password(found)):
         raise BadSetting(
-            f"{path} has a password and is open to every user (mode {mode:04o}); {saved.how_to_close(path)}"
+            f"{path} contains a password and is accessible to every user (mode {mode:04o}); {saved.how_to_close(path)}"
         )
     return {name: value for name, value in found.items() if value not in (None, "")}
 
 
 def _known(names: Mapping[str, str]) -> str:
-    return f"known are {', '.join(sorted(names))}"
+    return f"the settings are {', '.join(sorted(names))}"

@@ -81,7 +81,9 @@ def _ended(result: bytes, name: str) -> Ended:
     try:
         found: Any = json.loads(text)
     except ValueError:
-        raise Failed(f"{name} was ended from outside: {text.strip()[-200:] or 'its keeper was killed'}") from None
+        raise Failed(
+            f"{name} was killed from outside: {text.strip()[-200:] or 'its supervising process was killed'}"
+        ) from None
     if "error" in found:
         raise Failed(f"{name} cannot be started: {found['error']}")
     return Ended(found["status"], found["stdout"], found["stderr"])

@@ -37,8 +37,8 @@ def work_until_stopped(jobs: Jobs, workflow: Workflow, common: Common) -> None:
     """
     if common.jobs_uri.startswith("sqlite"):
         log.warning(
-            "this worker has the jobs of its own machine alone, since they are in SQLite; for others, set jobs_uri to "
-            "the PostgreSQL, MySQL or MariaDB of the service",
+            "this worker sees only the jobs of its own machine, because they are in SQLite; set jobs_uri to "
+            "the service's PostgreSQL, MySQL or MariaDB database",
             jobs=jobs.database.shown,
         )
     reports = Reports(jobs.database, common)
@@ -51,7 +51,7 @@ def work_until_stopped(jobs: Jobs, workflow: Workflow, common: Common) -> None:
         else:
             has_ended = _work(Workers(jobs, [workflow], common, tell=reports.tell))
         if not has_ended:
-            log.warning("a step did not end in time; its job goes on with another worker")
+            log.warning("a step did not stop in time; another worker will resume its job")
     finally:
         reports.stop()
 

@@ -21,8 +21,8 @@ def test_options_win_over_the_environment_and_that_over_the_file(tmp_path: Path)
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        ("stagin_uri: x", "stagin_uri is not known; did you mean staging_uri"),
-        ("- x", "has no lines such as"),
+        ("stagin_uri: x", "unknown setting stagin_uri; did you mean staging_uri"),
+        ("- x", "must contain settings such as"),
         ("staging_uri: [", "is not YAML: line 1"),
         ("staging_uri: a\nstaging_uri: b", "line 2: staging_uri stands there twice"),
     ],
@@ -40,7 +40,7 @@ def test_a_file_with_a_password_is_private(tmp_path: Path) -> None:
     file = tmp_path / "handover.yml"
     file.write_text("staging_uri: mysql://ada:s3cret@db/")
     file.chmod(0o644)
-    with pytest.raises(BadSetting, match="has a password and is open to every user") as caught:
+    with pytest.raises(BadSetting, match="contains a password and is accessible to every user") as caught:
         gather(NAMES, options={}, environ={}, file=file)
     assert "s3cret" not in str(caught.value)
     file.chmod(0o640)
@@ -61,9 +61,9 @@ def test_what_both_services_have(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ({"at_once": "many"}, "at_once is 'many'; it is a whole number, 0 to 10000"),
-        ({"outage_max": "-1"}, "outage_max is '-1'; it is a number of seconds, 0 to "),
-        ({"report_server": ["a"]}, "report_server is a list"),
+        ({"at_once": "many"}, "at_once is 'many'; it must be an integer from 0 to 10000"),
+        ({"outage_max": "-1"}, "outage_max is '-1'; it must be a number of seconds from 0 to "),
+        ({"report_server": ["a"]}, "report_server must be a string"),
     ],
 )
 def test_a_value_that_cannot_be_names_its_bounds(tmp_path: Path, values: dict[str, object], message: str) -> None:

@@ -64,9 +64,9 @@ class Address:
         """Parses a URI that must name a database. Raises BadAddress, in which `what` names the field or setting."""
         address = cls.parse(uri, what)
         if not address.name:
-            raise BadAddress(f"{what} names no database; it has the form {_FORMS}")
+            raise BadAddress(f"{what} names no database; it must have the form {_FORMS}")
         if os.path.isdir(address.path):
-            raise BadAddress(f"{what} is {address}, a folder; it has to name a file")
+            raise BadAddress(f"{what} is {address}, a folder; it must name a file")
         return address
 
     @classmethod
@@ -76,7 +76,7 @@ class Address:
         if address.engine == "sqlite":
             return replace(address, name="")
         if address.name:
-            raise BadAddress(f"{what} ends with a database; it names a server: mysql://USER:PASSWORD@HOST:PORT/")
+            raise BadAddress(f"{what} must name a server, not a database: mysql://USER:PASSWORD@HOST:PORT/")
         return address
 
     def with_name(self, name: str, like: "Address | None" = None) -> Self:
@@ -87,7 +87,7 @@ class Address:
         if self.engine == "mysql":
             return replace(self, name=_checked_name(name, "the address"))
         if not name or "/" in name or name in (".", "..") or not name.isprintable():
-            raise BadAddress(f"{name!r} cannot be the name of a SQLite database: it is a file's name")
+            raise BadAddress(f"{name!r} cannot be the name of a SQLite database: it must be a valid file name")
         folder = Path(self.path) if not self.name else Path(self.path).parent
         ending = Path((like or self).path).suffix if like or self.name else ""
         return replace(self, name=name, path=str(folder / f"{name}{ending or '.db'}"))
@@ -137,23 +137,23 @@ class Address:
     def parse(cls, uri: str, what: str = "uri") -> Self:
         """Parses the URI of a database or a location without accessing the file system. Raises BadAddress."""
         if not isinstance(uri, str) or not uri.strip():
-            raise BadAddress(f"{what} is missing; it has the form {_FORMS}")
+            raise BadAddress(f"{what} is missing; it must have the form {_FORMS}")
         uri = uri.strip()
         scheme, separator, rest = uri.partition("://")
         engine = _SCHEMES.get(scheme.lower()) if separator else None
         if engine is None:
-            raise BadAddress(f"{what} begins with neither mysql:// nor sqlite:///; it has the form {_FORMS}")
+            raise BadAddress(f"{what} begins with neither mysql:// nor sqlite:///; it must have the form {_FORMS}")
         if not uri.isprintable():
-            raise BadAddress(f"{what} has characters that do not print")
+            raise BadAddress(f"{what} contains unprintable characters")
         return cls._mysql(rest, what) if engine == "mysql" else cls._sqlite(rest, what)
 
     @classmethod
     def _sqlite(cls, rest: str, what: str) -> Self:
         if not rest.startswith("/") or "?" in rest:
-            raise BadAddress(f"{what} has the form sqlite:///PATH, without host and options")
+            raise BadAddress(f"{what} must have the form sqlite:///PATH, without host and options")
         path = rest[1:]
         if not path or path == ":memory:":
-            raise BadAddress(f"{what} names no file; it has the form sqlite:///PATH")
+            raise BadAddress(f"{what} names no file; it must have the form sqlite:///PATH")
         is_folder = path.endswith("/")
         path = os.path.abspath(path)
         return cls("sqlite", "" if is_folder else Path(path).stem, path=path)
@@ -165,15 +165,15 @@ class Address:
         if not at:
             user, password = "", ""
         if "/" in user or _PASSWORD_OPTION.search(password):  # the last @ belongs to the path or the query
-            raise BadAddress(f"{what} has an @ after the host; its form is {_FORMS}")
+            raise BadAddress(f"{what} has an @ after the host; it must have the form {_FORMS}")
         try:
             parts = urlsplit(f"mysql://{place}")
             host, port = parts.hostname or "", parts.port or MYSQL_PORT
         except ValueError:
-            raise BadAddress(f"{what} has no HOST:PORT/DATABASE behind the @; a port is 1 to 65535") from None
+            raise BadAddress(f"{what} has no HOST:PORT/DATABASE after the @; a port must be 1 to 65535") from None
         host = host.rstrip(".")
         if not _HOST.fullmatch(host):
-            raise BadAddress(f"{what} names no host, or one with characters that no host has; its form is {_FORMS}")
+            raise BadAddress(f"{what} has a missing or invalid host; it must have the form {_FORMS}")
         name = parts.path.removeprefix("/")
         return cls(
             "mysql",
@@ -193,11 +193,11 @@ def _server(host: str, port: int) -> str:
 def _checked_name(name: str, what: str) -> str:
     if not 0 < len(name) <= MYSQL_NAME_MAX or not re.fullmatch(r"[^/\\.?#%\x00-\x20\x7f`]+", name):
         raise BadAddress(
-            f"{what} cannot be right: the name of a database has 1 to {MYSQL_NAME_MAX} characters, no blank and none of"
+            f"{what} is invalid: a database name must have 1 to {MYSQL_NAME_MAX} characters, no space and none of"
             " . / \\ ? # % `"
         )
     if name.lower() in _OF_THE_SERVER:
-        raise BadAddress(f"{what} names {name}, which belongs to the server itself")
+        raise BadAddress(f"{what} names {name}, which is a system database")
     return name
 
 
@@ -207,7 +207,7 @@ def _options(query: str, what: str) -> tuple[tuple[str, str], ...]:
         if name in TLS_OPTIONS and value:
             found[name] = value
         elif name not in IGNORED_OPTIONS:
-            raise BadAddress(f"{what} has something else behind the ? than {', '.join(TLS_OPTIONS)}, each with a path")
+            raise BadAddress(f"{what} has an unsupported option; only {', '.join(TLS_OPTIONS)} are allowed, with paths")
     if found and "ssl_ca" not in found:
-        raise BadAddress(f"{what} has {next(iter(found))} without ssl_ca, by which the server is checked")
+        raise BadAddress(f"{what} has {next(iter(found))} without ssl_ca, which is required to verify the server")
     return tuple(sorted(found.items()))

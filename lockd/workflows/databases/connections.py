@@ -132,7 +132,7 @@ def raw_connection(address: Address, *, write: bool = False, **options: Any) -> 
     """Returns a connection of the driver. SQLite's is in autocommit mode. The options are passed to PyMySQL."""
     if address.engine == "sqlite":
         if not os.path.exists(address.path):
-            raise Failed(f"{address}: there is no such file on the machine where the work is done")
+            raise Failed(f"{address}: there is no such file on the machine that runs the job")
         mode = "rw" if write else "ro"
         return sqlite3.connect(
             f"file:{quote(address.path)}?mode={mode}", uri=True, timeout=BUSY_S, isolation_level=None

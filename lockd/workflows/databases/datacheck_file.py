@@ -76,7 +76,7 @@ def read(path: str | Path) -> tuple[Datacheck, ...]:
     except files.BadFile as error:
         raise BadDatachecks(f"{path}: {error}") from None
     if not isinstance(found, list) or not found:
-        raise BadDatachecks(f"{path} has no list of datachecks: it begins with - name: …")
+        raise BadDatachecks(f"{path} must be a list of datachecks, each beginning with - name: …")
     checks = tuple(_Reader(path, place, each).datacheck() for place, each in enumerate(found, 1))
     names = [check.name for check in checks]
     for name in names:
@@ -95,13 +95,13 @@ class _Reader:
 
     def datacheck(self) -> Datacheck:
         if unknown := [name for name in self._given if name not in _FIELDS]:
-            raise self._bad(f"{unknown[0]} is no field; there are {', '.join(_FIELDS)}")
+            raise self._bad(f"{unknown[0]} is not a field; the fields are {', '.join(_FIELDS)}")
         ways = [way for way in _WAYS if way in self._given]
         if len(ways) != 1:
-            raise self._bad(f"it has one of {', '.join(_WAYS)}, and not {' and '.join(ways) or 'none'}")
+            raise self._bad(f"it must have exactly one of {', '.join(_WAYS)}, but has {' and '.join(ways) or 'none'}")
         bounds = [bound for bound in _BOUNDS if bound in self._given]
         if bool(bounds) != (ways == ["value"]):
-            raise self._bad(f"{', '.join(_BOUNDS)} say what a value may be: one of them or more, and only with value")
+            raise self._bad(f"value requires at least one of {', '.join(_BOUNDS)}, and these require value")
         return Datacheck(
             name=self._text("name"),
             expects=self._text("expects").rstrip("."),
@@ -121,7 +121,7 @@ class _Reader:
         if value == default == "":
             return ""
         if not isinstance(value, str) or not value.strip():
-            raise self._bad(f"{field} is {'missing' if field not in self._given else 'no text'}")
+            raise self._bad(f"{field} is {'missing' if field not in self._given else 'not a string'}")
         return re.sub(r"\s+", " ", value).strip() if field == "expects" else value.strip()
 
     def _list(self, field: str) -> tuple[str, ...]:
@@ -133,7 +133,8 @@ class _Reader:
             or isinstance(value, str)
             or not all(isinstance(each, str) for each in value)
         ):
-            raise self._bad(f"{field} is a list: [{'core, variation' if field == 'groups' else 'program, argument'}]")
+            example = "core, variation" if field == "groups" else "program, argument"
+            raise self._bad(f"{field} must be a list: [{example}]")
         if field in self._given and not value:
             raise self._bad(f"{field} is empty")
         return tuple(map(str.strip, value) if field == "groups" else map(str, value))
@@ -152,7 +153,7 @@ class _Reader:
             return None
         value = number(self._given[field])
         if value is None:
-            raise self._bad(f"{field} is no number")
+            raise self._bad(f"{field} must be a number")
         return value
 
     def _seconds(self) -> float:
@@ -160,7 +161,7 @@ class _Reader:
         if value is None:
             return SECONDS
         if not 0 < value <= SECONDS_MAX:
-            raise self._bad(f"seconds is {value:g}; it is more than 0 and at most {SECONDS_MAX:.0f}")
+            raise self._bad(f"seconds is {value:g}; it must be more than 0 and at most {SECONDS_MAX:.0f}")
         return value
 
     def _bad(self, why: str) -> BadDatachecks:

@@ -55,7 +55,7 @@ def _problem(address: Address, datacheck: Datacheck, check: Callable[[], None]) 
                 return _of_rows(connection, datacheck.no_rows)
             return _of_value(connection, datacheck)
         except ResourceClosedError:
-            return "the query fails: it is none, since it has no result"
+            return "the query fails: the statement returns no result set"
         except DBAPIError as error:
             trouble = trouble_of(address, error.orig or error)
             if isinstance(trouble, TryAgain):
@@ -70,9 +70,9 @@ def _of_rows(connection: Connection, query: str) -> str:
     if not rows:
         return ""
     names = list(result.keys())
-    count = f"more than {COUNTED} rows say" if len(rows) > COUNTED else f"{len(rows)} rows say"
+    count = f"more than {COUNTED} offending rows" if len(rows) > COUNTED else f"{len(rows)} offending rows"
     such = "; ".join(", ".join(f"{n} {_short(v)}" for n, v in zip(names, row, strict=True)) for row in rows[:SHOWN])
-    return f"{'1 row says' if len(rows) == 1 else count} otherwise, such as {such}"
+    return f"found {'1 offending row' if len(rows) == 1 else count}, such as {such}"
 
 
 def _of_value(connection: Connection, datacheck: Datacheck) -> str:
@@ -85,7 +85,7 @@ def _of_value(connection: Connection, datacheck: Datacheck) -> str:
         for words, bound in (("", datacheck.equals), ("at least", datacheck.at_least), ("at most", datacheck.at_most))
         if bound is not None
     ]
-    return f"it is {'nothing' if value is None else _short(value)} instead of {' and '.join(map(str.strip, wanted))}"
+    return f"it is {'empty' if value is None else _short(value)} instead of {' and '.join(map(str.strip, wanted))}"
 
 
 def _fits(value: object, datacheck: Datacheck) -> bool:
@@ -137,13 +137,13 @@ def _of_command(address: Address, datacheck: Datacheck, check: Callable[[], None
     try:
         ended = subprocesses.run([program, *arguments], address.uri + "\n", told, pause)
     except TimeoutError:
-        return f"{datacheck.command[0]} did not come to an end within {datacheck.seconds:g} s"
+        return f"{datacheck.command[0]} did not finish within {datacheck.seconds:g} s"
     if ended.status == 0:
         return ""
     said = (ended.stdout.strip() or ended.stderr.strip()).replace(address.uri, address.shown)
     if address.password:
         said = said.replace(address.password, "***")
-    return _short(" ".join(said.split())) or f"{datacheck.command[0]} ended with {ended.status} and said nothing"
+    return _short(" ".join(said.split())) or f"{datacheck.command[0]} exited with {ended.status} and no output"
 
 
 def _bound(connection: Connection, seconds: float) -> None:
@@ -163,7 +163,7 @@ def _of_error(error: DBAPIError, datacheck: Datacheck) -> str:
     """Describes why a datacheck's query failed, for example because of a timeout or a missing table."""
     arguments: Sequence[Any] = error.orig.args if error.orig else ()
     if arguments and arguments[0] in TOOK_TOO_LONG:
-        return f"the query did not come to an end within {datacheck.seconds:g} s"
+        return f"the query did not finish within {datacheck.seconds:g} s"
     return f"the query fails: {_short(arguments[-1] if arguments else error)}"
 
 

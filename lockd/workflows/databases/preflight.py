@@ -65,7 +65,7 @@ def pairing_problem(source: Address, target: Address) -> str:
     if source.resource == target.resource:
         return "source and target are the same database"
     if source.engine != target.engine:
-        return "SQLite is copied to SQLite, and MySQL to MySQL"
+        return "both must be MySQL, or both SQLite"
     return "" if exists(source) else "there is no such database"
 
 

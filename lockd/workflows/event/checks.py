@@ -29,20 +29,20 @@ def checked(given: Mapping[str, Any], depth_max: int = DEPTH_MAX) -> dict[str, A
     The time that this takes is limited by EVENT_MAX, however large the event is.
     """
     if not isinstance(given, Mapping):
-        raise Rejected("event", "is no object with type and genome")
+        raise Rejected("event", "must be an object with type and genome")
     event: dict[str, Any] = _Normalizer(depth_max).value(given, ())
     for name in ("type", "genome"):
         value = event.get(name)
         if value is None or value == "":
             raise Rejected(name, "is missing")
         if not isinstance(value, str):
-            raise Rejected(name, "is no text; it must be a JSON string")
+            raise Rejected(name, "must be a JSON string")
         if value != value.strip() or not value.isprintable():
-            raise Rejected(name, "is no text without blanks around it")
+            raise Rejected(name, "must be printable and have no leading or trailing spaces")
     if (size := len(event["genome"].encode())) > GENOME_MAX:
-        raise Rejected("genome", f"has {size} bytes; it has 1 to {GENOME_MAX}")
+        raise Rejected("genome", f"has {size} bytes; the limit is {GENOME_MAX}")
     if (size := len(json.dumps(event))) > EVENT_MAX:
-        raise Rejected("event", f"has {size} bytes as JSON; it has at most {EVENT_MAX}")
+        raise Rejected("event", f"has {size} bytes as JSON; the limit is {EVENT_MAX}")
     return event
 
 
@@ -80,12 +80,12 @@ def processes_of(event: Mapping[str, Any], lookups: Lookups) -> tuple[Process, .
     """Returns the processes that an event starts. Raises Rejected if its type or one of them is not configured."""
     if event["type"] not in lookups.types:
         raise Rejected(
-            "type", f"{event['type'][: 2 * _NAME_MAX]!r} is not known; known are {', '.join(lookups.types) or 'none'}"
+            "type", f"{event['type'][: 2 * _NAME_MAX]!r} is unknown; the types are {', '.join(lookups.types) or 'none'}"
         )
     try:
         return lookups.of(event["type"])
     except KeyError as error:
-        reason = f"{event['type']} needs the process {error.args[0]}, which the process look-up file does not have"
+        reason = f"{event['type']} needs the process {error.args[0]}, which is not in the process lookup file"
         raise Rejected("type", reason) from None
 
 
@@ -98,26 +98,26 @@ class _Normalizer:
 
     def value(self, value: Any, path: Path) -> Any:
         if len(path) > self._depth_max:
-            raise Rejected(_name(path[:1]), f"is nested more than {self._depth_max} times")
+            raise Rejected(_name(path[:1]), f"is nested more than {self._depth_max} levels deep")
         self._size += 2 + len(value) if isinstance(value, str) else 2
         if self._size > 2 * EVENT_MAX:  # a smaller event is measured exactly, which gives a better message
-            raise Rejected("event", f"has more than {2 * EVENT_MAX} bytes as JSON; it has at most {EVENT_MAX}")
+            raise Rejected("event", f"has more than {2 * EVENT_MAX} bytes as JSON; the limit is {EVENT_MAX}")
         match value:
             case None | bool() | int():
                 return value
             case float():
                 if not math.isfinite(value):
-                    raise Rejected(_name(path), f"is no number that JSON has ({json.dumps(value)}); use null")
+                    raise Rejected(_name(path), f"is not a valid JSON number ({json.dumps(value)}); use null")
                 return int(value) if value.is_integer() and abs(value) <= EXACT_MAX else value
             case str():
                 if _SURROGATE.search(value):
-                    raise Rejected(_name(path), "has half a character (a lone surrogate)")
+                    raise Rejected(_name(path), "contains a lone surrogate")
                 return value
             case Mapping():
                 return {self.value(str(key), path): self.value(each, (*path, str(key))) for key, each in value.items()}
             case list() | tuple():
                 return [self.value(each, (*path, index)) for index, each in enumerate(value)]
-        raise Rejected(_name(path), f"is {type(value).__name__}, which JSON does not have")
+        raise Rejected(_name(path), f"has the type {type(value).__name__}, which JSON does not support")
 
 
 def _leaves(value: Any, path: Path) -> Iterator[tuple[Path, Any]]:

@@ -20,7 +20,7 @@ def post(uri: str, event: Mapping[str, Any], id: str, credentials: ServiceCreden
 
     Raises Rejected or TryAgain, and Failed if the credentials cannot be used.
     """
-    request = Request(  # noqa: S310  # settings.py has seen that it is HTTP
+    request = Request(  # noqa: S310  # settings.py has checked the scheme
         f"{uri.rstrip('/')}/jobs?{urlencode({'id': id})}",
         data=json.dumps(event).encode(),
         headers={"Content-Type": "application/json"},
@@ -31,8 +31,8 @@ def post(uri: str, event: Mapping[str, Any], id: str, credentials: ServiceCreden
         with error:
             reason = error.read(1000).decode(errors="replace").strip()
         if error.code < 500 and error.code != 429:
-            raise Rejected("event", f"{uri} answers {error.code}: {reason}") from None
-        raise TryAgain(f"{uri} answers {error.code}: {reason}") from None
+            raise Rejected("event", f"{uri} answered {error.code}: {reason}") from None
+        raise TryAgain(f"{uri} answered {error.code}: {reason}") from None
     except OSError as error:
         raise TryAgain(f"{uri} does not answer: {getattr(error, 'reason', error)}") from None
 

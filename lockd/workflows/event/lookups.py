@@ -60,7 +60,7 @@ class Lookups:
 
 def load(event_lookup: Path, process_lookup: Path) -> Lookups:
     """Reads and validates both lookup files. Raises ConfigError if one of them is invalid."""
-    types = dict(_types(_read(event_lookup, "the types of events"), event_lookup.name))
+    types = dict(_types(_read(event_lookup, "the event types"), event_lookup.name))
     processes = dict(_processes(_read(process_lookup, "the processes"), process_lookup.name))
     _refuse_circles(types, processes, process_lookup.name)
     return Lookups(types, processes, tuple(_warnings(types, processes, event_lookup.name, process_lookup.name)))
@@ -71,7 +71,7 @@ def _read(path: Path, what: str) -> Mapping[str, Any]:
         text = files.text(path.read_bytes())
         content = json.loads(text, object_pairs_hook=_object)
     except FileNotFoundError:
-        raise ConfigError("the file", f"does not exist; it has {what}, see docs/events.md", str(path)) from None
+        raise ConfigError("the file", f"does not exist; it must define {what}, see docs/events.md", str(path)) from None
     except OSError as error:
         raise ConfigError("the file", f"cannot be read: {error.strerror}", str(path)) from None
     except json.JSONDecodeError as error:
@@ -82,7 +82,7 @@ def _read(path: Path, what: str) -> Mapping[str, Any]:
     except BadFile as error:
         raise ConfigError("the file", str(error), str(path)) from None
     if not isinstance(content, dict):
-        raise ConfigError("the file", f"has no object with {what}; it has the form {{NAME: …}}", str(path))
+        raise ConfigError("the file", f"must be a JSON object with {what}, in the form {{NAME: …}}", str(path))
     return content
 
 
@@ -95,14 +95,14 @@ def _types(content: Mapping[str, Any], source: str) -> Iterator[tuple[str, tuple
     for type, names in content.items():
         if not 0 < len(type) <= TYPE_MAX or type != type.strip() or not type.isprintable():
             raise ConfigError(
-                repr(type), f"is no type: it has 1 to {TYPE_MAX} characters, without blanks around", source
+                repr(type), f"is not a valid type: use 1 to {TYPE_MAX} characters, without surrounding spaces", source
             )
         yield type, _names(names, type, "processes", source)
 
 
 def _names(value: Any, name: str, what: str, source: str) -> tuple[str, ...]:
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-        raise ConfigError(name, f'is no list of {what}, such as ["a", "b"]', source)
+        raise ConfigError(name, f'must be a list of {what}, such as ["a", "b"]', source)
     repeated = next((each for place, each in enumerate(value) if each in value[:place]), None)
     if repeated is not None:
         raise ConfigError(name, f"has {repeated!r} twice", source)
@@ -112,23 +112,25 @@ def _names(value: Any, name: str, what: str, source: str) -> tuple[str, ...]:
 def _processes(content: Mapping[str, Any], source: str) -> Iterator[tuple[str, Process]]:
     for name, entry in content.items():
         if not _PROCESS.fullmatch(name):
-            what = f"is no name of a process: it has 1 to {PROCESS_MAX} letters, digits and _ . + -"
+            what = f"is not a valid process name: use 1 to {PROCESS_MAX} letters, digits and _ . + -"
             raise ConfigError(repr(name), what, source)
         if not isinstance(entry, dict):
-            raise ConfigError(name, "has no fields; it takes analysis and hive_uri, or command", source)
+            raise ConfigError(name, "must be an object with analysis and hive_uri, or command", source)
         yield name, _process(name, entry, source)
 
 
 def _process(name: str, entry: Mapping[str, Any], source: str) -> Process:
-    events = _names(entry.get("events", []), f"{name}.events", "types of events", source)
+    events = _names(entry.get("events", []), f"{name}.events", "event types", source)
     if "command" in entry:
         if both := [other for other in _OF_HIVE if other in entry]:
-            raise ConfigError(name, f"has a command and {both[0]}; it is one or the other", source)
+            raise ConfigError(name, f"has a command and {both[0]}; use one or the other", source)
         return Process(name, command=_command(entry["command"], f"{name}.command", source), events=events)
     for wanted in _OF_HIVE:
         if not isinstance(entry.get(wanted), str) or not entry[wanted].strip():
-            what = "is missing" if wanted not in entry else "is no text"
-            raise ConfigError(f"{name}.{wanted}", f"{what}; a process has analysis and hive_uri, or command", source)
+            what = "is missing" if wanted not in entry else "must be a non-empty string"
+            raise ConfigError(
+                f"{name}.{wanted}", f"{what}; a process requires analysis and hive_uri, or command", source
+            )
     try:
         hive = Address.of(entry["hive_uri"], "hive_uri")
     except BadAddress as error:
@@ -145,7 +147,7 @@ def _command(value: Any, name: str, source: str) -> tuple[str, ...]:
         except ValueError as error:
             raise ConfigError(name, f"cannot be split into words: {error}", source) from None
     if not isinstance(words, list) or not words or not all(isinstance(word, str) for word in words) or not words[0]:
-        raise ConfigError(name, 'is no command line, such as "dump --all" or ["dump", "--all"]', source)
+        raise ConfigError(name, 'must be a command line, such as "dump --all" or ["dump", "--all"]', source)
     if any("\0" in word for word in words):
         raise ConfigError(name, "has a NUL character", source)
     return tuple(words)
@@ -158,7 +160,7 @@ def _refuse_circles(types: Mapping[str, tuple[str, ...]], processes: Mapping[str
     def visit(type: str, way: tuple[str, ...]) -> None:
         if type in way:
             circle = " -> ".join((*way[way.index(type) :], type))
-            raise ConfigError("events", f"{circle}: these events would follow each other for ever", source)
+            raise ConfigError("events", f"{circle}: these events would trigger each other forever", source)
         if type not in done:
             for name in types.get(type, ()):
                 for following in processes[name].events if name in processes else ():
@@ -179,4 +181,4 @@ def _warnings(
     for name, process in processes.items():
         for type in process.events:
             if type not in types:
-                yield f"{process_source}: {name}.events: {event_source} has no type {type!r}, so nothing follows"
+                yield f"{process_source}: {name}.events: {event_source} has no type {type!r}, so it will be refused"

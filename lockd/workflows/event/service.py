@@ -75,9 +75,9 @@ class Events:
         if any(process.hive for process in processes):
             check_for_ehive(event)
         if id is not None and not _ID.fullmatch(id):
-            raise Rejected("id", f"is {id[: 2 * ID_MAX]!r}; it is 1 to {ID_MAX} letters, digits and ._@:+-")
+            raise Rejected("id", f"is {id[: 2 * ID_MAX]!r}; it must have 1 to {ID_MAX} letters, digits and ._@:+-")
         if if_running not in ("wait", "refuse"):
-            raise Rejected("if_running", f"is {if_running!r}; it is wait or refuse")
+            raise Rejected("if_running", f"is {if_running!r}; it must be wait or refuse")
         present = starting.of_request(self.jobs, id, event) if id else ()
         made = id or str(uuid.uuid4())
         if not present and event.get("event_id") is not None:
@@ -142,7 +142,7 @@ class Events:
             return self.shown(job)
         state = shown(job).state
         if state is not State.FAILED:
-            raise WrongState(f"{process} {id} is {state.lower()}; only a failed job can be retried")
+            raise WrongState(f"{process} {id} has not failed; only a failed job can be retried")
         if not job.state.is_final:
             raise WrongState(f"{process} {id} still has jobs in eHive that may run; retry it when they have ended")
         return self.shown(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, request_id)))
@@ -233,20 +233,20 @@ class Events:
         later take the locks again, one by one.
         """
         names = _locks(event, processes)
-        lock = self._lockd.lock_all(names, reason="an event that may not wait")
+        lock = self._lockd.lock_all(names, reason="submitting an event with if_running=refuse")
         try:
             is_free = lock.acquire(blocking=False)
             holders = () if is_free else tuple(each for name in names for each in self._lockd.holders(name))
         except LockdError as error:
-            raise TryAgain(f"the locks of this event cannot be taken; does `lockd serve` run? {error}") from None
+            raise TryAgain(f"cannot take the locks of this event; is `lockd serve` running? {error}") from None
         try:
             for process in processes:
                 labels = {"process": process.name, "genome": event["genome"]}
                 if others := self.jobs.list(kind=KIND, labels=labels, states=UNFINISHED, limit=1).jobs:
-                    raise Runs(f"{process.name} runs for {event['genome']}: job {name_of(others[0])[1]}")
+                    raise Runs(f"{process.name} is already running for {event['genome']}: job {name_of(others[0])[1]}")
             if not is_free:
                 held = [f"{each.name} is held by {self._named(each.owner)}" for each in holders]
-                raise Runs("; ".join(held) or "another event began at the same moment")
+                raise Runs("; ".join(held) or "another event was submitted at the same moment")
             yield
         finally:
             if is_free:

@@ -14,12 +14,12 @@ from lockd.workflows.settings import BadSetting, count, text
 
 NAMES: Final[Mapping[str, str]] = {
     "event_lookup_file": "JSON file with the processes that each type of event starts (default: event_lookup.json)",
-    "process_lookup_file": "JSON file that says what each process is (default: process_lookup.json)",
+    "process_lookup_file": "JSON file that defines the processes (default: process_lookup.json)",
     "event_lookup": "older name of event_lookup_file",
     "process_lookup": "older name of process_lookup_file",
-    "commands_at_once": "how many commands run at a time in a service or worker (default: one for each processor)",
-    "event_uri": "event service that gets the events that follow, http://HOST:PORT/ (default: this one)",
-    "event_token_file": "file with the token for event_uri (default: this service's own lockd token)",
+    "commands_at_once": "maximum number of commands that one process runs at a time (default: one for each CPU)",
+    "event_uri": "event service that receives follow-up events, http://HOST:PORT/ (default: this one)",
+    "event_token_file": "file with the access token for event_uri (default: this service's own lockd token)",
     "services_cacert": "CA certificate file (PEM) for event_uri, besides the system's CAs and lockd_cacert",
 }
 
@@ -36,7 +36,7 @@ class Settings:
         """Validates the settings and reads the lookup files. Raises BadSetting."""
         event_uri = text(values, "event_uri")
         if event_uri and not event_uri.startswith(("http://", "https://")):
-            raise BadSetting("event_uri does not begin with http:// or https://")  # the value may contain a password
+            raise BadSetting("event_uri must begin with http:// or https://")  # the value may contain a password
         try:
             found = lookups.load(_file(values, "event_lookup"), _file(values, "process_lookup"))
         except ConfigError as error:

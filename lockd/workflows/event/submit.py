@@ -50,9 +50,8 @@ def start(
         found = {"request": request} if request else {}
         wanted = [_submission(id, event, process, shown[process.name], found) for process in processes]
         return jobs.submit_all(KIND, wanted)
-    except (
-        DatabaseDown
-    ):  # perhaps after it had recorded them; if it does not say, what was made stays, and does no harm
+    except DatabaseDown:
+        # The commit may have succeeded. If this query fails too, the eHive jobs stay behind, blocked and harmless.
         if present := of_event(jobs, id, event, processes):
             return present
         _withdraw(made)
@@ -75,7 +74,7 @@ def of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iterable[
         with suppress(UnknownJob):
             found.append(jobs.get(KIND, _task(id, process)))
     if any(job.spec.get("event") != event for job in found):
-        raise OtherJob(f"there is another event {id}")
+        raise OtherJob(f"a different event already has the id {id}")
     return tuple(found)
 
 
@@ -86,7 +85,7 @@ def of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple[Job,
     """
     found = jobs.list(kind=KIND, labels={"request": request}).jobs[::-1]
     if any(job.spec.get("event") != event for job in found):
-        raise OtherJob(f"there is another event {request}")
+        raise OtherJob(f"a different event already has the id {request}")
     return found
 
 
@@ -99,7 +98,7 @@ def hive_of(spec: Mapping[str, Any], lookups: Lookups) -> Address | None:
         return None
     process = lookups.processes.get(spec["process"])
     if process is None or process.hive is None or process.hive.resource != spec["hive"]:
-        raise Failed(f"job {spec['job']} is in {spec['hive']}, and the process look-up file does not say so any more")
+        raise Failed(f"job {spec['job']} is in {spec['hive']}, which the process lookup file no longer names")
     return process.hive
 
 
@@ -137,4 +136,4 @@ def _withdraw(made: Iterable[tuple[Address, Sequence[int]]]) -> None:
         try:
             ehive.withdraw(hive, ids)
         except (Failed, TryAgain) as error:  # they are blocked, so they do no harm
-            _log.warning("eHive jobs that were not needed stay behind", hive=str(hive), jobs=ids, reason=str(error))
+            _log.warning("could not remove unused eHive jobs", hive=str(hive), jobs=ids, reason=str(error))

@@ -61,7 +61,7 @@ def _process(events: Events, places: threading.Semaphore, run: Run) -> None:
 def _known(events: Events, run: Run) -> Process:
     name = run.spec["process"]
     if name not in events.settings.lookups.processes:
-        raise Failed(f"the process look-up file has no process {name} any more")
+        raise Failed(f"the process {name} is no longer in the process lookup file")
     return events.settings.lookups.processes[name]
 
 
@@ -74,7 +74,7 @@ def _take_turn(events: Events, run: Run) -> None:
     while (other := _under_way(events, run, process, genome)) is not None:
         if other != told:
             told = other
-            run.report(f"waits for job {other}: {process} still runs there for {genome}")
+            run.report(f"Waiting for job {other}, which is still running {process} for {genome}")
         run.unlock(name)  # the other job needs the lock to resume
         run.pause(TURN_S)
         run.lock(exclusive=[name])
@@ -105,7 +105,7 @@ def _run_command(process: Process, run: Run) -> None:
         "EVENT_JOB": run.spec["job"],
     }
     run.remember(state=State.RUNNING)
-    run.report(f"{process.name} runs")
+    run.report(f"{process.name} is running")
     ended = subprocesses.run(process.command, event, environment, run.pause)
     output = {"exit_status": ended.status, "stdout": ended.stdout, "stderr": ended.stderr}
     run.remember(under_way=False, output=output)
@@ -141,7 +141,7 @@ def _run_in_ehive(events: Events, run: Run) -> ehive.Seen:
     size = len(json.dumps(output))
     if size > OUTPUT_MAX:
         output = None
-        run.report(f"its output has {size} bytes and is kept in eHive alone, in the table result", "WARN")
+        run.report(f"its output has {size} bytes and is stored only in eHive's table result", "WARN")
     run.remember(under_way=False, output=output)
     if seen.status is ehive.Status.FAILED:
         raise Failed(seen.message)
@@ -185,6 +185,6 @@ def _follow_up(events: Events, run: Run) -> None:
             else:
                 events.submit(event, id=id)
         except (Rejected, OtherJob) as error:
-            run.report(f"{type}, which follows, was refused: {error}", "WARN")
+            run.report(f"The follow-up event {type} was refused: {error}", "WARN")
         else:
-            run.report(f"{type} follows")
+            run.report(f"Submitted the follow-up event {type}")

@@ -30,7 +30,7 @@ def fields_of(given: Mapping[str, Any]) -> dict[str, str]:
     fields |= {name: _field(given, name, needed=False) for name in ("tgt_uri", "token")}
     contact = fields["contact"]
     if not _MAIL.fullmatch(contact) or len(contact) > MAIL_MAX or not contact.isprintable():
-        raise Rejected("contact", "is no mail address")
+        raise Rejected("contact", "is not a valid email address")
     if fields["token"] and not _TOKEN.fullmatch(fields["token"]):
         raise Rejected("token", f"must have 1 to {ID_MAX} letters, digits and ._@:+-")
     return fields
@@ -109,10 +109,10 @@ def _field(given: Mapping[str, Any], name: str, needed: bool = True) -> str:
             raise Rejected(name, "is missing")
         return ""
     if not isinstance(value, str):
-        raise Rejected(name, "takes a text")
+        raise Rejected(name, "must be a string")
     value = value.strip()
     if len(value) > TEXT_MAX:
-        raise Rejected(name, f"has {len(value)} characters; the bound is {TEXT_MAX}")
+        raise Rejected(name, f"has {len(value)} characters; the limit is {TEXT_MAX}")
     if _UNSTORABLE.search(value):
         raise Rejected(name, "contains a NUL character or an unpaired surrogate")
     if needed and not value:
@@ -126,7 +126,7 @@ def _name(settings: Settings, source: Address) -> DatabaseName:
     except BadName as error:
         raise Failed(str(error)) from None
     if name.type not in settings.types:
-        raise Failed(f"{name.text} is of type {name.type}; taken in are {', '.join(settings.types)}")
+        raise Failed(f"{name.text} is of type {name.type}; this service accepts {', '.join(settings.types)}")
     return name
 
 
@@ -142,7 +142,7 @@ def check_source(settings: Settings, source: Address, name: DatabaseName) -> Non
         return
     if said != [str(wanted)]:
         has = f"schema_version {said[0]}" if said else "no schema_version"
-        raise Failed(f"{source} has {has} in its table meta; the release that is handed over is {wanted}")
+        raise Failed(f"{source} has {has} in its table meta; the release being handed over is {wanted}")
 
 
 def _compares_grch37(source: Address) -> bool:
@@ -155,7 +155,7 @@ def _compares_grch37(source: Address) -> bool:
 
 def _check_services(settings: Settings, source: Address) -> None:
     if source.engine == "sqlite" and (settings.datachecks or settings.copies or settings.metadata):
-        raise Rejected("src_uri", "is a SQLite file; the services that check, copy and load here take MySQL databases")
+        raise Rejected("src_uri", "is a SQLite file; the configured Ensembl services accept only MySQL databases")
 
 
 def _division(settings: Settings, source: Address, target: Address, name: DatabaseName, prefixes: Sequence[str]) -> str:
@@ -178,5 +178,5 @@ def _division(settings: Settings, source: Address, target: Address, name: Databa
         what = f"belongs to the division {division}" if division else f"has no species.division in {places[0]}"
         if not division and not is_covered(prefixes, places[0]):
             what = f"belongs to the division of {name.core}, which is outside of your token's prefixes"
-        raise Rejected("src_uri", f"{name.text} {what}; taken in are {', '.join(settings.divisions)}")
+        raise Rejected("src_uri", f"{name.text} {what}; this service accepts {', '.join(settings.divisions)}")
     return division

@@ -86,11 +86,11 @@ def finished(
         else:
             refusals = 0
             if not isinstance(job, dict) or not (job.get("status") or job.get("overall_status")):
-                raise TryAgain(f"{service.name} does not tell how its job {id} is")
+                raise TryAgain(f"{service.name} returned no status for its job {id}")
             if has_ended(job):
                 return job
         if time.time() - since > bounds.service_max_s:
-            raise Failed(f"{service.name} has not ended its job {id} within {bounds.service_max_s / 3600:g} hours")
+            raise Failed(f"{service.name} has not finished its job {id} within {bounds.service_max_s / 3600:g} hours")
         run.pause(min(wait, bounds.retry_wait_s))
         wait *= SLOWER
 
@@ -136,7 +136,7 @@ def _submitted(
         answer = _post(run, key, service, request)
         id = answer.get("job_id") if isinstance(answer, dict) else None
         if id is None:
-            raise Failed(f"{service.name} took a job in, but gave no job_id for it")
+            raise Failed(f"{service.name} accepted a job, but returned no job_id")
     since = time.time()
     run.remember(**{key: {"id": id, "since": since}})
     run.report(f"Waiting for {service.name}, job {id}: {hidden(service.jobs)}/{id}")

@@ -15,28 +15,28 @@ from lockd.workflows.passwords import encoded
 from lockd.workflows.settings import BadSetting, count, seconds, text
 
 NAMES: Final[Mapping[str, str]] = {
-    "ens_release": "release that is handed over, such as 100; none: the one in the database's name",
-    "staging_uri": "where databases go that name no target: mysql://USER:PASSWORD@HOST:PORT/ or sqlite:////FOLDER/",
-    "secondary_staging_uri": "the same for bacteria and the human assembly GRCh37; none: staging_uri",
-    "allowed_database_types": "types that are taken in, separated by commas; none: all",
-    "allowed_divisions": "divisions that are taken in, such as vertebrates,plants; none: all",
-    "allowed_sources": "servers and folders that sources must be in: mysql://HOST:PORT/,sqlite:////FOLDER/; none: any",
-    "allowed_targets": "the same for targets; staging and dispatch places are always allowed; none: any",
+    "ens_release": "release being handed over, such as 100 (default: the release in the database's name)",
+    "staging_uri": "default target server or directory: mysql://USER:PASSWORD@HOST:PORT/ or sqlite:////FOLDER/",
+    "secondary_staging_uri": "default target for bacteria and the human assembly GRCh37 (default: staging_uri)",
+    "allowed_database_types": "accepted database types, separated by commas (default: all)",
+    "allowed_divisions": "accepted divisions, such as vertebrates,plants (default: all)",
+    "allowed_sources": "allowed source servers and directories: mysql://HOST:PORT/,sqlite:////FOLDER/ (default: any)",
+    "allowed_targets": "allowed target servers and directories, besides those for staging and dispatch (default: any)",
     "dc_uri": "datacheck service, http://HOST:PORT/, or a file with datachecks",
-    "copy_uri": "database copy service, http://HOST/api/dbcopy/requestjob; none: lockd copies",
+    "copy_uri": "database copy service, http://HOST/api/dbcopy/requestjob (default: lockd copies)",
     "copy_threads": "how many tables of a MySQL or MariaDB database are copied and verified at once",
     "copy_definer": "account on the target server, USER@HOST, that copied views, routines, triggers and events run as",
-    "meta_uri": "metadata service, http://HOST:PORT/, or the database that gets the metadata",
-    "event_uri": "event service, http://HOST:PORT/; none: no events are sent",
-    "event_token_file": "file with the token for the event service; none: this service's own lockd token",
+    "meta_uri": "metadata service, http://HOST:PORT/, or the database that stores the metadata",
+    "event_uri": "event service, http://HOST:PORT/ (default: no events are sent)",
+    "event_token_file": "file with the access token for the event service (default: this service's own lockd token)",
     "services_cacert": "CA certificate file (PEM) for these services, besides the system's CAs and lockd_cacert",
-    "read_only_user": "MySQL user named in URIs for the datacheck and metadata services; none: the URI's own user",
-    "dispatch_targets": "further places by type: core=mysql://USER:PASSWORD@HOST:PORT/,variation=...",
-    "dispatch_species": "species that also go there, separated by commas; none: all",
-    "copy_job_user": "user of the copy service whose jobs these are",
-    "production_email": "who gets the copy service's mail",
-    "retry_wait": "longest time between two questions to one of these services, in seconds",
-    "service_max": "how long one of them may take for a job, in seconds, before the handover fails",
+    "read_only_user": "MySQL user in the URIs sent to the datacheck and metadata services (default: the URI's user)",
+    "dispatch_targets": "additional targets by database type: core=mysql://USER:PASSWORD@HOST:PORT/,variation=...",
+    "dispatch_species": "species that are copied to dispatch_targets, separated by commas (default: all)",
+    "copy_job_user": "user name under which jobs are submitted to the copy service",
+    "production_email": "email address for the copy service's notifications",
+    "retry_wait": "longest interval between two polls of an Ensembl service, in seconds",
+    "service_max": "how long a job in an Ensembl service may take before the handover fails, in seconds",
 }
 """Maps the name of each setting of the handover service to its help text."""
 
@@ -45,8 +45,8 @@ SERVICE_MAX_S = 72 * 3600.0
 COPY_JOB_USER = "ensprod"
 
 ONE_METADATA = (
-    "meta_uri is not set, so that metadata are in a file of this machine; workers on other machines need one place for "
-    "all, such as mysql://USER:PASSWORD@HOST/DATABASE"
+    "meta_uri is not set, so metadata are stored in a local file; workers on several machines need a shared "
+    "database, such as mysql://USER:PASSWORD@HOST/DATABASE"
 )
 
 
@@ -154,7 +154,7 @@ def _listed(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
 def _types(values: Mapping[str, Any]) -> tuple[str, ...]:
     found = _listed(values, "allowed_database_types")
     if strange := set(found) - set(TYPES):
-        raise BadSetting(f"allowed_database_types has {', '.join(sorted(strange))}; known are {', '.join(TYPES)}")
+        raise BadSetting(f"allowed_database_types has {', '.join(sorted(strange))}; the types are {', '.join(TYPES)}")
     return found or TYPES
 
 
@@ -183,14 +183,18 @@ def _dispatch(values: Mapping[str, Any]) -> dict[str, Address]:
         value = dict(_pair(part) for part in _listed(values, "dispatch_targets"))
     # The keys are not quoted in the error, because a comma may have split a password.
     if not set(value) <= set(SPECIES_TYPES):
-        raise BadSetting(f"dispatch_targets is for the types {', '.join(SPECIES_TYPES)}; a comma in a URI is %2C")
+        raise BadSetting(
+            f"dispatch_targets accepts the types {', '.join(SPECIES_TYPES)}; write a comma in a URI as %2C"
+        )
     return {of_type: Address.of_place(uri, f"dispatch_targets, {of_type}") for of_type, uri in value.items()}
 
 
 def _pair(part: str) -> tuple[str, str]:
     of_type, equals, uri = part.partition("=")
     if not equals:
-        raise BadSetting("dispatch_targets has the form TYPE=URI,TYPE=URI, such as core=mysql://USER:PASSWORD@HOST/")
+        raise BadSetting(
+            "dispatch_targets must have the form TYPE=URI,TYPE=URI, such as core=mysql://USER:PASSWORD@HOST/"
+        )
     return of_type.strip(), uri.strip()
 
 
@@ -230,5 +234,5 @@ def _url(uri: str, name: str) -> str:
     except ValueError:
         fits = False
     if not fits:
-        raise BadSetting(f"{name} has the form http://HOST:PORT/PATH")
+        raise BadSetting(f"{name} must have the form http://HOST:PORT/PATH")
     return uri.rstrip("/")

@@ -32,7 +32,7 @@ def staging_target(source: Address, staging: Address | None) -> Address:
     if staging is None:
         raise Rejected("tgt_uri", "is missing, and this service has no staging_uri")
     if staging.engine != source.engine:
-        raise Rejected("tgt_uri", f"is missing, and staging_uri, {staging}, cannot take {source}")
+        raise Rejected("tgt_uri", f"is missing, and staging_uri, {staging}, uses another database engine than {source}")
     with as_answer("tgt_uri"):
         return staging.with_name(source.name, like=source)
 
@@ -40,10 +40,10 @@ def staging_target(source: Address, staging: Address | None) -> Address:
 def check_target(settings: Settings, source: Address, target: Address) -> None:
     """Connects to the target's server, and raises Rejected if the source cannot be copied to the target."""
     if target.engine != source.engine:
-        raise Rejected("tgt_uri", f"{target} cannot take {source}: MySQL is copied to MySQL, SQLite to SQLite")
+        raise Rejected("tgt_uri", f"cannot copy to {target} from {source}: both must be MySQL, or both SQLite")
     for field, address in (("src_uri", source), ("tgt_uri", target)):
         if len(address.resource.encode()) > LOCK_NAME_MAX:
-            raise Rejected(field, f"is too long for the name of a lock, which has {LOCK_NAME_MAX} bytes at most")
+            raise Rejected(field, f"is too long for a lock name; the limit is {LOCK_NAME_MAX} bytes")
     with as_answer("tgt_uri"):
         if is_same_database(source, target):
             raise Rejected("tgt_uri", f"{target} is the source itself")

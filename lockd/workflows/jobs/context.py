@@ -27,9 +27,9 @@ STABLE_S = 60.0  # a run that is still polling after this long has got past what
 class Halt(Enum):
     """The reason why a worker must stop running a job. The value becomes the message of the Stopped exception."""
 
-    STOPS = "this worker stops"
+    STOPS = "this worker is shutting down"
     DELETED = "the job was cancelled or deleted"
-    LOST = "the job is another worker's, or a lock was lost"
+    LOST = "another worker has taken over the job, or a lock was lost"
 
 
 class Phase(Enum):
@@ -116,7 +116,7 @@ class JobRun:
             self.check()
             raise Stopped(str(error)) from error
         except Circle as error:
-            raise Failed(f"its locks would wait for each other for ever: {error}") from error
+            raise Failed(f"waiting for its locks would cause a deadlock: {error}") from error
         self.check()
 
     def unlock(self, *names: str) -> None:
@@ -247,4 +247,4 @@ class JobRun:
 
     def _waits(self, wanted: dict[str, bool], owners: Sequence[str]) -> Said:
         held = f", held by {', '.join(owners)}" if owners else ""
-        return self.said(f"waits for {', '.join(sorted(wanted))}{held}", Level.INFO)
+        return self.said(f"Waiting for {', '.join(sorted(wanted))}{held}", Level.INFO)

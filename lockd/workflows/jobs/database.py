@@ -93,7 +93,8 @@ class Database:
             version = self._version()
         if version != tables.VERSION:
             raise WrongDatabase(
-                f"{self.shown} was made by another lockd: its tables have version {version}, and this lockd knows "
+                f"{self.shown} was created by another version of lockd: its schema has version {version}, and this "
+                f"lockd supports "
                 f"{tables.VERSION}. Use the newer lockd, or another database."
             )
 
@@ -118,15 +119,15 @@ def _parsed(address: str) -> URL:
         url = make_url(encoded(address))
     except (ArgumentError, ValueError):
         raise WrongDatabase(
-            "the address of the database of jobs cannot be read; it is like sqlite:////var/lib/lockd/jobs.db, or "
-            "postgresql://USER:PASSWORD@HOST/DATABASE with %XX in the password for what is not a letter or a digit"
+            "jobs_uri is not a valid URI; use sqlite:////var/lib/lockd/jobs.db, or "
+            "postgresql://USER:PASSWORD@HOST/DATABASE with special characters in the password written as %XX"
         ) from None
     driver = DRIVERS.get(url.drivername, url.drivername)
     if driver.split("+")[0] not in DRIVERS:
-        raise WrongDatabase(f"jobs are kept in {', '.join(sorted(DRIVERS))}, not in {url.drivername}")
+        raise WrongDatabase(f"jobs_uri must use one of {', '.join(sorted(DRIVERS))}, not {url.drivername}")
     if driver == "sqlite":
         if not url.database or url.database == ":memory:":
-            raise WrongDatabase("jobs need a file that stays: sqlite:///PATH")
+            raise WrongDatabase("jobs_uri must name a file, not an in-memory database: sqlite:///PATH")
         try:
             _make_private(Path(url.database))
         except OSError as error:
@@ -145,11 +146,11 @@ def _translated(shown: str) -> Iterator[None]:
     try:
         yield
     except (OperationalError, InterfaceError, PoolTimeout) as error:
-        raise DatabaseDown(f"the database of jobs, {shown}, does not answer: {_reason(error)}") from error
+        raise DatabaseDown(f"the job database {shown} does not answer: {_reason(error)}") from error
     except DBAPIError as error:
         if not error.connection_invalidated:
             raise
-        raise DatabaseDown(f"the connection to the database of jobs, {shown}, was lost") from error
+        raise DatabaseDown(f"the connection to the job database {shown} was lost") from error
 
 
 def _reason(error: Exception) -> str:

@@ -31,7 +31,7 @@ def finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outag
         return _finish(run, job, failure, workflow, outage_max)
     except Stopped:
         raise
-    except Exception as error:  # noqa: BLE001 - not from a step, but from recording its outcome
+    except Exception as error:  # noqa: BLE001 - raised while recording an outcome, not by a step
         return _set_aside(run, job, f"its progress could not be recorded: {place(error)}")
 
 
@@ -109,7 +109,7 @@ def _undo(run: JobRun, workflow: Workflow, reason: str, outage_max: float) -> st
     try:
         _insist(run, "undo", lambda run: undo(run, reason), outage_max)
     except Failed as error:
-        return f" Besides, what it had begun could not be undone: {error}"
+        return f" The rollback failed too: {error}"
     return ""
 
 
@@ -130,15 +130,15 @@ def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: floa
             if is_permanent(error):
                 raise Failed(told(error)) from error
             if not may_pass(error):
-                log.error("a step has a fault", step=name, job=run.job_id, error=place(error))
-                raise Failed(f"lockd has a fault in the step {name}: {place(error)}") from error
+                log.error("internal error in a step", step=name, job=run.job_id, error=place(error))
+                raise Failed(f"internal error in the step {name}: {place(error)}") from error
             now, reason = time.monotonic(), told(error)
         if not tries or run.moved > since:
             tries, since = 0, now
         if now - since >= outage_max:
             raise Failed(f"{reason} (tried for {now - since:.0f} s)")
         tries += 1
-        said = [run.said(f"{name} is tried again: {reason}", Level.WARN)] if reason != last else []
+        said = [run.said(f"Retrying {name}: {reason}", Level.WARN)] if reason != last else []
         last = reason
         run.write({"state": State.RETRYING, "waits_for": []}, said)
         run.back_off(min(delay(tries), max(0.0, since + outage_max - now)))

@@ -126,7 +126,7 @@ class Hand:
         lockd is asked every CHECK_INTERVAL_S seconds, and the clock decides if it does not answer.
         """
         if self._is_closed:
-            raise Lost("its locks were freed")
+            raise Lost("its locks were released")
         asks = time.monotonic() - self._asked > ASK_S
         for held in self._holds:
             if not (held.lock.owned and (not asks or self._is_current(held.lock))):
@@ -161,7 +161,7 @@ class Hand:
         try:
             self._session.close()
         except LockdError as error:
-            log.warning("lockd was not told that locks are free", owner=self._owner, error=str(error))
+            log.warning("could not release a job's locks; they will expire", owner=self._owner, error=str(error))
 
     def _make_sure(self) -> None:
         """Reconciles with lockd after a call whose outcome is unknown. Raises LocksLost or TryAgain.
@@ -177,7 +177,9 @@ class Hand:
         for name in sorted(self._doubtful):
             found = self._client.get(name, limit=LOOKED_AT_MAX)
             if any(waiter.session_id == self._session.id for waiter in found.waiters):
-                raise TryAgain(f"lockd has still to end a wait for {name}")  # the client is already withdrawing it
+                raise TryAgain(
+                    f"an earlier request for {name} has not been withdrawn yet"
+                )  # the client is already withdrawing it
             for holder in found.holders:
                 if holder.session_id == self._session.id and holder.token not in known:
                     self._client.unlock(holder.token)
@@ -216,4 +218,4 @@ class Hand:
 
 def _lost(held: _Held) -> Lost:
     names = ", ".join(held.modes)
-    return Lost(f"{names} may be another's by now: its lease was not renewed in time, or somebody broke it")
+    return Lost(f"{names} may have been lost: its lease was not renewed in time, or an admin broke it")

@@ -193,11 +193,11 @@ class Workers:
         self._rests_until = time.monotonic() + min(delay(self._tries), REST_MAX_S)
         trouble = _explained(error)
         if trouble != self._trouble:
-            log.warning("no job is begun", reason=trouble)
+            log.warning("cannot start jobs", reason=trouble)
         self._trouble = trouble
         if ref is not None:
             try:
-                claims.tell_queued(self._jobs.database, [ref], f"waits: {trouble}")
+                claims.tell_queued(self._jobs.database, [ref], f"Waiting to start: {trouble}")
             except DatabaseDown:  # the reason is in the log
                 return
 
@@ -206,5 +206,5 @@ def _explained(error: Exception) -> str:
     if not isinstance(error, DatabaseDown | LockdError):
         return f"unexpected error while looking for jobs: {place(error)}"
     if isinstance(error, Unavailable) and error.reason != "NO_LEADER":
-        return f"lockd does not answer at {', '.join(error.endpoints)}; `lockd serve` starts one"
+        return f"lockd does not answer at {', '.join(error.endpoints)}; start it with `lockd serve`"
     return told(error)

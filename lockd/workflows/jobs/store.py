@@ -80,7 +80,7 @@ class Jobs:
                     for hear in self._hears:
                         hear(job)
             return jobs
-        raise OtherJob(f"others submit {', '.join(each.id for each in wanted)} all the time")
+        raise OtherJob(f"other callers keep submitting {', '.join(each.id for each in wanted)}")
 
     def get(self, kind: str, id: str) -> Job:
         """Returns the job with this id. Raises UnknownJob if there is none."""
@@ -102,7 +102,7 @@ class Jobs:
         pass the `before` of this one.
         """
         if not 1 <= limit <= PAGE_MAX:
-            raise ValueError(f"limit is {limit}; it is 1 to {PAGE_MAX}")
+            raise ValueError(f"limit is {limit}; it must be 1 to {PAGE_MAX}")
         found: dict[int, Job] = {}
         with self.database.reading() as connection:
             # Each state gets its own query, because the index returns jobs in order only within one state.
@@ -243,10 +243,10 @@ def _checked(submission: Submission) -> Submission:
     """Validates a submission, generates an id if it has none, and normalizes its spec to JSON. Raises ValueError."""
     id = submission.id or str(uuid.uuid4())
     if not _ID.fullmatch(id):
-        raise ValueError(f"id is {id!r}; it is 1 to {ID_MAX} letters, digits and ._@:+-")
+        raise ValueError(f"id is {id!r}; it must have 1 to {ID_MAX} letters, digits and ._@:+-")
     for name, value in submission.labels.items():
         if not 0 < len(value) <= LABEL_MAX:
-            raise ValueError(f"{name} has {len(value)} characters; it has 1 to {LABEL_MAX}")
+            raise ValueError(f"{name} has {len(value)} characters; it must have 1 to {LABEL_MAX}")
     return replace(submission, id=id, spec=json.loads(json.dumps(submission.spec, allow_nan=False)))
 
 
@@ -258,7 +258,7 @@ def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]
         present = connection.execute(query).one_or_none()
         if present is not None:
             if job_of(present).spec != each.spec:
-                raise OtherJob(f"there is another job {each.id}")
+                raise OtherJob(f"a different job already has the id {each.id}")
             continue
         now = milliseconds()
         row = {

@@ -133,12 +133,12 @@ class Worker:
 
     def _work(self, run: JobRun, job: Job, failure: str | None, claim: Claim, workflow: Workflow) -> None:
         """Runs a claimed job, and queues it again if the run is stopped. Raises ClaimLost or DatabaseDown."""
-        log.info("takes up a job", kind=job.kind, job=job.id, done=len(job.done))
+        log.info("running job", kind=job.kind, job=job.id, done=len(job.done))
         try:
             if finish(run, job, failure, workflow, self._outage_max):
                 claim.remove()
         except Stopped as error:
-            log.info("lets go of a job", kind=job.kind, job=job.id, reason=str(error))
+            log.info("job interrupted", kind=job.kind, job=job.id, reason=str(error))
             try:
                 claim.write({"state": State.QUEUED, "waits_for": []})
             except (Taken, Cancelled, DatabaseDown):  # another worker will find the job in its present state

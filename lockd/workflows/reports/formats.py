@@ -40,7 +40,7 @@ def routing_key(content: Mapping[str, Any]) -> str:
 def for_mail(*, kind: str, id: str, spec: Mapping[str, Any], to: str, message: str) -> dict[str, Any]:
     lines = [f"{name}: {value}" for name, value in _params(spec).items() if isinstance(value, str | int) and value]
     which = f"{spec['process']} {spec['job']}" if _event(spec) else id
-    text = "\n".join([message, "", *lines, "", f"All that was reported of it: lockd {kind} get {which}", ""])
+    text = "\n".join([message, "", *lines, "", f"To see all reports, run: lockd {kind} get {which}", ""])
     return {"to": to, "subject": " ".join(message.split())[:SUBJECT_MAX], "text": text}
 
 

@@ -84,7 +84,7 @@ class Holders:
         if not secret:
             raise Refused(
                 Reason.UNAUTHENTICATED,
-                "the call has no token: send one of the lockd cluster in the header, authorization: Bearer TOKEN "
+                "the call has no token: send a lockd access token in the header, authorization: Bearer TOKEN "
                 "(LOCKD_TOKEN, --token-file)",
             )
         credential = hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
@@ -101,7 +101,7 @@ class Holders:
         """Raises Refused unless the caller has at least this role, and its prefixes cover all of the lock names."""
         grant = self._grant(caller)
         if grant.role.value < role.value:
-            what = f"{grant.name} has the role {grant.role.name.lower()}; this takes {role.name.lower()}"
+            what = f"{grant.name} has the role {grant.role.name.lower()}; this requires {role.name.lower()}"
             raise Refused(Reason.PERMISSION_DENIED, what)
         for name in names:
             if not grant.covers(name):
@@ -122,7 +122,7 @@ class Holders:
     def _grant(self, caller: Caller) -> Grant:
         known = self._known.get(caller.credential)
         if known is None:
-            raise Refused(Reason.UNAUTHENTICATED, "the caller's token is not known here any more")
+            raise Refused(Reason.UNAUTHENTICATED, "the caller's access token is no longer valid here")
         return known.grant
 
     async def _ask(self, secret: str, credential: str, known: _Known | None) -> _Known:
@@ -153,7 +153,7 @@ class _Nodes:
         settings = resolve(Given(**lockd.given()), os.environ)
         pem = Credentials(settings).pem
         if pem is None and not settings.insecure and (beyond := [e for e in settings.endpoints if not is_loopback(e)]):
-            raise InvalidArgument(f"callers' tokens would travel to {beyond[0]} in clear: give lockd_cacert for TLS")
+            raise InvalidArgument(f"callers' tokens would be sent to {beyond[0]} in clear text: set lockd_cacert")
         self._channels: dict[str, Any] = {}
         for endpoint in settings.endpoints:
             self._channels[endpoint] = make(grpc.aio, endpoint, pem)
@@ -164,15 +164,15 @@ class _Nodes:
             checked_token(secret, "the token")
         except InvalidArgument as error:
             raise Refused(Reason.UNAUTHENTICATED, error.last_error) from None
-        said = "it has no nodes"
+        said = "no endpoints are configured"
         for endpoint, channel in self._channels.items():
             try:
                 return _granted(await self._status(channel, secret))
             except grpc.aio.AioRpcError as error:
                 if error.code() is grpc.StatusCode.UNAUTHENTICATED:
-                    raise Refused(Reason.UNAUTHENTICATED, f"lockd says: {error.details()}") from None
+                    raise Refused(Reason.UNAUTHENTICATED, f"lockd rejected the token: {error.details()}") from None
                 said = f"{endpoint}: {error.details()}"
-        raise Refused(Reason.OUTAGE, f"lockd does not answer, which knows the tokens: {said}")
+        raise Refused(Reason.OUTAGE, f"cannot verify the token, because lockd does not answer: {said}")
 
     async def _status(self, channel: Any, secret: str) -> pb.StatusResponse:
         call = channel.unary_unary(
@@ -194,7 +194,7 @@ def _granted(status: pb.StatusResponse) -> Grant:
     if not status.identity:
         raise Refused(
             Reason.UNAUTHENTICATED,
-            "lockd asks nobody who they are, so that it knows no tokens: give its cluster.yml a section auth",
+            "lockd has no authentication, so it cannot verify tokens: add an auth section to its cluster.yml",
         )
     return Grant(status.identity, Role(status.caller_role), tuple(status.prefixes))
 

@@ -109,7 +109,7 @@ class EventCalls:
             raise Refused(Reason.NOT_FOUND, f"there is no process {message.process[:200]}")
         names = {_STATE_NAMES.get(number, str(number)) for number in message.states}
         if strange := names - set(_STAGES):
-            raise Refused(Reason.INVALID_ARGUMENT, f"states: {', '.join(strange)} is no state of a job")
+            raise Refused(Reason.INVALID_ARGUMENT, f"states: {', '.join(strange)} is not a job state")
         page: PageBuilder[pb.Job] = PageBuilder(page_size(message.page_size))
         before = place(message.page_token.removeprefix(OF_OTHERS))
         if not message.genome.isprintable() or (message.process and not self._may_ask(caller, message.process)):
@@ -134,19 +134,19 @@ class EventCalls:
         job = await self._get(message.process, message.id, caller, Role.LOCK)
         retry = partial(self._events.retry, job.process, job.id, by=caller.identity, request_id=message.request_id)
         retried = await self._do(lambda: job_message(retry()))
-        log.info("event's job retried", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
+        log.info("event job retried", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.RetryResponse(job=retried)
 
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
         await self._do(lambda: self._events.delete(job.process, job.id))
-        log.info("event's job deleted", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
+        log.info("event job deleted", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.DeleteResponse()
 
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.READ)
         if not job.task:
-            what = f"{job.process}/{job.id} was made by others, and is not followed here; Get tells how it is"
+            what = f"{job.process}/{job.id} was created by another program, so it cannot be watched; use Get"
             raise Refused(Reason.NOT_FOUND, what)
         async for seen, _ in self._desk.watch(caller, KIND, job.task):
             job = await self._desk.look(partial(self._events.shown, seen))
@@ -185,10 +185,10 @@ class EventCalls:
         try:
             found = await asyncio.wait_for(asked, OTHERS_S)
         except TimeoutError:
-            missing = f"the eHive pipeline of {process} does not say in time which jobs others have made"
+            missing = f"jobs that other programs created are missing: the eHive pipeline of {process} timed out"
             return pb.ListResponse(jobs=page.messages, missing=missing)
         except Refused as refused:
-            missing = f"jobs of {process} that others have made cannot be seen: {refused}"
+            missing = f"jobs of {process} that other programs created cannot be read: {refused}"
             return pb.ListResponse(jobs=page.messages, missing=missing)
 
         def fill() -> str:

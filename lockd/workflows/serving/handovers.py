@@ -188,7 +188,7 @@ class Handovers:
             return None
         self._check_visible(job, caller)
         if not handover.is_repeat(self._settings, given, job):
-            raise Refused(Reason.ID_REUSED, f"there is another handover {token}")
+            raise Refused(Reason.ID_REUSED, f"a different handover already has the ID {token}")
         return job
 
     def _known(self, token: str) -> Job:

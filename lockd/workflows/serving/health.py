@@ -48,7 +48,7 @@ class Condition:
         self._callers = callers
         self.calls = calls
         self.is_stopping = False
-        self._seen = _Seen({}, "it was not asked yet", "")
+        self._seen = _Seen({}, "it has not been checked yet", "")
 
     async def watch(self) -> None:
         """Refreshes the health status every POLL_S seconds until it is cancelled."""
@@ -60,9 +60,9 @@ class Condition:
         seen = await asyncio.get_running_loop().run_in_executor(self._threads, self._look)
         if seen.trouble != self._seen.trouble:
             if seen.trouble:
-                log.warning("jobs wait", reason=seen.trouble)
+                log.warning("jobs are blocked", reason=seen.trouble)
             else:
-                log.info("jobs go on")
+                log.info("jobs are no longer blocked")
         self._seen = seen
 
     def _look(self) -> _Seen:
@@ -112,23 +112,27 @@ class _Families(Collector):
     def collect(self) -> Iterator[Metric]:
         condition = self._condition
         yield Info(
-            "lockd_workflow", "This service, and its version of lockd.", {"kind": self._kind, "version": __version__}
+            "lockd_workflow",
+            "The kind of this service, and its lockd version.",
+            {"kind": self._kind, "version": __version__},
         )
         yield Gauge(
-            "lockd_workflow_stuck", "1 while no job goes on, as when lockd does not answer.", bool(condition.trouble)
+            "lockd_workflow_stuck",
+            "1 while jobs cannot run, for example because lockd is down.",
+            bool(condition.trouble),
         )
         if not self._has_totals:
             return
-        jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by their state.", labels=["state"])
+        jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by state.", labels=["state"])
         for state, count in condition.counts.items():
             jobs.add_metric([state], count)
         yield jobs
         yield counter(
             "lockd_calls",
-            "Calls that have ended here, by method, and by the outcome or the reason of the refusal.",
+            "Finished calls, by method and by outcome or error reason.",
             ("method", "outcome"),
             condition.calls.counts().items(),
         )
         yield histogram(
-            "lockd_call_duration_seconds", "How long answered calls took.", "method", condition.calls.durations
+            "lockd_call_duration_seconds", "Duration of answered calls.", "method", condition.calls.durations
         )

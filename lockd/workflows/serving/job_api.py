@@ -90,7 +90,9 @@ class Desk:
                 if job.state.is_final:
                     return
                 if caller.identity and time.monotonic() - began > WATCH_S:
-                    raise Refused(Reason.RECONNECT, "ask again: it is looked at now and then who still may")
+                    raise Refused(
+                        Reason.RECONNECT, "the watch has expired; reconnect so that your token is checked again"
+                    )
                 await asyncio.sleep(pause)
                 pause = min(1.5 * pause, LOOK_S[1])
 
@@ -118,14 +120,14 @@ async def _answered(threads: ThreadPoolExecutor, work: Callable[[], T]) -> T:
 def page_size(asked: int) -> int:
     """Returns the requested page size, or the default for 0. Raises Refused if it exceeds PAGE_MAX."""
     if asked > PAGE_MAX:
-        raise Refused(Reason.INVALID_ARGUMENT, f"page_size is {asked}; it is at most {PAGE_MAX}")
+        raise Refused(Reason.INVALID_ARGUMENT, f"page_size is {asked}; the limit is {PAGE_MAX}")
     return asked or PAGE
 
 
 def place(page_token: str) -> int:
     """Converts a page token to the `before` argument of Jobs.list(). Raises Refused if it is malformed."""
     if page_token and not (page_token.isascii() and page_token.isdecimal() and len(page_token) < 19):
-        raise Refused(Reason.INVALID_ARGUMENT, "page_token is not the next_page_token of an answer")
+        raise Refused(Reason.INVALID_ARGUMENT, "page_token must be the next_page_token of an earlier response")
     return int(page_token or 0)
 
 
@@ -136,7 +138,7 @@ def states_of(numbers: Sequence[int], names: Callable[[int], str]) -> Collection
         try:
             found.append(State(names(number)))
         except ValueError:
-            raise Refused(Reason.INVALID_ARGUMENT, f"states: {number} is no state that a list can have") from None
+            raise Refused(Reason.INVALID_ARGUMENT, f"states: {number} is not a job state") from None
     return found
 
 

@@ -14,13 +14,13 @@ from lockd.workflows.settings import BadSetting, text, yes_or_no
 from lockd_client._config import files
 
 NAMES: Final[Mapping[str, str]] = {
-    "grpc_listen": "where to serve gRPC, HOST:PORT",
-    "http_listen": "where to serve HTTP, HOST:PORT; none: the next port after that",
-    "tls_cert": "certificate of this service, in PEM, with those of its chain",
-    "tls_key": "its key, in PEM",
-    "http_origins": "web pages of other sites that may ask, separated by commas: https://SITE",
-    "ask_tokens": "true: callers on this machine need a token of lockd, too, as behind a proxy",
-    "allow_insecure": "true: listen beyond this machine without TLS, and ask nobody for a token",
+    "grpc_listen": "address for gRPC, HOST:PORT",
+    "http_listen": "address for HTTP, HOST:PORT (default: the port after the gRPC port)",
+    "tls_cert": "server certificate file (PEM), including its chain",
+    "tls_key": "private key file (PEM) for tls_cert",
+    "http_origins": "origins that may send cross-origin requests, separated by commas: https://SITE",
+    "ask_tokens": "true: require a lockd access token even on loopback, for example behind a proxy",
+    "allow_insecure": "true: allow non-loopback addresses without TLS or access tokens",
 }
 """Maps the name of each listener setting to its help text."""
 
@@ -58,12 +58,12 @@ class Place:
         beyond = [address(*place) for place in (grpc, http) if not is_loopback(place[0])]
         cert, key = text(values, "tls_cert"), text(values, "tls_key")
         if bool(cert) != bool(key):
-            raise BadSetting("tls_cert and tls_key belong together: give both")
+            raise BadSetting("tls_cert and tls_key must be set together")
         insecure = yes_or_no(values, "allow_insecure", default=False)
         if beyond and not cert and not insecure:
             raise BadSetting(
                 f"{beyond[0]} can be reached from other machines, and this service runs commands and knows passwords: "
-                "give tls_cert and tls_key, or listen on 127.0.0.1 (allow_insecure does without)"
+                "set tls_cert and tls_key, or listen on 127.0.0.1 (allow_insecure overrides this check)"
             )
         asks = yes_or_no(values, "ask_tokens", default=bool(beyond) and not insecure)
         found = cls(
@@ -118,4 +118,4 @@ def _warnings(beyond: list[str], *, has_tls: bool, asks: bool) -> tuple[str, ...
         return ()
     if not asks:
         return (f"insecure: no tokens on {beyond[0]}: anybody who reaches it can replace databases and run commands",)
-    return () if has_tls else (f"insecure: no TLS on {beyond[0]}: tokens and passwords travel in the clear",)
+    return () if has_tls else (f"insecure: no TLS on {beyond[0]}: tokens and passwords are sent in clear text",)

@@ -75,7 +75,7 @@ def worker(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir
         work = _work(kind, *_gathered(kind, config, options, data_dir))
         if work.common.jobs_uri.startswith("sqlite"):
             raise BadSetting(
-                "jobs_uri is a SQLite file, which workers on other machines do not have: give the service and all "
+                "jobs_uri is a SQLite file, which workers on other machines cannot share: give the service and all "
                 "workers one PostgreSQL, MySQL or MariaDB database"
             )
         work_until_stopped(work.jobs, work.workflow, work.common)
@@ -168,7 +168,7 @@ async def _serve(kind: Kind, work: _Work, place: Place) -> None:
         log.info("stopping")
         await server.stop()
         if not await asyncio.to_thread(workers.stop):
-            log.warning("a step did not end in time; its job goes on at the next start")
+            log.warning("a step did not stop in time; its job will resume at the next start")
         await asyncio.to_thread(reports.stop)
         desk.close()
         log.info("stopped")

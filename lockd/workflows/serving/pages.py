@@ -8,7 +8,7 @@ _OWN = Path(__file__).with_name("console")
 
 HANDOVERS = Console(
     "lockd handovers",
-    ("lockd handover list", "lockd handover get TOKEN"),
+    ("lockd handover list", "lockd handover get ID"),
     (Page("", "Handovers", "handovers"), Page("handover", "Handover", "handover", is_in_menu=False)),
     _OWN,
 )

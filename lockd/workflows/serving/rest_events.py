@@ -102,7 +102,7 @@ async def _submit(calls: EventCalls, asked: Asked) -> Response:
     given, wanted = asked.json(), asked.query("id", "if_running")
     if_running = wanted.get("if_running", "wait").upper()
     if if_running not in ("WAIT", "REFUSE"):
-        raise invalid(f"if_running is {if_running.lower()[:40]!r}; it is wait or refuse")
+        raise invalid(f"if_running is {if_running.lower()[:40]!r}; it must be wait or refuse")
 
     def build() -> pb.SubmitRequest:
         message = pb.SubmitRequest(if_running=if_running, id=wanted.get("id", ""))
@@ -137,7 +137,7 @@ async def _get(asked: Asked) -> Response:
     wanted = asked.query("format", "email")
     form = wanted.get("format")
     if form not in (None, "email", "failures"):
-        raise invalid(f"format is {form[:40]!r}; it is email or failures, or not there")
+        raise invalid(f"format is {form[:40]!r}; it must be email or failures, if given")
     process, id = _process_and_id(asked)
     found: pb.GetResponse = await asked.ask(SERVICE, "Get", pb.GetRequest(process=process, id=id))
     if form == "failures":
@@ -206,11 +206,11 @@ def _shown(job: pb.Job) -> Any:
 # ---- the OpenAPI description
 
 _INTRODUCTION = """\
-Starts what has to follow when data has changed, and follows it to its end.
+Starts the processes that are configured for each type of event, and tracks them until they end.
 
-- Errors have a `reason`. URIs in answers have no passwords.
-- Times are in milliseconds. Numbers of 64 bits are text in answers; in requests they may be either.
-- Where the service asks for tokens, send one of the lockd cluster: `Authorization: Bearer TOKEN`.
+- Errors have a `reason`. URIs in responses contain no passwords.
+- Times are in milliseconds. 64-bit integers are strings in responses; requests may use strings or numbers.
+- If the service requires authentication, send a lockd access token: `Authorization: Bearer TOKEN`.
 """
 
 _TEXT, _NUMBER, _OBJECT = {"type": "string"}, {"type": "integer"}, {"type": "object"}
@@ -242,8 +242,8 @@ def _older() -> Older:
     }
     process, id = parameter("process", "path", _TEXT), parameter("id", "path", _ID)
     job, missing = schema("EventJob"), errors((404,), OLDER)
-    names = answer("Their names.", {"type": "array", "items": _TEXT})
-    jobs = answer("They are here.", {"type": "array", "items": job})
+    names = answer("A list of names.", {"type": "array", "items": _TEXT})
+    jobs = answer("A list of jobs.", {"type": "array", "items": job})
     formats = [
         parameter("format", "query", {"type": "string", "enum": ["email", "failures"]}),
         parameter("email", "query", _TEXT, "With format=email."),
@@ -253,30 +253,32 @@ def _older() -> Older:
             "if_running",
             "query",
             {"type": "string", "enum": ["wait", "refuse"]},
-            "Where one of its processes runs for that genome.",
+            "What to do if one of the event's processes is already running for that genome.",
         ),
-        parameter("id", "query", _TEXT, "The same id and event again changes nothing."),
+        parameter("id", "query", _TEXT, "Repeating an event with the same id changes nothing."),
     ]
     paths: Part = {
-        "/ping": {"get": older_operation(_TAG, "Whether the service answers", {"200": answer("It does.", _OBJECT)})},
-        "/events": {"get": older_operation(_TAG, "Types of events", {"200": names})},
-        "/processes": {"get": older_operation(_TAG, "Processes", {"200": names})},
+        "/ping": {"get": older_operation(_TAG, "Check that the service is up", {"200": answer("It is up.", _OBJECT)})},
+        "/events": {"get": older_operation(_TAG, "List the event types", {"200": names})},
+        "/processes": {"get": older_operation(_TAG, "List the processes", {"200": names})},
         JOBS: {
             "post": older_operation(
                 _TAG,
                 "Submit an event",
-                {"200": answer("Its processes have started.", schema("EventStarted"))},
+                {"200": answer("The event's jobs were created.", schema("EventStarted"))},
                 *how,
                 asks=schema("Event"),
             )
         },
-        f"{JOBS}/{{process}}": {"get": older_operation(_TAG, "Jobs of a process", {"200": jobs, **missing}, process)},
+        f"{JOBS}/{{process}}": {
+            "get": older_operation(_TAG, "List the jobs of a process", {"200": jobs, **missing}, process)
+        },
         f"{JOBS}/{{process}}/{{id}}": {
             "get": older_operation(
-                _TAG, "One job", {"200": answer("Here it is.", job), **missing}, process, id, *formats
+                _TAG, "Get a job", {"200": answer("The job.", job), **missing}, process, id, *formats
             ),
             "delete": older_operation(
-                _TAG, "Delete a job", {"200": answer("It is gone.", _OBJECT), **missing}, process, id
+                _TAG, "Delete a job", {"200": answer("The job was deleted.", _OBJECT), **missing}, process, id
             ),
         },
         f"{JOBS}/{{process}}/{{id}}/retry": {
@@ -290,7 +292,7 @@ def _older() -> Older:
             )
         },
     }
-    tag = {"name": _TAG, "description": "The same in the form of older clients."}
+    tag = {"name": _TAG, "description": "Routes for existing clients of Ensembl's event service."}
     return Older(tags=[tag], paths=paths, schemas=schemas)
 
 

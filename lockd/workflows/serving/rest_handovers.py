@@ -105,7 +105,7 @@ class Rest:
         wanted = asked.query("release", "format")
         release = wanted.get("release", str(self._release or 0))
         if not (release.isascii() and release.isdecimal() and len(release) < 9):
-            raise invalid(f"release is {release[:40]!r}; it is a number, such as 100")
+            raise invalid(f"release is {release[:40]!r}; it must be a number, such as 100")
         found: list[pb.Handover] = []
         page = ""
         while len(found) < LISTED_MAX:
@@ -151,7 +151,7 @@ def _read_fields(body: Mapping[str, Any], fields: dict[str, str]) -> None:
         if isinstance(value, str):
             fields[name] = checked(name, value)
     if wrong := [name for name, value in known if not isinstance(value, str)]:
-        raise invalid(f"{wrong[0]} is no text")
+        raise invalid(f"{wrong[0]} must be a string")
 
 
 async def _get(asked: Asked) -> Response:
@@ -260,11 +260,11 @@ def moment(at_ms: int) -> str:
 # ---- the OpenAPI description
 
 _INTRODUCTION = """\
-Hands databases over: each is checked, copied to its target and announced.
+Checks each submitted database, copies it to its target, and announces the change.
 
-- Errors have a `reason`. URIs in answers have no passwords.
-- Times are in milliseconds. Numbers of 64 bits are text in answers; in requests they may be either.
-- Where the service asks for tokens, send one of the lockd cluster: `Authorization: Bearer TOKEN`.
+- Errors have a `reason`. URIs in responses contain no passwords.
+- Times are in milliseconds. 64-bit integers are strings in responses; requests may use strings or numbers.
+- If the service requires authentication, send a lockd access token: `Authorization: Bearer TOKEN`.
 """
 
 _TEXT, _NUMBER = {"type": "string"}, {"type": "integer"}
@@ -283,25 +283,26 @@ def _older() -> Older:
         "HandoverDetail": {"type": "object", "required": list(shown), "properties": shown},
     }
     details, missing = {"type": "array", "items": schema("HandoverDetail")}, errors((404,), OLDER)
-    listed, one, token = answer("They are here.", details), answer("In a list.", details), answer("Its token.", _TEXT)
-    by_token = parameter("token", "path", _TEXT, "The handover token.")
-    release = parameter("release", "query", _NUMBER, "Those of this release, such as 100.")
-    pinged = answer("It does.", {"type": "object"})
-    paths: Part = {"/ping": {"get": older_operation(_TAG, "Whether the service answers", {"200": pinged})}}
+    listed, one = answer("A list of handovers.", details), answer("A list with one handover.", details)
+    token = answer("The handover ID.", _TEXT)
+    by_token = parameter("token", "path", _TEXT, "The handover ID.")
+    release = parameter("release", "query", _NUMBER, "List only the handovers of this release, such as 100.")
+    pinged = answer("It is up.", {"type": "object"})
+    paths: Part = {"/ping": {"get": older_operation(_TAG, "Check that the service is up", {"200": pinged})}}
     for base in BASES:
         asks = schema("HandoverRequest")
         paths[base] = {
-            "get": older_operation(_TAG, "Handovers, the newest first", {"200": listed}, release),
+            "get": older_operation(_TAG, "List handovers, newest first", {"200": listed}, release),
             "post": older_operation(_TAG, "Submit a handover", {"200": token}, asks=asks),
         }
         paths[f"{base}/{{token}}"] = {
-            "get": older_operation(_TAG, "The last report of a handover", {"200": one, **missing}, by_token),
+            "get": older_operation(_TAG, "Get the last report of a handover", {"200": one, **missing}, by_token),
             "delete": older_operation(_TAG, "Delete a handover", {"200": token, **missing}, by_token),
         }
     outcome = answer("`status`, `error` and the handover as `spec`.", {"type": "object"})
     conflict = errors((404, 409), OLDER)
     restarts = [
-        parameter("handover_token", "query", {**_TEXT, "minLength": 1}, "The handover token."),
+        parameter("handover_token", "query", {**_TEXT, "minLength": 1}, "The handover ID."),
         parameter("task_name", "query", {"type": "string", "enum": list(TASKS)}, "`datacheck` repeats the datachecks."),
     ]
     restarts = [{**each, "required": True} for each in restarts]
@@ -311,9 +312,9 @@ def _older() -> Older:
     ):
         operation = older_operation(_TAG, summary, {"200": outcome, **conflict}, *parameters)
         paths[path] = {"get": operation, "post": operation}
-    deletion = older_operation(_TAG, "Delete the handover whose token is `restart`", {"200": token, **missing})
+    deletion = older_operation(_TAG, "Delete the handover whose ID is `restart`", {"200": token, **missing})
     paths["/jobs/restart"]["delete"] = deletion
-    tag = {"name": _TAG, "description": "The same in the form of older clients."}
+    tag = {"name": _TAG, "description": "Routes for existing clients of Ensembl's handover service."}
     return Older(tags=[tag], paths=paths, schemas=schemas)
 
 

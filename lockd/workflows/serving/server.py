@@ -120,7 +120,7 @@ class Server:
         except RuntimeError:
             self.grpc_port = 0
         if not self.grpc_port:
-            raise CannotListen(f"cannot listen on {grpc}: the port is taken or not this machine's (--listen)")
+            raise CannotListen(f"cannot listen on {grpc}: the port is in use, or the address is not local (--listen)")
         await self._condition.look()
         await self._server.start()
         try:
@@ -159,7 +159,7 @@ class Server:
         try:
             material = self._place.material()
         except BadSetting as error:  # for example, only one of the two files has been replaced so far
-            log.warning("the certificate stays as it is", reason=str(error))
+            log.warning("cannot reload the certificate; keeping the current one", reason=str(error))
             return
         if material and self._tls:
             self._tls.renew(*material)

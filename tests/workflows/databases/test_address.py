@@ -70,16 +70,16 @@ def test_a_password_may_have_an_at_sign_as_it_is() -> None:
         (f"postgresql://ada:{SECRET}@db1/x", "begins with neither"),
         (f"mysql://ada:{SECRET}@db1:3306/", "names no database"),
         (f"mysql://ada:{SECRET}@db1:3306", "names no database"),
-        (f"mysql://ada:{SECRET}@:3306/x", "names no host"),
-        (f"mysql://ada:{SECRET}@db1:99999/x", "a port is 1 to 65535"),
-        (f"mysql://ada:{SECRET}@db1:{SECRET}/x", "a port is 1 to 65535"),
-        (f"mysql://ada:{SECRET}@db1/x?passwd={SECRET}", "behind the"),
+        (f"mysql://ada:{SECRET}@:3306/x", "missing or invalid host"),
+        (f"mysql://ada:{SECRET}@db1:99999/x", "a port must be 1 to 65535"),
+        (f"mysql://ada:{SECRET}@db1:{SECRET}/x", "a port must be 1 to 65535"),
+        (f"mysql://ada:{SECRET}@db1/x?passwd={SECRET}", "unsupported option"),
         (f"mysql://ada:{SECRET}@db1/x?ssl_cert=/etc/c.pem", "without ssl_ca"),
-        (f"mysql://ada:{SECRET}@db1/x/y", "the name of a database"),
-        (f"mysql://ada:{SECRET}@db1/mysql", "belongs to the server"),
+        (f"mysql://ada:{SECRET}@db1/x/y", "a database name must"),
+        (f"mysql://ada:{SECRET}@db1/mysql", "is a system database"),
         (f"mysql://ada:{SECRET}@db1/{'x' * 65}", "1 to 64 characters"),
         (f"mysql://ada:{SECRET}@db1/x\n", None),
-        (f"mysql://ada:{SECRET}\n@db1/x", "do not print"),
+        (f"mysql://ada:{SECRET}\n@db1/x", "unprintable"),
         ("sqlite://", "the form sqlite:///PATH"),
         ("sqlite:///", "names no file"),
         ("sqlite:///:memory:", "names no file"),
@@ -111,5 +111,5 @@ def test_a_database_on_the_staging_server_is_made_of_the_server_and_a_name(tmp_p
     for bad in ("../x", "", "a/b"):
         with pytest.raises(BadAddress):
             folder.with_name(bad)
-    with pytest.raises(BadAddress, match="names a server"):
+    with pytest.raises(BadAddress, match="must name a server"):
         Address.of_place("mysql://staging/x")

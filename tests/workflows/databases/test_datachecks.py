@@ -53,7 +53,7 @@ def checks(folder: Path, content: str) -> tuple[datachecks.Datacheck, ...]:
 def test_people_are_told_what_is_not_as_expected(database: Address, tmp_path: Path) -> None:
     found = checks(tmp_path, CHECKS)
     (problem,) = problems(database, found, ["core"])
-    rows = "2 rows say otherwise, such as gene_id 3, name bc; gene_id 4, name tab\\t"
+    rows = "found 2 offending rows, such as gene_id 3, name bc; gene_id 4, name tab\\t"
     assert problem == f"GenesHaveTranscripts expects that every gene has a transcript: {rows}"
     with connected(database, write=True) as connection:
         connection.execute(text("INSERT INTO transcript VALUES (4, 3), (5, 4)"))
@@ -62,7 +62,7 @@ def test_people_are_told_what_is_not_as_expected(database: Address, tmp_path: Pa
         connection.execute(text("DELETE FROM gene"))
     assert problems(database, found, ["core"]) == [
         "HasGenes expects that there are genes: it is 0 instead of at least 1 and at most 2",
-        "Release expects that the release is 100: it is nothing instead of 100",
+        "Release expects that the release is 100: it is empty instead of 100",
     ]
 
 
@@ -92,9 +92,9 @@ def test_a_query_that_fails_or_takes_too_long_is_a_problem(database: Address, tm
     missing, slow, writing, no_query = problems(database, found, [])
     assert "the query fails" in missing
     assert "exon" in missing
-    assert slow == "B expects that x: the query did not come to an end within 0.2 s"
+    assert slow == "B expects that x: the query did not finish within 0.2 s"
     assert "the query fails" in writing
-    assert no_query == "D expects that x: the query fails: it is none, since it has no result"
+    assert no_query == "D expects that x: the query fails: the statement returns no result set"
     with connected(database) as connection:
         assert connection.scalar(text("SELECT COUNT(*) FROM gene")) == 4
 
@@ -121,8 +121,8 @@ def test_a_command_is_told_of_the_database_and_says_what_is_wrong(database: Addr
     same = database.engine == "sqlite"  # there is no password in it
     assert problems(database, found, []) == [
         f"A expects that x: {database.name} is bad {same} {database.shown}",
-        "C expects that x: sleep did not come to an end within 0.1 s",
-        "D expects that x: false ended with 1 and said nothing",
+        "C expects that x: sleep did not finish within 0.1 s",
+        "D expects that x: false exited with 1 and no output",
     ]
     with pytest.raises(Failed, match="nowhere"):
         problems(database, checks(tmp_path, "- {name: A, expects: x, command: [./nowhere]}"), [])
@@ -131,17 +131,17 @@ def test_a_command_is_told_of_the_database_and_says_what_is_wrong(database: Addr
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        ("", "has no list of datachecks"),
-        ("a: b", "has no list of datachecks"),
-        ("- a", "datacheck number 1: it has one of no_rows, value, command"),
+        ("", "must be a list of datachecks"),
+        ("a: b", "must be a list of datachecks"),
+        ("- a", "datacheck number 1: it must have exactly one of no_rows, value, command"),
         ("- {name: A, no_rows: x}", "datacheck A: expects is missing"),
         ("- {expects: x, no_rows: x}", "datacheck number 1: name is missing"),
-        ("- {name: A, expects: x, sql: x}", "datacheck A: sql is no field; there are name, groups"),
-        ("- {name: A, expects: x, no_rows: x, value: y}", "and not no_rows and value"),
-        ("- {name: A, expects: x, value: x}", "equals, at_least, at_most say what a value may be"),
-        ("- {name: A, expects: x, no_rows: x, at_least: 1}", "only with value"),
-        ("- {name: A, expects: x, value: x, at_least: many}", "at_least is no number"),
-        ("- {name: A, expects: x, command: x}", "command is a list"),
+        ("- {name: A, expects: x, sql: x}", "datacheck A: sql is not a field; the fields are name, groups"),
+        ("- {name: A, expects: x, no_rows: x, value: y}", "but has no_rows and value"),
+        ("- {name: A, expects: x, value: x}", "value requires at least one of equals, at_least, at_most"),
+        ("- {name: A, expects: x, no_rows: x, at_least: 1}", "these require value"),
+        ("- {name: A, expects: x, value: x, at_least: many}", "at_least must be a number"),
+        ("- {name: A, expects: x, command: x}", "command must be a list"),
         ("- {name: A, expects: x, command: []}", "command is empty"),
         ("- {name: A, expects: x, no_rows: x, seconds: 0}", "seconds is 0"),
         ("- {name: A, expects: x, no_rows: x}\n- {name: A, expects: x, no_rows: x}", "2 datachecks called A"),

@@ -153,7 +153,7 @@ def test_what_cannot_be_copied_is_refused(source: Address, target: Address, tmp_
     with pytest.raises(Failed, match="the same database"):
         copy(source, source, TOKEN)
     other = "mysql://db1/x" if source.engine == "sqlite" else f"sqlite:///{tmp_path}/x.db"
-    with pytest.raises(Failed, match="SQLite is copied to SQLite"):
+    with pytest.raises(Failed, match="both must be MySQL, or both SQLite"):
         copy(source, Address.of(other), TOKEN)
     drop(source)
     with pytest.raises(Failed, match="no such"):

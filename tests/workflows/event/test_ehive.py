@@ -162,7 +162,7 @@ def test_a_job_that_runs_is_not_deleted(hive, status):
     root = hive.job("dump_dna", status)
     hive.fan_out(root, ["READY"])
     with pytest.raises(
-        ehive.InHand, match=f"job {root} of dump_dna runs in eHive; it can be deleted once it has ended"
+        ehive.InHand, match=f"job {root} of dump_dna is running in eHive; it can be deleted once it has ended"
     ):
         ehive.forget(hive.address, root)
     assert len(hive.jobs()) == 3
@@ -170,7 +170,7 @@ def test_a_job_that_runs_is_not_deleted(hive, status):
 
 def test_another_database_is_refused(tmp_path):
     (tmp_path / "other.db").touch()
-    with pytest.raises(Failed, match="is no database of eHive 2.5 or newer: it has no table analysis_base"):
+    with pytest.raises(Failed, match="is not a database of eHive 2.5 or newer: it has no table analysis_base"):
         ehive.check(Address.of(f"sqlite:///{tmp_path}/other.db"), ["dump_dna"])
 
 

@@ -192,7 +192,8 @@ def test_a_job_whose_service_died_is_waited_for(events, hive, serve, jobs, lockd
     with lockd_client.lock(f"job:event:{first.task}"):  # nobody goes on with it yet
         serve(events)
         eventually(
-            lambda: "waits for job 1: dump_dna still runs there for homo_sapiens" in messages(jobs, second), SOON_S
+            lambda: "Waiting for job 1, which is still running dump_dna for homo_sapiens" in messages(jobs, second),
+            SOON_S,
         )
         assert hive.jobs() == {1: "READY", 2: "SEMAPHORED"}
     hive.set(1, "DONE")
@@ -207,7 +208,7 @@ def test_an_outage_of_the_pipeline_is_waited_out(events, hive, serve, jobs, tmp_
     path = tmp_path / "hive.sqlite"
     away = path.rename(tmp_path / "away")
     path.mkdir()  # which is no database, and says "unable to open database file"
-    eventually(lambda: any("is tried again" in message for message in messages(jobs, job)), SOON_S)
+    eventually(lambda: any("Retrying process" in message for message in messages(jobs, job)), SOON_S)
     path.rmdir()
     away.rename(path)
     hive.set(1, "DONE")
@@ -246,7 +247,7 @@ def test_events_follow_a_success(events, serve, jobs):
     serve(events)
     (job,) = events.submit(EVENT | {"type": "first"})
     is_now(events, job, State.COMPLETE)
-    assert messages(jobs, job)[-1] == "listed follows"
+    assert messages(jobs, job)[-1] == "Submitted the follow-up event listed"
     (next_job,) = (each for each in jobs.list(labels={"process": "list"}).jobs)
     assert next_job.spec["event"] == EVENT | {"type": "listed"}
 
@@ -276,8 +277,8 @@ def test_events_follow_elsewhere(events, serve, jobs, status):
     ((path, body),) = got
     assert path.startswith("/jobs?id=")
     assert body == EVENT | {"type": "listed"}
-    refused = f"listed, which follows, was refused: event: {uri} answers 400: no such type"
-    assert messages(jobs, job)[-1] == ("listed follows" if status == 200 else refused)
+    refused = f"The follow-up event listed was refused: event: {uri} answered 400: no such type"
+    assert messages(jobs, job)[-1] == ("Submitted the follow-up event listed" if status == 200 else refused)
 
 
 def test_a_job_that_is_deleted_is_not_followed_any_more(events, hive, serve, jobs, lockd_client):
@@ -307,7 +308,7 @@ def test_a_large_output_stays_in_ehive(events, hive, serve, jobs, monkeypatch):
     eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
     hive.set(1, "DONE")
     assert is_now(events, job, State.COMPLETE).output is None
-    assert messages(jobs, job)[-2] == "its output has 9 bytes and is kept in eHive alone, in the table result"
+    assert messages(jobs, job)[-2] == "its output has 9 bytes and is stored only in eHive's table result"
 
 
 def has_ended(jobs: Jobs, job: EventJob) -> None:
@@ -318,7 +319,7 @@ def test_a_retry_resets_what_failed_in_ehive_once_it_has_the_lock(events, hive, 
     serve(events)
     (job,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
-    with pytest.raises(WrongState, match="dump_dna 1 is submitted; only a failed job"):
+    with pytest.raises(WrongState, match="dump_dna 1 has not failed; only a failed job"):
         events.retry("dump_dna", "1")
     funnel, (failed, running) = hive.fan_out(1, ["FAILED", "RUN"])
     hive.set(1, "DONE")
@@ -346,7 +347,7 @@ def test_a_retry_runs_a_failed_command_again(events, serve, jobs):
     assert events.retry(job.process, job.id, by="ann", request_id="r1").output is None
     has_ended(jobs, job)
     assert events.retry(job.process, job.id, request_id="r1").state is State.FAILED
-    assert messages(jobs, job).count("fail runs") == 2
+    assert messages(jobs, job).count("fail is running") == 2
     assert "Retry requested by ann" in messages(jobs, job)
 
 

@@ -75,18 +75,18 @@ def test_files_are_read_as_editors_save_them(load, saved_as):
         ("\n", {}, "event_lookup.json: the file: is empty"),
         ('{"a": [],\n "a": []}', {}, "a stands there twice"),
         (b'{"gr\xf6\xdfer": []}', {}, "is not UTF-8 (line 1): save it as UTF-8"),
-        ("[]", {}, "event_lookup.json: the file: has no object with the types of events"),
-        ({"a": "dump"}, {}, "event_lookup.json: a: is no list of processes"),
+        ("[]", {}, "event_lookup.json: the file: must be a JSON object with the event types"),
+        ({"a": "dump"}, {}, "event_lookup.json: a: must be a list of processes"),
         ({"a": ["dump", "dump"]}, {}, "event_lookup.json: a: has 'dump' twice"),
-        ({" a": []}, {}, "event_lookup.json: ' a': is no type"),
-        ({}, {"a/b": HIVE}, "process_lookup.json: 'a/b': is no name of a process"),
-        ({}, {"a": "dump"}, "process_lookup.json: a: has no fields"),
+        ({" a": []}, {}, "event_lookup.json: ' a': is not a valid type"),
+        ({}, {"a/b": HIVE}, "process_lookup.json: 'a/b': is not a valid process name"),
+        ({}, {"a": "dump"}, "process_lookup.json: a: must be an object"),
         ({}, {"a": {"analysis": "x"}}, "process_lookup.json: a.hive_uri: is missing"),
-        ({}, {"a": HIVE | {"analysis": 5}}, "process_lookup.json: a.analysis: is no text"),
+        ({}, {"a": HIVE | {"analysis": 5}}, "process_lookup.json: a.analysis: must be a non-empty string"),
         ({}, {"a": HIVE | {"command": "x"}}, "process_lookup.json: a: has a command and analysis"),
         ({}, {"a": HIVE | {"hive_uri": "oracle://ada:S3cret@db1/x"}}, "process_lookup.json: a: hive_uri begins with"),
         ({}, {"a": {"command": "dump 'x"}}, "process_lookup.json: a.command: cannot be split into words"),
-        ({}, {"a": {"command": []}}, "process_lookup.json: a.command: is no command line"),
+        ({}, {"a": {"command": []}}, "process_lookup.json: a.command: must be a command line"),
     ],
 )
 def test_what_is_wrong_is_named(load, types, processes, message):
@@ -97,13 +97,15 @@ def test_what_is_wrong_is_named(load, types, processes, message):
 
 
 def test_a_missing_file_says_what_belongs_there(tmp_path):
-    with pytest.raises(ConfigError, match=r"event_lookup.json: the file: does not exist; it has the types of events"):
+    with pytest.raises(
+        ConfigError, match=r"event_lookup.json: the file: does not exist; it must define the event types"
+    ):
         lookups.load(tmp_path / "event_lookup.json", tmp_path / "process_lookup.json")
 
 
 def test_events_that_would_follow_each_other_for_ever_are_refused(load):
     processes = {"a": {"command": "a", "events": ["two"]}, "b": {"command": "b", "events": ["one"]}}
-    with pytest.raises(ConfigError, match="events: two -> one -> two: these events would follow each other for ever"):
+    with pytest.raises(ConfigError, match="events: two -> one -> two: these events would trigger each other forever"):
         load({"zero": ["a"], "one": ["a"], "two": ["b"]}, processes)
 
 
@@ -111,7 +113,7 @@ def test_what_matters_to_some_events_alone_is_a_warning(load):
     found = load({"one": ["a", "b"]}, {"a": {"command": "a", "events": ["two"]}})
     assert found.warnings == (
         "event_lookup.json: one: process_lookup.json has no process 'b', so such events are refused",
-        "process_lookup.json: a.events: event_lookup.json has no type 'two', so nothing follows",
+        "process_lookup.json: a.events: event_lookup.json has no type 'two', so it will be refused",
     )
 
 
@@ -127,5 +129,5 @@ def test_settings_name_the_files(load, tmp_path, monkeypatch):
 
 
 def test_a_service_for_the_events_that_follow_speaks_http():
-    with pytest.raises(BadSetting, match="event_uri does not begin with http:// or https://"):
+    with pytest.raises(BadSetting, match="event_uri must begin with http:// or https://"):
         Settings.of({"event_uri": "ftp://ada:S3cret@x/"})

@@ -45,7 +45,7 @@ def test_an_event_is_sent_with_the_configured_ca_and_token(tmp_path: Path) -> No
         try:
             with pytest.raises(TryAgain, match="certificate verify failed"):
                 send(event_token_file=token)
-            with pytest.raises(Rejected, match="answers 401"):
+            with pytest.raises(Rejected, match="answered 401"):
                 send(services_cacert=authority.ca)
             send(services_cacert=authority.ca, event_token_file=token)
             send(lockd_cacert=authority.ca, lockd_token_file=token)

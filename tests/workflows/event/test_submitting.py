@@ -40,18 +40,18 @@ def test_a_type_that_starts_nothing_is_no_error(events):
 @pytest.mark.parametrize(
     ("given", "reason"),
     [
-        ([], "event: is no object with type and genome"),
+        ([], "event: must be an object with type and genome"),
         ({"type": "new_assembly"}, "genome: is missing"),
         ({"genome": "x"}, "type: is missing"),
-        (EVENT | {"genome": 5}, "genome: is no text"),
-        (EVENT | {"genome": " x"}, "genome: is no text without blanks"),
-        (EVENT | {"genome": "x" * 256}, "genome: has 256 bytes; it has 1 to 255"),
-        (EVENT | {"type": "new"}, "type: 'new' is not known; known are new_assembly, dumped,"),
+        (EVENT | {"genome": 5}, "genome: must be a JSON string"),
+        (EVENT | {"genome": " x"}, "genome: must be printable and have no leading"),
+        (EVENT | {"genome": "x" * 256}, "genome: has 256 bytes; the limit is 255"),
+        (EVENT | {"type": "new"}, "type: 'new' is unknown; the types are new_assembly, dumped,"),
         (EVENT | {"type": "unknown_process"}, "type: unknown_process needs the process nobody"),
         (EVENT | {"type": "half_lost"}, "type: half_lost cannot be started: sqlite://"),
-        (EVENT | {"size": float("nan")}, "event.size: is no number that JSON has"),
-        (EVENT | {"a": [{"b": "\ud800"}]}, "event.a[0].b: has half a character"),
-        (EVENT | {"a": {1, 2}}, "event.a: is set"),
+        (EVENT | {"size": float("nan")}, "event.size: is not a valid JSON number"),
+        (EVENT | {"a": [{"b": "\ud800"}]}, "event.a[0].b: contains a lone surrogate"),
+        (EVENT | {"a": {1, 2}}, "event.a: has the type set"),
         (EVENT | {"a": "x" * 100_000}, "event: has 100"),
     ],
 )
@@ -101,7 +101,7 @@ def test_an_event_is_taken_though_the_answer_of_the_database_was_lost(events, jo
 def test_the_same_id_acts_once(events, hive):
     first = events.submit(EVENT, id="friday")
     assert events.submit(EVENT | {"size": 3}, id="friday") == first
-    with pytest.raises(OtherJob, match="there is another event friday"):
+    with pytest.raises(OtherJob, match="a different event already has the id friday"):
         events.submit(EVENT | {"size": 4}, id="friday")
     assert len(hive.jobs()) == 2
 
@@ -133,7 +133,7 @@ def test_the_same_event_id_acts_once_until_a_job_has_failed_or_was_deleted(event
 
 def test_an_event_that_may_not_wait_is_refused(events, hive, lockd_server):
     events.submit(EVENT | {"type": "mixed"})
-    with pytest.raises(event.Runs, match="dump_dna runs for homo_sapiens: job 1"):
+    with pytest.raises(event.Runs, match="dump_dna is already running for homo_sapiens: job 1"):
         events.submit(EVENT, if_running="refuse")
     other = lockd_server.client()
     with (
@@ -186,7 +186,7 @@ def test_one_job_of_an_event_is_deleted(events, hive, jobs):
     dna, peptide = events.submit(EVENT)
     hive.set(int(peptide.id), "RUN")
     events.delete("dump_dna", dna.id)
-    with pytest.raises(event.Runs, match="job 2 of dump_peptide runs in eHive"):
+    with pytest.raises(event.Runs, match="job 2 of dump_peptide is running in eHive"):
         events.delete("dump_peptide", peptide.id)
     assert (hive.jobs(), [job.id for job in jobs.list().jobs]) == ({2: "RUN"}, [peptide.task])
 

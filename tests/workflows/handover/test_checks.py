@@ -61,7 +61,7 @@ def test_nothing_has_to_be_set_for_a_file_and_a_folder(tmp_path, staging):
 def test_a_staging_server_for_other_databases_is_none(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     assert refusal(staging, source, {"staging_uri": "mysql://ada:pw@db1/"}) == (
-        f"tgt_uri: is missing, and staging_uri, mysql://ada@db1:3306/, cannot take {source}"
+        f"tgt_uri: is missing, and staging_uri, mysql://ada@db1:3306/, uses another database engine than {source}"
     )
 
 
@@ -75,18 +75,18 @@ def test_a_target_may_have_another_name(tmp_path, staging):
     [
         ({"src_uri": None}, "src_uri: is missing"),
         ({"src_uri": ""}, "src_uri: is missing"),
-        ({"src_uri": 5}, "src_uri: takes a text"),
+        ({"src_uri": 5}, "src_uri: must be a string"),
         ({"contact": None}, "contact: is missing"),
-        ({"contact": "ada"}, "contact: is no mail address"),
-        ({"contact": "ada@example.org, bob@example.org"}, "contact: is no mail address"),
+        ({"contact": "ada"}, "contact: is not a valid email address"),
+        ({"contact": "ada@example.org, bob@example.org"}, "contact: is not a valid email address"),
         ({"comment": None}, "comment: is missing"),
         ({"comment": "  "}, "comment: is empty"),
-        ({"comment": "x" * 2001}, "comment: has 2001 characters; the bound is 2000"),
+        ({"comment": "x" * 2001}, "comment: has 2001 characters; the limit is 2000"),
         ({"src_uri": "homo_sapiens_core_100_38"}, "src_uri: it begins with neither mysql:// nor sqlite:///"),
         ({"src_uri": "sqlite:////nowhere/a.db"}, "src_uri: sqlite:////nowhere/a.db does not exist"),
         ({"tgt_uri": "ftp://a/b"}, "tgt_uri: it begins with neither mysql:// nor sqlite:///"),
         ({"tgt_uri": "sqlite:////nowhere/a.db"}, "tgt_uri: there is no folder /nowhere"),
-        ({"tgt_uri": "mysql://db1/"}, "tgt_uri: mysql://db1:3306/homo_sapiens_core_100_38 cannot take sqlite:///"),
+        ({"tgt_uri": "mysql://db1/"}, "tgt_uri: cannot copy to mysql://db1:3306/homo_sapiens_core_100_38 from sqlite:"),
     ],
 )
 def test_bad_fields(tmp_path, staging, given, reason):
@@ -99,26 +99,26 @@ def test_bad_names_types_releases_and_divisions(tmp_path, staging):
     assert refusal(staging, orders).startswith("src_uri: orders is not the name of an Ensembl database: SPECIES_")
     core = samples.sqlite(tmp_path / f"{CORE}.db")
     assert refusal(staging, core, {"allowed_database_types": "variation,funcgen"}) == (
-        f"src_uri: {CORE} is of type core; taken in are variation, funcgen"
+        f"src_uri: {CORE} is of type core; this service accepts variation, funcgen"
     )
     assert refusal(staging, core, {"ens_release": "101"}) == (
-        f"src_uri: {core} has schema_version 100 in its table meta; the release that is handed over is 101"
+        f"src_uri: {core} has schema_version 100 in its table meta; the release being handed over is 101"
     )
     assert refusal(staging, core, {"allowed_divisions": "plants, fungi"}) == (
-        f"src_uri: {CORE} belongs to the division vertebrates; taken in are plants, fungi"
+        f"src_uri: {CORE} belongs to the division vertebrates; this service accepts plants, fungi"
     )
 
 
 def test_the_release_is_that_of_the_name_where_the_site_has_none(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="99")
-    assert "has schema_version 99 in its table meta; the release that is handed over is 100" in refusal(staging, source)
+    assert "has schema_version 99 in its table meta; the release being handed over is 100" in refusal(staging, source)
 
 
 def test_a_database_that_does_not_say_what_the_site_asks_for(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="", species__division="")
     assert "has no schema_version in its table meta" in refusal(staging, source, {"ens_release": "100"})
     assert refusal(staging, source, {"allowed_divisions": "plants"}) == (
-        f"src_uri: {CORE} has no species.division in {source}; taken in are plants"
+        f"src_uri: {CORE} has no species.division in {source}; this service accepts plants"
     )
 
 
@@ -179,7 +179,7 @@ def test_services_of_ensembl_take_no_files(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     for name in ("dc_uri", "copy_uri", "meta_uri"):
         said = refusal(staging, source, {name: "http://127.0.0.1:1/"})
-        assert said.startswith("src_uri: is a SQLite file; the services that check, copy and load here take MySQL")
+        assert said.startswith("src_uri: is a SQLite file; the configured Ensembl services accept only MySQL")
 
 
 def test_a_submission_is_found_by_contact_release_and_name(tmp_path, staging):

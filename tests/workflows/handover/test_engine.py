@@ -87,7 +87,7 @@ def test_two_handovers_to_one_target_never_overlap(service, monkeypatch):
     eventually(lambda: service.job("second").state is State.WAITING, WITHIN_S)
     waits = service.job("second")
     assert waits.waits_for == ("handover:first",)
-    assert waits.message == f"waits for {service.target.resource}, held by handover:first"
+    assert waits.message == f"Waiting for {service.target.resource}, held by handover:first"
     assert len(gate.came) == 1
     gate.opens.set()
     assert service.ended("first").state is service.ended("second").state is State.SUCCEEDED
@@ -108,7 +108,7 @@ def test_databases_that_would_be_each_others_targets(service, monkeypatch):
     states = {token: service.ended(token).state for token in ("one", "other")}
     assert sorted(states.values()) == [State.FAILED, State.SUCCEEDED]
     [failed] = [token for token, state in states.items() if state is State.FAILED]
-    assert service.messages(failed)[-1].startswith("Handover failed: its locks would wait for each other for ever: ")
+    assert service.messages(failed)[-1].startswith("Handover failed: waiting for its locks would cause a deadlock: ")
     assert genes(one) == genes(other)
 
 

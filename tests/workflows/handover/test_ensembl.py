@@ -166,7 +166,8 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
     assert databases.exists(former)
     assert f"Kept {former}: this service's records do not show that {TARGET} supersedes it" in run.messages
     assert run.messages[-1] == (
-        f"Handover successful: {services.target} has the new content; 1 event sent; nothing follows new_variation"
+        f"Handover successful: {services.target} has the new content; 1 event sent; "
+        "no process is configured for new_variation"
     )
     assert not any(services.server.password in message for message in run.messages)
 
@@ -183,7 +184,7 @@ def test_datachecks_that_find_something_end_it(services):
 def test_datachecks_that_do_not_run(services):
     services.datachecks.looks = [{"status": "dc-run-error"}]
     assert services.fails(services.run()) == (
-        f"datachecks did not run to their end (dc-run-error): {services.datachecks.url}/jobs/1"
+        f"datachecks did not finish (dc-run-error): {services.datachecks.url}/jobs/1"
     )
 
 
@@ -210,7 +211,7 @@ def test_a_copy_that_was_cleared_away_meanwhile_is_made_again(services):
     services.metadata.looks = of_metadata()
     run = services.run()
     services.copies.on_post = lambda body: None
-    with pytest.raises(TryAgain, match="lacks 2 tables, such as gene; it is made again"):
+    with pytest.raises(TryAgain, match="lacks 2 tables, such as gene; copying again"):
         services.work(run)
     services.copies.on_post = lambda body: make(services.server.with_name(body["tgt_db_name"]), genes=3)
     services.work(run)

@@ -96,7 +96,7 @@ def test_a_failure_before_the_metadata_are_loaded_gives_the_former_content_back(
     with pytest.raises(Failed, match="is full"):
         site.work(run)
     site.fail(run)
-    assert run.reports[-1] == ("WARN", f"{site.target()} has its former content again")
+    assert run.reports[-1] == ("WARN", f"{site.target()} was restored to its former content")
     run.die()
     assert genes(site.target()) == 1
     assert site.left() == {f"{CORE}.db"}
@@ -151,7 +151,9 @@ def test_another_handover_has_had_the_target_meanwhile(site):
     assert genes(site.target()) == 5
     site.work(first)
     assert genes(site.target()) == 3
-    assert f"{site.target()} was free for others meanwhile: datachecks and copy are done again" in first.messages
+    assert (
+        f"The lock on {site.target()} was lost in the meantime: repeating the datachecks and the copy" in first.messages
+    )
     assert site.left() == {f"{CORE}.db"}
 
 
@@ -200,5 +202,5 @@ def test_a_source_that_others_had_after_a_crash_is_checked_again(site):
     with pytest.raises(Failed, match="has schema_version 99 in its table meta"):
         site.work(run)
     run.die()
-    assert f"{source} has changed meanwhile: datachecks are done again" in run.messages
+    assert f"{source} has changed since it was checked: repeating the datachecks" in run.messages
     assert not databases.exists(site.target())

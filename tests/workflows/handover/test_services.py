@@ -109,14 +109,14 @@ def test_a_service_that_is_not_there_may_come_back(run, ensembl):
 
 def test_a_job_without_an_end_ends_the_handover(run, ensembl):
     ensembl.looks = [{"status": "running"}]
-    with pytest.raises(Failed, match="has not ended its job 1 within 0 hours"):
+    with pytest.raises(Failed, match="has not finished its job 1 within 0 hours"):
         ask(run, ensembl, Bounds(retry_wait_s=10, service_max_s=0))
 
 
 def test_an_answer_that_says_nothing_is_asked_for_again(run, ensembl):
     ensembl.looks = [{"status": "complete"}]
     ensembl.others["/jobs/1"] = [1]
-    with pytest.raises(TryAgain, match="the datacheck service does not tell how its job 1 is"):
+    with pytest.raises(TryAgain, match="the datacheck service returned no status for its job 1"):
         ask(run, ensembl)
 
 

@@ -61,18 +61,18 @@ def test_where_copies_are_dispatched():
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [
-        ("ens_release", "latest", "ens_release is 'latest'; it is a whole number, 1 to 999999"),
-        ("retry_wait", 0, "retry_wait is 0; it is a number of seconds, 0.1 to 3600"),
-        ("service_max", "long", "service_max is 'long'; it is a number of seconds, 60 to 864000"),
-        ("allowed_database_types", "core,genes", "allowed_database_types has genes; known are core, rnaseq, "),
-        ("staging_uri", ["a"], "staging_uri is a list or a mapping; it is a text"),
-        ("staging_uri", "mysql://a:s3cret@b/c", "staging_uri ends with a database; it names a server"),
+        ("ens_release", "latest", "ens_release is 'latest'; it must be an integer from 1 to 999999"),
+        ("retry_wait", 0, "retry_wait is 0; it must be a number of seconds from 0.1 to 3600"),
+        ("service_max", "long", "service_max is 'long'; it must be a number of seconds from 60 to 864000"),
+        ("allowed_database_types", "core,genes", "allowed_database_types has genes; the types are core, rnaseq, "),
+        ("staging_uri", ["a"], "staging_uri must be a string, not a list or a mapping"),
+        ("staging_uri", "mysql://a:s3cret@b/c", "staging_uri must name a server, not a database"),
         ("dc_uri", "/nowhere.yml", "dc_uri: datachecks cannot be read: /nowhere.yml: No such file"),
-        ("event_uri", "events:5004", "event_uri has the form http://HOST:PORT/PATH"),
-        ("copy_uri", "http://", "copy_uri has the form http://HOST:PORT/PATH"),
-        ("meta_uri", "http://a:b/", "meta_uri has the form http://HOST:PORT/PATH"),
-        ("dispatch_targets", "mysql://a:s3cret@b/", "dispatch_targets has the form TYPE=URI,TYPE=URI"),
-        ("dispatch_targets", "core=mysql://a:x,s3cret=@b/", "dispatch_targets is for the types core, rnaseq, "),
+        ("event_uri", "events:5004", "event_uri must have the form http://HOST:PORT/PATH"),
+        ("copy_uri", "http://", "copy_uri must have the form http://HOST:PORT/PATH"),
+        ("meta_uri", "http://a:b/", "meta_uri must have the form http://HOST:PORT/PATH"),
+        ("dispatch_targets", "mysql://a:s3cret@b/", "dispatch_targets must have the form TYPE=URI,TYPE=URI"),
+        ("dispatch_targets", "core=mysql://a:x,s3cret=@b/", "dispatch_targets accepts the types core, rnaseq, "),
     ],
 )
 def test_a_wrong_value_is_named_without_its_password(name, value, reason):
@@ -87,5 +87,5 @@ def test_workers_on_several_machines_share_their_metadata():
     assert of(jobs_uri="mysql://a:b@db1/jobs").metadata_store == Address.of("mysql://a:b@db1/jobs")
     assert of(jobs_uri="mysql://a:b@db1/jobs", meta_uri="mysql://db1/m").metadata_store == Address.of("mysql://db1/m")
     [warning] = of(jobs_uri="postgresql://a:b@db1/jobs").warnings
-    assert warning.startswith("meta_uri is not set, so that metadata are in a file of this machine")
+    assert warning.startswith("meta_uri is not set, so metadata are stored in a local file")
     assert of(jobs_uri="postgresql://a:b@db1/jobs", meta_uri="http://c:5003/").warnings == ()

@@ -119,7 +119,7 @@ def test_after_trouble_a_broken_lock_is_found_before_another_is_taken(
         take(hand, a=False)
     deaf.is_deaf = False
     client.break_hold(client.holders("b")[0].token, reason="a test")
-    with pytest.raises(Lost, match="b may be another's"):
+    with pytest.raises(Lost, match="b may have been lost"):
         take(hand, a=False)
 
 

@@ -83,7 +83,7 @@ def test_a_worker_that_was_paused_changes_nothing_any_more(
         with holder.paused():
             eventually(lambda: has_succeeded(local_jobs), SOON_S)
             job = local_jobs.get("handover", "a")
-        eventually(lambda: "lets go of a job" in holder.log.read_text(), SOON_S)
+        eventually(lambda: "job interrupted" in holder.log.read_text(), SOON_S)
         assert local_jobs.get("handover", "a") == job
     assert acts(settings) == ["first", "second", "second", "third"]
 

@@ -89,7 +89,7 @@ def test_a_conflict_waits_and_says_for_whom(local_jobs: Jobs, serve: Serve, clie
     local_jobs.submit("handover", Submission({}, id="second"))
     waiting = is_at(local_jobs, "second", State.WAITING)
     assert waiting.waits_for == ("handover:first",)
-    assert waiting.message == "waits for db/target, held by handover:first"
+    assert waiting.message == "Waiting for db/target, held by handover:first"
     goes_on.set()
     assert ended(local_jobs, "second").state is State.SUCCEEDED
     assert ended(local_jobs, "second").waits_for == ()
@@ -109,8 +109,8 @@ def test_trouble_costs_a_retry_and_no_job(local_jobs: Jobs, serve: Serve) -> Non
     local_jobs.submit("handover", Submission({}, id="a"))
     assert ended(local_jobs, "a").state is State.SUCCEEDED
     assert messages(local_jobs, "a") == [
-        "ask is tried again: [Errno 104] Connection reset by peer",
-        "ask is tried again: 503 from http://ada:***@copy/",
+        "Retrying ask: [Errno 104] Connection reset by peer",
+        "Retrying ask: 503 from http://ada:***@copy/",
     ]
 
 
@@ -264,7 +264,7 @@ def test_a_ring_of_waits_ends_one_of_the_jobs(local_jobs: Jobs, serve: Serve, cl
     jobs = [ended(local_jobs, id) for id in ("a", "b")]
     assert sorted(job.state for job in jobs) == [State.FAILED, State.SUCCEEDED]
     (message,) = (job.message for job in jobs if job.state is State.FAILED)
-    assert "would wait for each other for ever: handover:" in message
+    assert "would cause a deadlock: handover:" in message
 
 
 def test_without_lockd_jobs_wait_and_say_what_to_do(local_jobs: Jobs, serve: Serve, cluster: Cluster) -> None:
@@ -278,8 +278,8 @@ def test_without_lockd_jobs_wait_and_say_what_to_do(local_jobs: Jobs, serve: Ser
         job = eventually(lambda: job if (job := local_jobs.get("handover", "a")).message else None, SOON_S)
         assert job is not None
         assert job.state is State.QUEUED
-        assert "`lockd serve` starts one" in job.message
-        assert "`lockd serve` starts one" in workers.trouble
+        assert "start it with `lockd serve`" in job.message
+        assert "start it with `lockd serve`" in workers.trouble
     finally:
         cluster.start(1)
     assert ended(local_jobs, "a").message == "done"

@@ -39,7 +39,7 @@ def test_a_job_is_there_after_its_database_was_opened_again(address: str) -> Non
 def test_submitted_again_it_is_the_same_job_and_another_is_refused(jobs: Jobs) -> None:
     job = jobs.submit("handover", Submission(SPEC, id="a"))
     assert jobs.submit("handover", Submission(SPEC, id="a")) == job
-    with pytest.raises(OtherJob, match="another job a"):
+    with pytest.raises(OtherJob, match="a different job already has the id a"):
         jobs.submit("handover", Submission({"src_uri": "sqlite:////b"}, id="a"))
     jobs.submit("event", Submission(SPEC, id="a"))
     jobs.submit("handover", Submission(SPEC, id="A"))
@@ -142,9 +142,9 @@ def test_the_file_of_sqlite_is_private(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("address", "message"),
     [
-        ("jobs.db", "cannot be read"),
-        ("oracle://a:s3cret@b/c", "not in oracle"),
-        ("sqlite://", "a file that stays"),
+        ("jobs.db", "is not a valid URI"),
+        ("oracle://a:s3cret@b/c", "not oracle"),
+        ("sqlite://", "must name a file"),
         ("sqlite:////proc/none/jobs.db", "/proc/none/jobs.db: "),
     ],
 )

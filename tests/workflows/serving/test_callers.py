@@ -108,7 +108,7 @@ def test_a_lockd_that_asks_nobody_lets_nobody_in(tmp_path: Path) -> None:
     async def go() -> None:
         async with asking(tmp_path) as service:
             answer = await call(service, "GET", "/v1/handovers", "ann")
-            assert (answer.status_code, "section auth" in answer.json()["detail"]) == (401, True)
+            assert (answer.status_code, "auth section" in answer.json()["detail"]) == (401, True)
 
     run(go())
 

@@ -67,15 +67,15 @@ def pages(stub: Any, **request: Any) -> list[pb.ListResponse]:
 
 def test_a_bad_event_is_refused_by_field_and_reported(service, http):
     cases = {
-        '"share": NaN': "event.share: is no number that JSON has (NaN)",
-        '"share": [1e999]': "event.share[0]: is no number",
+        '"share": NaN': "event.share: is not a valid JSON number (NaN)",
+        '"share": [1e999]': "event.share[0]: is not a valid JSON number",
         '"at": {"ns": 1769795531000000001}': "event.at.ns: is an integer beyond 2^53",
         f'"at": {10**400}': "event.at: is an integer beyond 2^53",
         '"\\ud800": 1': "lone surrogate",
         f'"deep": {nested(600)}': "event.deep: is nested more than 50 times",
-        f'"{"k" * 500_000}": [{"0," * 200_000}0]': "it has at most 100000",
-        '"genome": 9606': "genome: is no text",
-        '"type": ["listed"]': "type: is no text",
+        f'"{"k" * 500_000}": [{"0," * 200_000}0]': "the limit is 100000",
+        '"genome": 9606': "genome: must be a JSON string",
+        '"type": ["listed"]': "type: must be a JSON string",
     }
     for field, reason in cases.items():
         event = f'{{"type": "listed", "genome": "g", {field}}}'

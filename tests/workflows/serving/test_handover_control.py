@@ -173,8 +173,8 @@ def test_a_field_of_the_wrong_type_is_refused_and_reported(site: Site) -> None:
     values: list[object] = [0, False, [], {}, 7]
     for value in values:
         answer = site.request("POST", "/handovers", json={**site.spec(), "tgt_uri": value})
-        assert (answer.status_code, answer.json()["error"]) == (400, "tgt_uri is no text")
-    assert site.service.rejected == ["tgt_uri is no text"] * 5
+        assert (answer.status_code, answer.json()["error"]) == (400, "tgt_uri must be a string")
+    assert site.service.rejected == ["tgt_uri must be a string"] * 5
     assert site.request("POST", "/v1/handovers", json={**site.spec(), "comment": 7}).status_code == 400
     assert "comment" in site.service.rejected[5]
     assert site.client.list_handovers() == []

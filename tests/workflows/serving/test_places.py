@@ -26,7 +26,7 @@ def test_by_default_it_is_on_loopback_and_asks_nobody() -> None:
 def test_beyond_this_machine_it_takes_tls_and_asks_for_tokens(tmp_path: Path) -> None:
     cert, key = Authority(tmp_path).node(1)
     files = {"tls_cert": str(cert), "tls_key": str(key)}
-    with pytest.raises(BadSetting, match="give tls_cert and tls_key"):
+    with pytest.raises(BadSetting, match="set tls_cert and tls_key"):
         Place.of({"grpc_listen": "0.0.0.0:2180"}, 2180)
     assert Place.of({"grpc_listen": "0.0.0.0:2180", **files}, 2180).asks
     assert Place.of({"http_listen": "0.0.0.0:2181", **files}, 2180).asks
@@ -44,7 +44,7 @@ def test_files_that_do_not_fit_are_named(tmp_path: Path) -> None:
     other.chmod(0o644)
     with pytest.raises(BadSetting, match="open to every user"):
         Place.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
-    with pytest.raises(BadSetting, match="belong together"):
+    with pytest.raises(BadSetting, match="must be set together"):
         Place.of({"tls_cert": str(cert)}, 2180)
 
 

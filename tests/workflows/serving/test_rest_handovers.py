@@ -109,7 +109,7 @@ def test_the_list_is_of_one_release_the_newest_first(tmp_path: Path) -> None:
         ({"src_uri": None}, "src_uri: is missing"),
         ({"contact": None}, "contact: is missing"),
         ({"comment": None}, "comment: is missing"),
-        ({"contact": "nobody"}, "contact: is no mail address"),
+        ({"contact": "nobody"}, "contact: is not a valid email address"),
         ({"src_uri": "x"}, "src_uri"),
         ({"src_uri": "sqlite:////nowhere/x_core_100_1.db"}, "does not exist"),
     ],

@@ -90,7 +90,7 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
             _complete(ask, target, beside.old, "after")
             return
         if not _is_there(ask, beside.new):
-            raise TryAgain(f"{target}: there is no copy to take its place")
+            raise TryAgain(f"{target}: there is no copy to swap in")
         noted = _noted(ask, beside.new)
         if "unverified" in noted:
             raise TryAgain(f"{target}: the copy has not been verified")
@@ -300,5 +300,5 @@ def _turn(target: Address) -> Iterator[Ask]:
     with asking(target.place) as ask:
         ask(f"SET SESSION wait_timeout = {IDLE_S}, lock_wait_timeout = {IN_USE_S}, foreign_key_checks = 0")
         if ask("SELECT GET_LOCK(%s, %s)", lock, TURN_S)[0][0] != 1:
-            raise TryAgain(f"{target}: another copy is about to take its place")
+            raise TryAgain(f"{target}: another copy is being swapped in")
         yield ask

@@ -42,7 +42,7 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
     path = os.path.realpath(target.path)
     new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
     if not os.path.exists(new):
-        raise TryAgain(f"{target}: there is no copy to take its place")
+        raise TryAgain(f"{target}: there is no copy to swap in")
     with translating_errors(target):
         _gather(changed(target, path=new))
         remove(old)

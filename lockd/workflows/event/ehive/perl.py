@@ -43,13 +43,13 @@ def read(text: str) -> Any:
     value = reader.value(0)
     reader.skip()
     if reader.at < len(text):
-        reader.refuse("something follows the data")
+        reader.refuse("unexpected text after the value")
     return value
 
 
 def _written(value: Any, depth: int) -> str:
     if depth > DEPTH_MAX:
-        raise ValueError(f"it is nested more than {DEPTH_MAX} times")
+        raise ValueError(f"it is nested more than {DEPTH_MAX} levels deep")
     match value:
         case None:
             return "undef"
@@ -66,7 +66,7 @@ def _written(value: Any, depth: int) -> str:
             return "{" + ",".join(pairs) + "}"
         case list() | tuple():
             return "[" + ",".join(_written(each, depth + 1) for each in value) + "]"
-    raise TypeError(f"{type(value).__name__} is nothing that JSON can hold")
+    raise TypeError(f"{type(value).__name__} is not a JSON type")
 
 
 def _escaped(found: re.Match[str]) -> str:
@@ -80,7 +80,7 @@ class _Reader:
         self.at = 0
 
     def refuse(self, why: str) -> NoReturn:
-        raise NotData(f"is no Perl data: {why} (character {self.at + 1})")
+        raise NotData(f"is not a Perl literal: {why} (character {self.at + 1})")
 
     def skip(self) -> None:
         found = _BLANKS.match(self._text, self.at)
@@ -89,7 +89,7 @@ class _Reader:
 
     def value(self, depth: int) -> Any:
         if depth > DEPTH_MAX:
-            self.refuse(f"it is nested more than {DEPTH_MAX} times")
+            self.refuse(f"it is nested more than {DEPTH_MAX} levels deep")
         self.skip()
         if self._take("{"):
             return self._hash(depth)
@@ -101,13 +101,13 @@ class _Reader:
             return self._number(number[0])
         word = self._match(_WORD)
         if not word or word[0] != "undef":
-            self.refuse("a value is missing" if self.at >= len(self._text) else "here is no value")
+            self.refuse("a value is missing" if self.at >= len(self._text) else "expected a value")
         return None
 
     def _number(self, text: str) -> int | float:
         found = float(text)
         if math.isinf(found):
-            self.refuse("the number that ends here is too great")
+            self.refuse("the number that ends here is too large")
         return found if re.search("[.eE]", text) else int(text)
 
     def _hash(self, depth: int) -> dict[str, Any]:
@@ -116,7 +116,7 @@ class _Reader:
             word = None if self._text[self.at : self.at + 1] in ("'", '"') else self._match(_WORD)
             key = word[0] if word else self.value(depth + 1)
             if not isinstance(key, str | int | float):
-                self.refuse("a key is no text")
+                self.refuse("a key must be a string or a number")
             self.skip()
             if not (self._take("=>") or self._take(",")):
                 self.refuse("=> is missing")
@@ -136,7 +136,7 @@ class _Reader:
             return re.sub(r"\\([\\'])", r"\1", single[1])
         double = self._match(_DOUBLE)
         if not double:
-            self.refuse("a string does not end")
+            self.refuse("unterminated string")
         if _VARIABLE.search(double[1]):
             self.refuse("the string that ends here has a variable")
         return _ESCAPED.sub(self._meant, double[1])

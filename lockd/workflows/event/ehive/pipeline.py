@@ -67,7 +67,7 @@ def start(address: Address, id: int) -> None:
     with _changing(address) as connection:
         found = _job(connection, id)
         if found is None:
-            raise NoSuchJob(f"{address} has no job {id} any more")
+            raise NoSuchJob(f"{address} no longer has job {id}")
         ours = (semaphore.c.dependent_job_id == id) & (semaphore.c.remote_jobs_counter > 0)
         opened = connection.execute(update(semaphore).where(ours).values(remote_jobs_counter=0)).rowcount
         if opened and found.status == tree.SEMAPHORED:
@@ -110,9 +110,9 @@ def forget(address: Address, id: int) -> None:
     with _changing(address) as connection:
         found = _job(connection, id)
         if found is None:
-            raise NoSuchJob(f"{address} has no job {id} any more")
+            raise NoSuchJob(f"{address} no longer has job {id}")
         if seen.working or seen.status is Status.RUNNING or found.status not in tree.AT_REST:
-            raise InHand(f"job {id} of {seen.analysis} runs in eHive; it can be deleted once it has ended")
+            raise InHand(f"job {id} of {seen.analysis} is running in eHive; it can be deleted once it has ended")
         _remove(connection, _pipeline(connection, address), found)
 
 
@@ -136,7 +136,7 @@ def _changing(address: Address) -> Iterator[Connection]:
 def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] = ()) -> _Pipeline:
     tables = frozenset(inspect(connection).get_table_names())
     if missing := sorted(NEEDED - tables):
-        raise Failed(f"{address} is no database of eHive 2.5 or newer: it has no table {missing[0]}")
+        raise Failed(f"{address} is not a database of eHive 2.5 or newer: it has no table {missing[0]}")
     query = select(analysis_base).where(analysis_base.c.logic_name.in_(analyses))
     found = {row.logic_name: row.analysis_id for row in connection.execute(query)}
     for analysis in analyses:

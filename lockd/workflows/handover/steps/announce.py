@@ -45,8 +45,9 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[s
         run.remember(sent=sent)
     left = sorted({event["type"] for event in events if known is not None and event["type"] not in known})
     if not sent:
-        return f"nothing follows its events ({', '.join(left)})"
-    return f"{len(sent)} event{'s' * (len(sent) > 1)} sent" + (f"; nothing follows {', '.join(left)}" if left else "")
+        return f"no process is configured for its events ({', '.join(left)})"
+    note = f"; no process is configured for {', '.join(left)}" if left else ""
+    return f"{len(sent)} event{'s' * (len(sent) > 1)} sent{note}"
 
 
 def _known_types(settings: Settings, service: Service) -> Collection[str] | None:

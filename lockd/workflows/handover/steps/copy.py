@@ -35,8 +35,8 @@ def copy_to_target(settings: Settings, run: Run) -> None:
     for attempt in range(1, TRIES + 1):
         if not is_checked:
             is_old = is_from_earlier_version(run.recall(CHECKED))
-            reason = "was checked by an earlier version of lockd" if is_old else "has changed meanwhile"
-            run.report(f"{plan.source} {reason}: datachecks are done again", "WARN")
+            reason = "was checked by an earlier version of lockd" if is_old else "has changed since it was checked"
+            run.report(f"{plan.source} {reason}: repeating the datachecks", "WARN")
             check_data(settings, run)
         try:
             _place(settings, run, COPY, plan.source, plan.target)
@@ -127,7 +127,7 @@ def give_back(
         withdraw()
     databases.restore(target, run.job_id, run.check)
     if was_placed:
-        run.report(f"{target} has its former content again", "WARN")
+        run.report(f"{target} was restored to its former content", "WARN")
 
 
 def keep(run: Run, key: str, target: Address) -> None:
@@ -167,7 +167,7 @@ def _ask_service(settings: Settings, run: Run, key: str, source: Address, target
     job = _finished(settings, run, key, source, target)
     id = run.recall(key)["id"]
     if job["overall_status"] == "Failed":
-        said = words(str((job.get("detailed_status") or {}).get("status") or "it does not say why"))
+        said = words(str((job.get("detailed_status") or {}).get("status") or "no reason was given"))
         raise Failed(f"the copy service could not copy {source}: {said}; see {hidden(settings.copies)}/{id}")
     missing = set(databases.tables(source)) - set(databases.tables(side) if databases.exists(side) else ())
     if missing:
@@ -177,7 +177,7 @@ def _ask_service(settings: Settings, run: Run, key: str, source: Address, target
         if tries == TRIES:
             raise Failed(what)
         run.remember(**forgotten(key), **{f"{key}_tries": tries})
-        raise TryAgain(f"{what}; it is made again")
+        raise TryAgain(f"{what}; copying again")
 
 
 def _finished(settings: Settings, run: Run, key: str, source: Address, target: Address) -> Mapping[str, Any]:

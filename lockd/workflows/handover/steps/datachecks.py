@@ -84,7 +84,7 @@ def groups_of(database_type: str) -> str:
 
 def _ask_service(settings: Settings, run: Run, plan: Plan) -> None:
     server_url = shared_uri(plan.source.place, settings.read_only_user)
-    hint = f"It answers like this if its list of servers lacks the exact text {server_url} (see read_only_user)"
+    hint = f"This happens if its list of servers lacks the exact entry {server_url} (see read_only_user)"
     service = Service("the datacheck service", f"{settings.datachecks}/jobs", settings.credentials, hint=hint)
     request = {
         "server_url": server_url,  # the service knows the passwords of its servers
@@ -112,7 +112,7 @@ def _ask_service(settings: Settings, run: Run, plan: Plan) -> None:
         raise Failed(f"the datacheck service ran no datachecks on {plan.source}: {hidden(service.jobs)}/{id}")
     if job["status"] != "complete":
         status = "their pipeline has failed" if job["status"] in UNDER_WAY else job["status"]
-        raise Failed(f"datachecks did not run to their end ({status}): {hidden(service.jobs)}/{id}")
+        raise Failed(f"datachecks did not finish ({status}): {hidden(service.jobs)}/{id}")
 
 
 def _tag(job: Mapping[str, Any]) -> Any:

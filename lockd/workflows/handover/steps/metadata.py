@@ -43,7 +43,7 @@ def load_metadata(settings: Settings, run: Run) -> None:
     if not run.recall(LOADED, False):
         run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
         if not databases.is_placed(plan.target, run.job_id):
-            _begin_again(settings, run, plan, f"{plan.target} was free for others meanwhile")
+            _begin_again(settings, run, plan, f"The lock on {plan.target} was lost in the meantime")
         elif not copy.is_verified(run, copy.COPY) and not run.recall(f"{KEY}_asked"):
             # A job in the metadata service cannot be stopped. If there is one, verify_legacy checks the copy later.
             roll_back_target(settings, run, plan)
@@ -63,7 +63,7 @@ def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
 
 def _begin_again(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
     """Repeats the datachecks and the copy, because the source may have changed while this handover was stalled."""
-    run.report(f"{reason}: datachecks and copy are done again", "WARN")
+    run.report(f"{reason}: repeating the datachecks and the copy", "WARN")
     run.unlock(plan.target.resource)
     run.remember(**forgotten(datachecks.KEY, copy.COPY, KEY))
     datachecks.check_data(settings, run)
@@ -155,7 +155,7 @@ def _why(service: Service, url: str) -> str:
         answer = ask(service, "GET", url)
     except Failed:
         answer = None
-    return words(str(answer.get("msg"))) if isinstance(answer, dict) else "the service does not say why"
+    return words(str(answer.get("msg"))) if isinstance(answer, dict) else "the service gave no reason"
 
 
 def _superseded(events: Sequence[Mapping[str, Any]], plan: Plan) -> list[str]:
