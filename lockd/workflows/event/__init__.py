@@ -14,6 +14,6 @@ from lockd.workflows.event import settings
 from lockd.workflows.event.service import Events
 from lockd.workflows.event.settings import Settings
 from lockd.workflows.event.values import EventJob, Rejected, Runs, State, shown
-from lockd.workflows.event.workflow import workflow
+from lockd.workflows.event.workflow import build_workflow
 
-__all__ = ["EventJob", "Events", "Rejected", "Runs", "Settings", "State", "settings", "shown", "workflow"]
+__all__ = ["EventJob", "Events", "Rejected", "Runs", "Settings", "State", "build_workflow", "settings", "shown"]

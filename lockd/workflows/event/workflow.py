@@ -36,7 +36,7 @@ PLACE_S: Final = 1.0  # how often a command that waits for a free slot checks wh
 _NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # for the ids of follow-up events
 
 
-def workflow(events: Events) -> Workflow:
+def build_workflow(events: Events) -> Workflow:
     places = threading.BoundedSemaphore(events.settings.commands_at_once)
     steps = (Step("process", partial(_process, events, places)), Step("events", partial(_follow_up, events)))
     return Workflow(KIND, steps, at_once=AT_ONCE)

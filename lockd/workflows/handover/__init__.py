@@ -14,7 +14,7 @@ from lockd.workflows.handover.errors import Forbidden, Rejected
 from lockd.workflows.handover.resume import rewound
 from lockd.workflows.handover.settings import NAMES, Settings
 from lockd.workflows.handover.submission import check, is_repeat, locks
-from lockd.workflows.handover.workflow import workflow
+from lockd.workflows.handover.workflow import build_workflow
 
 __all__ = [
     "NAMES",
@@ -22,10 +22,10 @@ __all__ = [
     "Forecast",
     "Rejected",
     "Settings",
+    "build_workflow",
     "check",
     "dry_run",
     "is_repeat",
     "locks",
     "rewound",
-    "workflow",
 ]

@@ -66,7 +66,7 @@ _STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
 }
 
 
-def workflow(settings: Settings) -> Workflow:
+def build_workflow(settings: Settings) -> Workflow:
     steps = tuple(Step(name, partial(act, settings)) for name, act in _STEPS.items())
     return Workflow(KIND, steps, failed=partial(_give_back, settings))
 

@@ -122,12 +122,12 @@ def _work(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Work:
     if kind == "handover":
         own = handover.Settings.of(values, folder)
         _warn(own.warnings)
-        return _Work(common, Jobs(Database(common.jobs_uri)), handover.workflow(own), offers.handovers(own))
+        return _Work(common, Jobs(Database(common.jobs_uri)), handover.build_workflow(own), offers.handovers(own))
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
     jobs = Jobs(Database(common.jobs_uri))
     events = event.Events(lookups, jobs, common.lockd.client())
-    return _Work(common, jobs, event.workflow(events), offers.events(events))
+    return _Work(common, jobs, event.build_workflow(events), offers.events(events))
 
 
 def _warn(warnings: Iterable[str]) -> None:

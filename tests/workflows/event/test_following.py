@@ -78,7 +78,7 @@ def serve(jobs: Jobs, cluster: Cluster) -> Iterator[Callable[[Events], Workers]]
 
     def start(events: Events) -> Workers:
         common = Common(jobs_uri="", lockd=Lockd(endpoints=tuple(cluster.endpoints())))
-        workers = Workers(jobs, [event.workflow(events)], common, tell=lambda _job, said: said)
+        workers = Workers(jobs, [event.build_workflow(events)], common, tell=lambda _job, said: said)
         workers.start()
         started.append(workers)
         return workers

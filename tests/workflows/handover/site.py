@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from lockd.workflows.databases import Address
-from lockd.workflows.handover import Settings, check, workflow
+from lockd.workflows.handover import Settings, build_workflow, check
 from lockd_client import LockdClient
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE
@@ -41,14 +41,14 @@ class Site:
 
     def work(self, run: SmallRun, on_step: Callable[[str], object] = lambda name: None) -> None:
         """From the first step that is not done."""
-        for step in workflow(self.settings).steps:
+        for step in build_workflow(self.settings).steps:
             if step.name not in run.done:
                 on_step(step.name)
                 step.act(run)
                 run.done.append(step.name)
 
     def fail(self, run: SmallRun) -> None:
-        failed = workflow(self.settings).failed
+        failed = build_workflow(self.settings).failed
         assert failed is not None
         failed(run, "metadata could not be loaded")
 

@@ -8,7 +8,7 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
-from lockd.workflows.handover import Settings, check, workflow
+from lockd.workflows.handover import Settings, build_workflow, check
 from lockd.workflows.jobs import Database, Job, Jobs, State, Workers
 from lockd.workflows.settings import Common
 from lockd.workflows.steps import Failed
@@ -31,7 +31,7 @@ class Service:
         self.settings = Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder)
         self.jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
         common = Common(jobs_uri="", outage_max=0)
-        self.workers = Workers(self.jobs, [workflow(self.settings)], common, tell=lambda _job, said: said)
+        self.workers = Workers(self.jobs, [build_workflow(self.settings)], common, tell=lambda _job, said: said)
 
     def submit(self, source: Address, token: str, target: Address | None = None) -> None:
         given = {"src_uri": source.uri, "contact": "ada@example.org", "comment": "new", "token": token}

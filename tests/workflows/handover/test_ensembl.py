@@ -9,7 +9,7 @@ from sqlalchemy import text
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, connected, metadata
-from lockd.workflows.handover import Settings, check, workflow
+from lockd.workflows.handover import Settings, build_workflow, check
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover import samples
@@ -69,14 +69,14 @@ class Services:
         return SmallRun(self.client, check(self.settings, given).spec)
 
     def work(self, run: SmallRun) -> None:
-        for step in workflow(self.settings).steps:
+        for step in build_workflow(self.settings).steps:
             step.act(run)
 
     def fails(self, run: SmallRun) -> str:
         """With which reason. The workflow is told, as the engine does it."""
         with pytest.raises(Failed) as failure:
             self.work(run)
-        failed = workflow(self.settings).failed
+        failed = build_workflow(self.settings).failed
         assert failed is not None
         failed(run, str(failure.value))
         run.die()
@@ -249,7 +249,7 @@ def test_the_target_is_given_back_once_the_copy_service_has_let_go_of_it(service
     run.at = lambda: None
     asked = len(services.copies.asked)
     services.copies.looks += [{"overall_status": "Running"}, {"overall_status": "Complete"}]
-    failed = workflow(services.settings).failed
+    failed = build_workflow(services.settings).failed
     assert failed is not None
     failed(run, "it was deleted")
     run.die()
@@ -308,7 +308,7 @@ def test_a_cancelled_handover_keeps_a_target_whose_metadata_get_loaded(services)
     with pytest.raises(Stopped):
         services.work(run)
     run.at = lambda: None
-    failed = workflow(services.settings).failed
+    failed = build_workflow(services.settings).failed
     assert failed is not None
     failed(run, "it was cancelled")
     run.die()

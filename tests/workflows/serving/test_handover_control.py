@@ -58,7 +58,9 @@ def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
     values = {"staging_uri": f"sqlite:///{tmp_path}/staging/", "dc_uri": f"{tmp_path}/checks.yml"}
     settings = handover.Settings.of(values, tmp_path)
     with started(tmp_path, make=offers.handovers(settings)) as service:
-        workers = Workers(service.jobs, [handover.workflow(settings)], Common(jobs_uri=""), tell=lambda _, said: said)
+        workers = Workers(
+            service.jobs, [handover.build_workflow(settings)], Common(jobs_uri=""), tell=lambda _, said: said
+        )
         workers.start()
         yield Site(tmp_path, service)
         assert workers.stop()
