@@ -10,29 +10,37 @@ import os
 import signal
 from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 import structlog
 
+from lockd.access.caller import Caller
 from lockd.config.values import address
+from lockd.machine.commands import Role
 from lockd.metrics.calls import Calls
 from lockd.workflows import event, handover, settings
 from lockd.workflows.databases import BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown, Jobs, WrongDatabase
 from lockd.workflows.reports import Reports
-from lockd.workflows.serving import listen_settings, offers
-from lockd.workflows.serving.callers import Everybody, Holders
+from lockd.workflows.serving import listen_settings, rest_events, rest_handovers
+from lockd.workflows.serving.callers import Callers, Everybody, Holders
+from lockd.workflows.serving.events import EventCalls
+from lockd.workflows.serving.handovers import Handovers, reportable
 from lockd.workflows.serving.health import Condition
-from lockd.workflows.serving.job_api import Desk
+from lockd.workflows.serving.job_api import Desk, Reject
 from lockd.workflows.serving.listen_settings import Place
-from lockd.workflows.serving.server import CannotListen, Server
+from lockd.workflows.serving.pages import EVENTS, HANDOVERS
+from lockd.workflows.serving.server import CannotListen, Offer, Server
 from lockd.workflows.settings import BadSetting, Common
 from lockd.workflows.steps import Workflow
 from lockd.workflows.worker_main import work_until_stopped, workers_of_service
 from lockd_client.errors import InvalidArgument
 
 Kind = Literal["handover", "event"]
+
+Make = Callable[[Desk, Callers, Condition, Reject], Offer]
 
 PORTS: Mapping[Kind, int] = {"handover": 2180, "event": 2190}
 
@@ -53,7 +61,7 @@ class _Work(NamedTuple):
     common: Common
     jobs: Jobs
     workflow: Workflow
-    make: offers.Make
+    make: Make
 
 
 def serve(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None) -> int:
@@ -122,12 +130,48 @@ def _work(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Work:
     if kind == "handover":
         own = handover.Settings.of(values, folder)
         _warn(own.warnings)
-        return _Work(common, Jobs(Database(common.jobs_uri)), handover.build_workflow(own), offers.handovers(own))
+        return _Work(common, Jobs(Database(common.jobs_uri)), handover.build_workflow(own), handover_service(own))
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
     jobs = Jobs(Database(common.jobs_uri))
     events = event.Events(lookups, jobs, common.lockd.client())
-    return _Work(common, jobs, event.build_workflow(events), offers.events(events))
+    return _Work(common, jobs, event.build_workflow(events), event_service(events))
+
+
+def handover_service(settings: handover.Settings) -> Make:
+    """Returns a function that builds the API and pages of the handover service."""
+
+    def make(desk: Desk, callers: Callers, condition: Condition, reject: Reject) -> Offer:
+        async def report_bad_request(caller: Caller, given: Mapping[str, str], reason: str) -> None:
+            callers.check(caller, Role.LOCK)
+            await desk.look(lambda: reject(reportable(given), reason))
+
+        rest = rest_handovers.Rest(settings.release, report_bad_request)
+        return Offer(
+            api=rest_handovers.API,
+            implementation=Handovers(desk, settings, callers, condition, reject),
+            older=rest.routes,
+            overrides=rest.overrides,
+            console=HANDOVERS,
+        )
+
+    return make
+
+
+def event_service(events: event.Events) -> Make:
+    """Returns a function that builds the API and pages of the event service."""
+
+    def make(desk: Desk, callers: Callers, condition: Condition, reject: Reject) -> Offer:
+        calls = EventCalls(desk, events, callers, condition, reject)
+        return Offer(
+            api=rest_events.API,
+            implementation=calls,
+            older=partial(rest_events.routes, calls),
+            overrides=partial(rest_events.overrides, calls),
+            console=EVENTS,
+        )
+
+    return make
 
 
 def _warn(warnings: Iterable[str]) -> None:

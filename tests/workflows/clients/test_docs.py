@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows.event import Events
-from lockd.workflows.serving import offers
+from lockd.workflows.serving.main import event_service
 from tests.support.examples import DOCS
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
@@ -25,7 +25,7 @@ def test_sessions_say_what_they_show(tmp_path: Path, events: Events) -> None:  #
     samples.sqlite(tmp_path / "homo_sapiens_core_100_38.db")
     with ExitStack() as running:
         of_handovers = running.enter_context(started(handovers))
-        of_events = running.enter_context(started(others, kind="event", make=offers.events(events)))
+        of_events = running.enter_context(started(others, kind="event", make=event_service(events)))
         here = {
             "http://localhost:2181": f"http://127.0.0.1:{of_handovers.server.http_port}",
             "http://localhost:2191": f"http://127.0.0.1:{of_events.server.http_port}",

@@ -15,11 +15,11 @@ from sqlalchemy import insert, update
 from lockd.metrics.calls import Calls
 from lockd.workflows import handover
 from lockd.workflows.jobs import Database, Jobs, Level, tables
-from lockd.workflows.serving import offers
 from lockd.workflows.serving.callers import Callers, Everybody
 from lockd.workflows.serving.health import Condition
 from lockd.workflows.serving.job_api import Desk
 from lockd.workflows.serving.listen_settings import Place
+from lockd.workflows.serving.main import Make, handover_service
 from lockd.workflows.serving.server import Server
 
 WITHIN_S = 30.0
@@ -49,14 +49,14 @@ async def serving(
     folder: Path,
     *,
     kind: str = "handover",
-    make: offers.Make | None = None,
+    make: Make | None = None,
     callers: Callers | None = None,
     place: Mapping[str, Any] | None = None,
 ) -> AsyncIterator[Service]:
     """folder: has the service's own files, and a folder `staging`. make: other than for handovers."""
     if make is None:
         (folder / "staging").mkdir(exist_ok=True)
-        make = offers.handovers(handover.Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder))
+        make = handover_service(handover.Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder))
     rejected: list[str] = []
     jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
     desk, callers = Desk(jobs), callers or Everybody()

@@ -12,7 +12,8 @@ from sqlalchemy import text, update
 
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import Submission, tables
-from lockd.workflows.serving import event_messages, offers, paging, rest_events
+from lockd.workflows.serving import event_messages, paging, rest_events
+from lockd.workflows.serving.main import event_service
 from lockd_client.proto import event_pb2 as pb
 from lockd_client.proto.event_pb2_grpc import EventServiceStub
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
@@ -25,7 +26,7 @@ JSON = {"content-type": "application/json"}
 
 @pytest.fixture
 def service(tmp_path: Path, events: Events) -> Iterator[Service]:  # noqa: F811
-    with started(tmp_path, kind="event", make=offers.events(events)) as service:
+    with started(tmp_path, kind="event", make=event_service(events)) as service:
         yield service
 
 

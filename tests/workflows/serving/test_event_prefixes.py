@@ -5,8 +5,8 @@ from pathlib import Path
 
 from lockd.config import Auth
 from lockd.workflows.event import Events
-from lockd.workflows.serving import offers
 from lockd.workflows.serving.callers import Holders
+from lockd.workflows.serving.main import event_service
 from lockd.workflows.settings import Lockd
 from tests.gateway.monitored import whole
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
@@ -35,7 +35,7 @@ def test_no_route_shows_a_job_outside_of_the_prefixes(tmp_path: Path, events: Ev
     async def go() -> None:
         async with whole(auth=Auth(tokens=TOKENS)) as (node, _):
             callers = Holders(Lockd(endpoints=(f"127.0.0.1:{node.port}",)))
-            async with serving(tmp_path, kind="event", make=offers.events(events), callers=callers) as service:
+            async with serving(tmp_path, kind="event", make=event_service(events), callers=callers) as service:
                 for name, process, id in forbidden:
                     requests = [
                         (verb, f"{base}/{process}/{id}{end}") for base in ("/jobs", "/v1/jobs") for verb, end in routes

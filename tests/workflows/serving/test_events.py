@@ -9,8 +9,8 @@ import pytest
 from lockd.gateway.openapi.document import document
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import State
-from lockd.workflows.serving import offers
 from lockd.workflows.serving.events import counts
+from lockd.workflows.serving.main import event_service
 from lockd.workflows.serving.rest_events import API
 from lockd_client.proto import event_pb2 as pb
 from tests.gateway.test_openapi import references
@@ -25,7 +25,7 @@ EVENT = {"type": "new_assembly", "genome": "homo_sapiens", "event_id": 17, "scor
 def run(tmp_path: Path, events: Events) -> Callable[[Callable[[Service], Awaitable[None]]], None]:  # noqa: F811
     def go(test: Callable[[Service], Awaitable[None]]) -> None:
         async def serve() -> None:
-            async with serving(tmp_path, kind="event", make=offers.events(events)) as service:
+            async with serving(tmp_path, kind="event", make=event_service(events)) as service:
                 await test(service)
 
         asyncio.run(serve())

@@ -13,7 +13,7 @@ from lockd.cli import exits
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.jobs import Job, State, Workers
-from lockd.workflows.serving import offers
+from lockd.workflows.serving.main import handover_service
 from lockd.workflows.settings import Common
 from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
@@ -57,7 +57,7 @@ def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
     (tmp_path / "checks.yml").write_text(json.dumps([CHECK]))
     values = {"staging_uri": f"sqlite:///{tmp_path}/staging/", "dc_uri": f"{tmp_path}/checks.yml"}
     settings = handover.Settings.of(values, tmp_path)
-    with started(tmp_path, make=offers.handovers(settings)) as service:
+    with started(tmp_path, make=handover_service(settings)) as service:
         workers = Workers(
             service.jobs, [handover.build_workflow(settings)], Common(jobs_uri=""), tell=lambda _, said: said
         )

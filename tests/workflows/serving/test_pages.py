@@ -10,7 +10,7 @@ from sqlalchemy import update
 
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import Level, tables
-from lockd.workflows.serving import offers
+from lockd.workflows.serving.main import event_service
 from tests.gateway.console.browsing import browser, looking
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
@@ -78,7 +78,7 @@ def test_a_database_is_handed_over_followed_and_deleted(
 
 def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Path, events: Events) -> None:  # noqa: F811
     with (
-        started(tmp_path, kind="event", make=offers.events(events)) as service,
+        started(tmp_path, kind="event", make=event_service(events)) as service,
         looking(chromium, url(service), viewport={"width": 390, "height": 844}) as page,
     ):
         page.goto("/")

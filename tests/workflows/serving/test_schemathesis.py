@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from lockd.workflows.event import Events
-from lockd.workflows.serving import offers
+from lockd.workflows.serving.main import event_service
 from tests.gateway.test_schemathesis import ask_much
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.serving.service import serving
@@ -20,7 +20,7 @@ def test_the_handover_service_answers_as_its_description_says(tmp_path: Path) ->
 
 def test_the_event_service_answers_as_its_description_says(tmp_path: Path, events: Events) -> None:  # noqa: F811
     async def go() -> None:
-        async with serving(tmp_path, kind="event", make=offers.events(events)) as service:
+        async with serving(tmp_path, kind="event", make=event_service(events)) as service:
             await ask_much(str(service.http.base_url))
 
     asyncio.run(go())

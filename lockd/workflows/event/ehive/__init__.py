@@ -9,8 +9,7 @@ tables         declares the eHive tables and job statuses that lockd uses
 """
 
 from lockd.workflows.event.ehive.pipeline import InHand, add, check, forget, reset_failed, start, withdraw
-from lockd.workflows.event.ehive.status import NoSuchJob, Seen, look, look_at, newest
-from lockd.workflows.event.ehive.tree import Status
+from lockd.workflows.event.ehive.status import NoSuchJob, Seen, Status, look, look_at, newest
 
 __all__ = [
     "InHand",

@@ -18,9 +18,18 @@ from typing import Any, Final, TypeVar
 
 from sqlalchemy import ColumnClause, ColumnElement, Connection, Row, Select, column, inspect, select, true
 
-from lockd.workflows.event.ehive import tree
 from lockd.workflows.event.ehive.encoding import decode, undecoded
-from lockd.workflows.event.ehive.tables import EXTENDED, INPUT_MAX, analysis_data, job, log_message, semaphore
+from lockd.workflows.event.ehive.tables import (
+    ENDED,
+    EXTENDED,
+    FAILED,
+    INPUT_MAX,
+    SEMAPHORED,
+    analysis_data,
+    job,
+    log_message,
+    semaphore,
+)
 
 T = TypeVar("T")
 
@@ -58,9 +67,9 @@ class JobSet:
             new.append(id)
             self.ids.add(id)
             self.statuses[status] += 1
-            if status == tree.FAILED:
+            if status == FAILED:
                 self.failed.append(id)
-            elif status == tree.SEMAPHORED:
+            elif status == SEMAPHORED:
                 self.semaphored.append(id)
             if when_completed:
                 self.completed = max(self.completed or "", str(when_completed)[:19])
@@ -74,7 +83,7 @@ class Dependencies:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._children = _Lookup(connection, job.c.prev_job_id, true())
-        self._blockers = _Lookup(connection, job.c.controlled_semaphore_id, job.c.status.not_in(sorted(tree.ENDED)))
+        self._blockers = _Lookup(connection, job.c.controlled_semaphore_id, job.c.status.not_in(sorted(ENDED)))
 
     def of(self, id: int) -> JobSet:
         """Returns the job and everything that it depends on."""

@@ -15,14 +15,18 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import ColumnElement, Connection, case, delete, insert, inspect, select, update
 
 from lockd.workflows.databases import Address
-from lockd.workflows.event.ehive import perl, tree
+from lockd.workflows.event.ehive import perl
 from lockd.workflows.event.ehive.dependencies import Dependencies, batches
 from lockd.workflows.event.ehive.encoding import open_hive
-from lockd.workflows.event.ehive.status import NoSuchJob, look
+from lockd.workflows.event.ehive.status import NoSuchJob, Status, look
 from lockd.workflows.event.ehive.tables import (
+    AT_REST,
     EXTENDED,
+    FAILED,
     INPUT_MAX,
     NEEDED,
+    READY,
+    SEMAPHORED,
     analysis_base,
     analysis_data,
     analysis_stats,
@@ -33,13 +37,12 @@ from lockd.workflows.event.ehive.tables import (
     result,
     semaphore,
 )
-from lockd.workflows.event.ehive.tree import Status
 from lockd.workflows.steps import Failed
 
 _COUNTED: Final = {  # the column of analysis_stats that counts each status, besides total_job_count
-    tree.SEMAPHORED: "semaphored_job_count",
-    tree.READY: "ready_job_count",
-    tree.FAILED: "failed_job_count",
+    SEMAPHORED: "semaphored_job_count",
+    READY: "ready_job_count",
+    FAILED: "failed_job_count",
     "DONE": "done_job_count",
     "PASSED_ON": "done_job_count",
 }
@@ -70,9 +73,9 @@ def start(address: Address, id: int) -> None:
             raise NoSuchJob(f"{address} no longer has job {id}")
         ours = (semaphore.c.dependent_job_id == id) & (semaphore.c.remote_jobs_counter > 0)
         opened = connection.execute(update(semaphore).where(ours).values(remote_jobs_counter=0)).rowcount
-        if opened and found.status == tree.SEMAPHORED:
-            connection.execute(update(job).where(job.c.job_id == id).values(status=tree.READY))
-            _count(connection, _pipeline(connection, address), found.analysis_id, {tree.SEMAPHORED: -1, tree.READY: 1})
+        if opened and found.status == SEMAPHORED:
+            connection.execute(update(job).where(job.c.job_id == id).values(status=READY))
+            _count(connection, _pipeline(connection, address), found.analysis_id, {SEMAPHORED: -1, READY: 1})
 
 
 def reset_failed(address: Address, id: int) -> int:
@@ -86,12 +89,12 @@ def reset_failed(address: Address, id: int) -> int:
     reset: Counter[int] = Counter()
     with _changing(address) as connection:
         for ids in batches(failed):
-            is_failed = job.c.job_id.in_(ids) & (job.c.status == tree.FAILED)
+            is_failed = job.c.job_id.in_(ids) & (job.c.status == FAILED)
             reset.update(connection.scalars(select(job.c.analysis_id).where(is_failed).with_for_update()))
-            connection.execute(update(job).where(is_failed).values(status=tree.READY, retry_count=1))
+            connection.execute(update(job).where(is_failed).values(status=READY, retry_count=1))
         pipeline = _pipeline(connection, address)
         for analysis, count in reset.items():
-            _count(connection, pipeline, analysis, {tree.FAILED: -count, tree.READY: count})
+            _count(connection, pipeline, analysis, {FAILED: -count, READY: count})
     return reset.total()
 
 
@@ -100,7 +103,7 @@ def withdraw(address: Address, ids: Iterable[int]) -> None:
     with _changing(address) as connection:
         for id in ids:
             found = _job(connection, id)
-            if found and found.status in (tree.SEMAPHORED, tree.READY) and not found.retry_count:
+            if found and found.status in (SEMAPHORED, READY) and not found.retry_count:
                 _remove(connection, _pipeline(connection, address), found)
 
 
@@ -111,7 +114,7 @@ def forget(address: Address, id: int) -> None:
         found = _job(connection, id)
         if found is None:
             raise NoSuchJob(f"{address} no longer has job {id}")
-        if seen.working or seen.status is Status.RUNNING or found.status not in tree.AT_REST:
+        if seen.working or seen.status is Status.RUNNING or found.status not in AT_REST:
             raise InHand(f"job {id} of {seen.analysis} is running in eHive; it can be deleted once it has ended")
         _remove(connection, _pipeline(connection, address), found)
 
@@ -157,11 +160,11 @@ def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapp
         checksum = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
         row = connection.execute(insert(analysis_data).values(md5sum=checksum, data=text))
         text = f"{EXTENDED}{row.lastrowid}"
-    made = connection.execute(insert(job).values(analysis_id=analysis, input_id=text, status=tree.SEMAPHORED))
+    made = connection.execute(insert(job).values(analysis_id=analysis, input_id=text, status=SEMAPHORED))
     id = int(made.lastrowid)
     closed = {"local_jobs_counter": 0, "remote_jobs_counter": 1, "dependent_job_id": id}
     connection.execute(insert(semaphore).values(closed))
-    _count(connection, pipeline, analysis, {tree.SEMAPHORED: 1})
+    _count(connection, pipeline, analysis, {SEMAPHORED: 1})
     return id
 
 

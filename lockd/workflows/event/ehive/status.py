@@ -7,18 +7,25 @@ All functions raise Failed or TryAgain on database errors, like databases.connec
 """
 
 import json
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, inspect, select, text
 
 from lockd.workflows.databases import Address
-from lockd.workflows.event.ehive import perl, tree
+from lockd.workflows.event.ehive import perl
 from lockd.workflows.event.ehive.dependencies import Dependencies, JobSet
 from lockd.workflows.event.ehive.encoding import decode, open_hive, undecoded
 from lockd.workflows.event.ehive.tables import (
+    AT_REST,
+    ENDED,
     EXTENDED,
+    FAILED,
+    READY,
+    SEMAPHORED,
     analysis_base,
     analysis_data,
     job,
@@ -26,13 +33,19 @@ from lockd.workflows.event.ehive.tables import (
     log_message,
     result,
 )
-from lockd.workflows.event.ehive.tree import Status
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed
 
 MESSAGE_MAX: Final = 1000  # characters of an eHive job's message
 _MESSAGE_READ_MAX: Final = 64 * 1024
 _FAILURES_TOLD: Final = 3
+
+
+class Status(StrEnum):
+    SUBMITTED = "submitted"  # the job has not started
+    RUNNING = "running"
+    COMPLETE = "complete"
+    FAILED = "failed"
 
 
 class NoSuchJob(Failed, LookupError):
@@ -91,11 +104,28 @@ def newest(address: Address, analysis: str, limit: int) -> Sequence[int]:
         return connection.scalars(query.limit(limit)).all()
 
 
+def status_of(own: str, counts: Counter[str]) -> Status:
+    """Derives a job's overall status from its own, and from the counts by status of itself and its dependencies.
+
+    One failed job fails the whole, because the jobs that depend on it wait forever unless it is reset.
+    """
+    if counts[FAILED]:
+        return Status.FAILED
+    if counts.keys() <= ENDED:
+        return Status.COMPLETE
+    return Status.SUBMITTED if own in (READY, SEMAPHORED) else Status.RUNNING
+
+
+def working(counts: Counter[str]) -> int:
+    """Returns the number of jobs that eHive workers are running."""
+    return sum(count for status, count in counts.items() if status not in AT_REST)
+
+
 def _seen(connection: Connection, own: Any, jobs: JobSet, tables: Collection[str]) -> Seen:
-    status = tree.status_of(own.status, jobs.statuses)
+    status = status_of(own.status, jobs.statuses)
     message, output = "", None
     if status is Status.FAILED:
-        message = _failures(connection, jobs.failed[:_FAILURES_TOLD], jobs.statuses[tree.FAILED])
+        message = _failures(connection, jobs.failed[:_FAILURES_TOLD], jobs.statuses[FAILED])
     elif job_progress.name in tables:
         own_or_led_to = job_progress.c.job_id.in_(jobs.sample)
         message = _last(connection, job_progress.c.message, job_progress.c.job_progress_id, own_or_led_to)
@@ -107,10 +137,10 @@ def _seen(connection: Connection, own: Any, jobs: JobSet, tables: Collection[str
         input=_input(connection, decode(own.input)),
         status=status,
         message=message,
-        complete=sum(jobs.statuses[each] for each in tree.ENDED),
+        complete=sum(jobs.statuses[each] for each in ENDED),
         total=jobs.statuses.total(),
-        working=tree.working(jobs.statuses),
-        waiting=jobs.statuses[tree.READY],
+        working=working(jobs.statuses),
+        waiting=jobs.statuses[READY],
         reused=jobs.reused,
         output=output,
         completed=jobs.completed if status is Status.COMPLETE else None,

@@ -38,3 +38,10 @@ NEEDED: Final = frozenset(
 INPUT_MAX: Final = 254  # the longest input that eHive stores in the job's own row
 EXTENDED: Final = "_extended_data_id "
 """The prefix of a job.input_id that refers to a row of analysis_data. The id of that row follows it."""
+
+SEMAPHORED: Final = "SEMAPHORED"
+READY: Final = "READY"
+FAILED: Final = "FAILED"
+ENDED: Final = frozenset({"DONE", "PASSED_ON"})  # PASSED_ON means that a child job does the work instead
+AT_REST: Final = ENDED | {FAILED, SEMAPHORED, READY}
+"""The statuses of jobs that no worker is running. All others, such as CLAIMED and RUN, mean that a worker is."""
