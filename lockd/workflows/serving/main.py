@@ -18,6 +18,7 @@ import structlog
 
 from lockd.access.caller import Caller
 from lockd.config.values import address
+from lockd.listeners import CannotListen
 from lockd.machine.commands import Role
 from lockd.metrics.calls import Calls
 from lockd.workflows import event, handover, settings
@@ -32,7 +33,7 @@ from lockd.workflows.serving.health import Condition
 from lockd.workflows.serving.job_api import Desk, Reject
 from lockd.workflows.serving.listen_settings import Place
 from lockd.workflows.serving.pages import EVENTS, HANDOVERS
-from lockd.workflows.serving.server import CannotListen, Offer, Server
+from lockd.workflows.serving.server import Offer, Server
 from lockd.workflows.settings import BadSetting, Common
 from lockd.workflows.steps import Workflow
 from lockd.workflows.worker_main import work_until_stopped, workers_of_service
@@ -99,7 +100,10 @@ def _ended(run: Callable[[], None]) -> int:
     except (BadSetting, BadAddress, InvalidArgument, WrongDatabase) as error:
         log.error(error.last_error if isinstance(error, InvalidArgument) else str(error))
         return EXIT_CONFIG
-    except (CannotListen, DatabaseDown) as error:
+    except CannotListen as error:
+        log.error(f"{error} (see --listen and --http)")
+        return EXIT_UNAVAILABLE
+    except DatabaseDown as error:
         log.error(str(error))
         return EXIT_UNAVAILABLE
     return EXIT_OK

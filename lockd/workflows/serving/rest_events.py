@@ -17,7 +17,7 @@ from lockd.gateway.compat import root
 from lockd.gateway.compat.base import Asked, Form, invalid
 from lockd.gateway.openapi.document import Api, Older
 from lockd.gateway.openapi.schemas import OLDER, Part, answer, errors, older_operation, parameter, schema
-from lockd.gateway.routes import Route as Offered
+from lockd.gateway.routes import Route as ApiRoute
 from lockd.workflows.passwords import hidden
 from lockd.workflows.serving.event_messages import from_struct
 from lockd.workflows.serving.events import EventCalls
@@ -31,15 +31,17 @@ LISTED_MAX = 10_000
 LISTED_BYTES_MAX = 16 * 1024 * 1024
 """The limits of one response to GET /jobs/PROCESS, which has no pages. A Link header leads to the remaining jobs."""
 
+_EXAMPLE = {"event": {"type": "new_assembly", "genome": "homo_sapiens"}}
+
 ROUTES = (
-    Offered("POST", "/v1/jobs", SERVICE, "Submit"),
-    Offered("GET", "/v1/jobs", SERVICE, "List"),
-    Offered("GET", "/v1/jobs", SERVICE, "Watch", "process/id", "/watch"),
-    Offered("GET", "/v1/jobs", SERVICE, "Get", "process/id"),
-    Offered("DELETE", "/v1/jobs", SERVICE, "Delete", "process/id"),
-    Offered("POST", "/v1/jobs", SERVICE, "Retry", "process/id", "/retry"),
-    Offered("GET", "/v1/types", SERVICE, "ListTypes"),
-    Offered("GET", "/v1/status", SERVICE, "Status"),
+    ApiRoute("POST", "/v1/jobs", SERVICE, "Submit", errors=(409,), example=_EXAMPLE),
+    ApiRoute("GET", "/v1/jobs", SERVICE, "List", errors=(404,)),
+    ApiRoute("GET", "/v1/jobs", SERVICE, "Watch", "process/id", "/watch", errors=(404,)),
+    ApiRoute("GET", "/v1/jobs", SERVICE, "Get", "process/id", errors=(404,)),
+    ApiRoute("DELETE", "/v1/jobs", SERVICE, "Delete", "process/id", errors=(404, 409)),
+    ApiRoute("POST", "/v1/jobs", SERVICE, "Retry", "process/id", "/retry", errors=(404, 409), example={}),
+    ApiRoute("GET", "/v1/types", SERVICE, "ListTypes"),
+    ApiRoute("GET", "/v1/status", SERVICE, "Status"),
 )
 
 _STATUS = {
@@ -213,7 +215,7 @@ Starts the processes that are configured for each type of event, and tracks them
 - If the service requires authentication, send a lockd access token: `Authorization: Bearer TOKEN`.
 """
 
-_TEXT, _NUMBER, _OBJECT = {"type": "string"}, {"type": "integer"}, {"type": "object"}
+_TEXT, _OBJECT = {"type": "string"}, {"type": "object"}
 _ID: Part = {"type": ["integer", "string"]}
 _TAG = "Ensembl's event service"
 
@@ -302,6 +304,4 @@ API = Api(
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
     older=_older(),
-    also={"Submit": (409,), "Get": (404,), "Delete": (404, 409), "Retry": (404, 409), "Watch": (404,), "List": (404,)},
-    examples={"Submit": {"event": {"type": "new_assembly", "genome": "homo_sapiens"}}, "Retry": {}},
 )

@@ -24,7 +24,7 @@ from lockd.gateway.compat import root
 from lockd.gateway.compat.base import Asked, Form, checked, invalid
 from lockd.gateway.openapi.document import Api, Older
 from lockd.gateway.openapi.schemas import OLDER, Part, answer, errors, older_operation, parameter, schema
-from lockd.gateway.routes import Route as Offered
+from lockd.gateway.routes import Route as ApiRoute
 from lockd.workflows.jobs.store import RETRY_REQUESTED
 from lockd.workflows.passwords import hidden
 from lockd_client.proto import handover_pb2 as pb
@@ -46,16 +46,23 @@ ReportBadRequest = Callable[[Caller, Mapping[str, str], str], Awaitable[None]]
 _FIELDS = {name: field.name for field in pb.SubmitRequest.DESCRIPTOR.fields for name in (field.name, field.json_name)}
 _ENDED = (pb.SUCCEEDED, pb.FAILED, pb.CANCELLED)
 
+_EXAMPLE = {
+    "srcUri": "mysql://USER:PASSWORD@HOST:3306/homo_sapiens_core_100_38",
+    "contact": "me@example.org",
+    "comment": "tried in a browser",
+}
+_RETRY = {"recheck": False}
+
 ROUTES = (
-    Offered("POST", "/v1/handovers", SERVICE, "Submit"),
-    Offered("GET", "/v1/handovers", SERVICE, "List"),
-    Offered("GET", "/v1/handovers", SERVICE, "Get", "token"),
-    Offered("POST", "/v1/dry-runs", SERVICE, "DryRun"),
-    Offered("POST", "/v1/handovers", SERVICE, "Retry", "token", "/retry"),
-    Offered("POST", "/v1/handovers", SERVICE, "Cancel", "token", "/cancel"),
-    Offered("DELETE", "/v1/handovers", SERVICE, "Delete", "token"),
-    Offered("GET", "/v1/handovers", SERVICE, "Watch", "token", "/watch"),
-    Offered("GET", "/v1/status", SERVICE, "Status"),
+    ApiRoute("POST", "/v1/handovers", SERVICE, "Submit", errors=(409,), example=_EXAMPLE),
+    ApiRoute("GET", "/v1/handovers", SERVICE, "List"),
+    ApiRoute("GET", "/v1/handovers", SERVICE, "Get", "token", errors=(404,)),
+    ApiRoute("POST", "/v1/dry-runs", SERVICE, "DryRun", example=_EXAMPLE),
+    ApiRoute("POST", "/v1/handovers", SERVICE, "Retry", "token", "/retry", errors=(404, 409), example=_RETRY),
+    ApiRoute("POST", "/v1/handovers", SERVICE, "Cancel", "token", "/cancel", errors=(404, 409), example={}),
+    ApiRoute("DELETE", "/v1/handovers", SERVICE, "Delete", "token", errors=(404,)),
+    ApiRoute("GET", "/v1/handovers", SERVICE, "Watch", "token", "/watch", errors=(404,)),
+    ApiRoute("GET", "/v1/status", SERVICE, "Status"),
 )
 
 
@@ -318,25 +325,10 @@ def _older() -> Older:
     return Older(tags=[tag], paths=paths, schemas=schemas)
 
 
-_EXAMPLE = {
-    "srcUri": "mysql://USER:PASSWORD@HOST:3306/homo_sapiens_core_100_38",
-    "contact": "me@example.org",
-    "comment": "tried in a browser",
-}
-
 API = Api(
     title="lockd: handovers",
     introduction=_INTRODUCTION,
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
     older=_older(),
-    also={
-        "Submit": (409,),
-        "Retry": (404, 409),
-        "Cancel": (404, 409),
-        "Get": (404,),
-        "Delete": (404,),
-        "Watch": (404,),
-    },
-    examples={"Submit": _EXAMPLE, "DryRun": _EXAMPLE, "Retry": {"recheck": False}, "Cancel": {}},
 )

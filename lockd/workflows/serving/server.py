@@ -4,7 +4,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import structlog
 from google.protobuf.descriptor import ServiceDescriptor
@@ -13,7 +13,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from lockd.access.audit import Refusals
 from lockd.access.limits.per_caller import Room, Unsent
-from lockd.config.values import address
 from lockd.fd_limit import connection_limits
 from lockd.gateway import console, monitoring
 from lockd.gateway.app_factory import calls, site
@@ -21,12 +20,11 @@ from lockd.gateway.calls import Edge as HttpEdge
 from lockd.gateway.listener import Door
 from lockd.gateway.openapi import routes as description
 from lockd.gateway.openapi.document import Api
+from lockd.listeners import Listeners
 from lockd.pki.files import Watched
 from lockd.server.callers import Callers as GrpcCallers
 from lockd.server.client_certs import Standing
-from lockd.server.health_and_reflection import HEALTH, REFLECTION, Health, Reflection
-from lockd.server.listener import server
-from lockd.server.rpc import Edge, generic_handler
+from lockd.server.rpc import Edge
 from lockd.server.tls import ServerTls
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import Condition
@@ -59,10 +57,6 @@ class Offer:
     overrides: Callable[[HttpEdge], list[BaseRoute]] | None = None
 
 
-class CannotListen(Exception):
-    """A listen address is in use, or does not belong to this machine."""
-
-
 class Server:
     """The gRPC and HTTP servers of a service. `grpc_port` and `http_port` are valid once start() has returned."""
 
@@ -84,61 +78,38 @@ class Server:
         hosts = {socket.gethostname(), place.grpc[0], place.http[0]}
         web = site(routes, hosts, place.origins, asks_for_tokens=callers.asks, origins_in="http_origins")
         material = place.material()
-        self._tls = ServerTls(*material, _believed, asks_clients=False) if material else None
+        tls = ServerTls(*material, _believed, asks_clients=False) if material else None
         self._files = Watched(place.tls or ())
         self._files.changed()
         limits = connection_limits(CONNECTIONS_MAX, serves_http=True, reserve=RESERVED_DESCRIPTORS)
-        self._door = Door(_OneSlash(web), place.http, material, connections_max=limits.http)
+        door = Door(_OneSlash(web), place.http, material, connections_max=limits.http)
         edge = Edge(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, room, condition.calls)
-        names = (service.full_name,)
-        self._health = Health(names, WATCHERS_MAX)
-        reflection = Reflection((*names, HEALTH.full_name, REFLECTION.full_name), WATCHERS_MAX)
-        open_edge = replace(edge, callers=GrpcCallers(None))
-        self._server = server(MESSAGE_BYTES, limits.grpc)
-        self._server.add_generic_rpc_handlers(
-            (
-                generic_handler(service, (offer.implementation,), edge),
-                generic_handler(HEALTH, (self._health,), open_edge),
-                generic_handler(REFLECTION, (reflection,), open_edge),
-            )
-        )
-        self.grpc_port = 0
+        self._listeners = Listeners(services, edge, door, tls, connections_max=limits.grpc, watchers_max=WATCHERS_MAX)
         self._watch: asyncio.Future[None] | None = None
 
     @property
+    def grpc_port(self) -> int:
+        return self._listeners.grpc_port
+
+    @property
     def http_port(self) -> int:
-        return self._door.port
+        return self._listeners.http.port
 
     async def start(self) -> None:
         """Opens both ports and starts serving. Raises CannotListen if one of them cannot be opened."""
-        grpc, http = address(*self._place.grpc), address(*self._place.http)
-        try:
-            if self._tls:
-                self.grpc_port = self._server.add_secure_port(grpc, self._tls.credentials)
-            else:
-                self.grpc_port = self._server.add_insecure_port(grpc)
-        except RuntimeError:
-            self.grpc_port = 0
-        if not self.grpc_port:
-            raise CannotListen(f"cannot listen on {grpc}: the port is in use, or the address is not local (--listen)")
         await self._condition.look()
-        await self._server.start()
-        try:
-            self._door.open()
-        except OSError as error:
-            await self._server.stop(grace=None)
-            raise CannotListen(f"cannot listen for HTTP on {http}: {error.strerror or error} (--http)") from error
+        await self._listeners.start(*self._place.grpc)
         self._watch = asyncio.ensure_future(self._look_after())
 
     async def stop(self) -> None:
         """Stops accepting calls, and gives those in flight DRAIN_S seconds to finish."""
         self._condition.is_stopping = True
-        self._health.tell(serving=False)
+        self._listeners.health.tell(serving=False)
         if self._watch:
             self._watch.cancel()
             with suppress(asyncio.CancelledError):
                 await self._watch
-        await asyncio.gather(self._door.close(), self._server.stop(grace=DRAIN_S))
+        await self._listeners.stop(DRAIN_S)
         await self._callers.close()
 
     async def _look_after(self) -> None:
@@ -146,7 +117,7 @@ class Server:
         condition = asyncio.ensure_future(self._condition.watch())
         try:
             while not condition.done():
-                self._health.tell(serving=not any(self._condition.ready().values()))
+                self._listeners.health.tell(serving=not any(self._condition.ready().values()))
                 if self._files.changed():
                     self._renew()
                 await asyncio.sleep(LOOK_S)
@@ -161,9 +132,8 @@ class Server:
         except BadSetting as error:  # for example, only one of the two files has been replaced so far
             log.warning("cannot reload the certificate; keeping the current one", reason=str(error))
             return
-        if material and self._tls:
-            self._tls.renew(*material)
-            self._door.renew(material)
+        if material:
+            self._listeners.renew(material)
             log.info("certificate renewed")
 
 
