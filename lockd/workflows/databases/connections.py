@@ -7,6 +7,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, ClassVar
 from urllib.parse import quote
 
@@ -93,9 +94,8 @@ def drop(address: Address, check: Callable[[], None] = lambda: None) -> bool:
         return False
     check()
     if address.engine == "sqlite":
-        for ending in (*SQLITE_BESIDE, ""):  # The file goes last, so that no journal is left without it.
-            with _trouble(address):
-                remove(address.path + ending)
+        with _trouble(address):
+            remove_database(address.path)
         return True
     with connected(address.place, write=True) as connection:
         connection.execute(text(f"DROP DATABASE IF EXISTS {quoted(address.name)}"))
@@ -104,10 +104,13 @@ def drop(address: Address, check: Callable[[], None] = lambda: None) -> bool:
 
 def remove(path: str) -> None:
     """Removes a file if it exists."""
-    try:
-        os.unlink(path)
-    except FileNotFoundError:
-        return
+    Path(path).unlink(missing_ok=True)
+
+
+def remove_database(path: str) -> None:
+    """Removes a SQLite file and its journal files, if they exist."""
+    for ending in (*SQLITE_BESIDE, ""):  # The file goes last, so that no journal is left without it.
+        remove(path + ending)
 
 
 @contextmanager

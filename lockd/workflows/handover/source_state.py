@@ -11,7 +11,7 @@ from lockd.workflows.databases.fingerprint import Content, Fingerprint
 from lockd.workflows.databases.preflight import DEFAULT_THREADS
 
 State = list[str | None]
-"""A fingerprint in a form that can be stored with a job."""
+"""A fingerprint in a form that can be stored with a job. It never equals a state that lockd 0.4 stored."""
 
 _FORMAT = "fingerprint 1"
 
@@ -24,11 +24,6 @@ def state_of(source: Address, check: Callable[[], None] = lambda: None, threads:
     found = fingerprint_of(source, check, threads)
     tables = (f"{content.rows} {content.checksum} {name}" for name, content in sorted(found.tables.items()))
     return [_FORMAT, found.definitions, *tables]
-
-
-def has_changed(before: State | None, now: State) -> bool:
-    """Returns whether two states differ. A state that an earlier version has stored always counts as different."""
-    return before != now
 
 
 def is_from_earlier_version(state: State | None) -> bool:

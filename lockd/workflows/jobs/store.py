@@ -4,7 +4,7 @@ import json
 import re
 import time
 import uuid
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -18,7 +18,7 @@ from lockd.workflows.jobs.tables import ID_MAX, LABEL_MAX
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
 
 PAGE_MAX = 1000
-REPORTS_MAX = 1000
+REPORTS_MAX = 1000  # the most reports that one call of Jobs.reports() returns
 TRIES_MAX = 10
 RETRY_REQUESTED = "Retry requested"  # the start of the report that a retry adds
 RETRIES = "retries"  # the key in a job's memory that counts calls of Jobs.retry()
@@ -124,28 +124,6 @@ class Jobs:
         """Returns up to 1000 of a job's reports with ids greater than `after`, oldest first. Raises UnknownJob."""
         with self.database.reading() as connection:
             return _reports_of(connection, _get(connection, kind, id).number, after)
-
-    def watch(self, kind: str, id: str, *, every: float = 0.5) -> Iterator[Seen]:
-        """The job as it is, and again after each change, until it has ended or was deleted.
-
-        every: seconds between two looks; changes between them come as one. Raises UnknownJob.
-        """
-        with self.database.reading() as connection:
-            job = _get(connection, kind, id)
-            news = _reports_of(connection, job.number, 0)
-        last = 0
-        while True:
-            yield Seen(job, news)
-            last = news[-1].id if news else last
-            revision = job.revision
-            while job.revision == revision:
-                if job.state.is_final:
-                    return
-                time.sleep(every)
-                with self.database.reading() as connection:
-                    row = connection.execute(select(*COLUMNS).where(_jobs.c.number == job.number)).one_or_none()
-                    job = job_of(row) if row else replace(job, state=State.CANCELLED, revision=revision + 1)
-                    news = _reports_of(connection, job.number, last) if job.revision != revision else ()
 
     def delete(self, kind: str, id: str) -> None:
         """Deletes a job with its reports. Raises UnknownJob.

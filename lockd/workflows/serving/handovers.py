@@ -18,11 +18,12 @@ from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.jobs import Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
+from lockd.workflows.jobs.store import PAGE_MAX
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.passwords import MASK, hidden
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import Condition
-from lockd.workflows.serving.job_api import PAGE_MAX, Desk, Reject, milliseconds, page_size, place, states_of
+from lockd.workflows.serving.job_api import Desk, Reject, milliseconds, page_size, place, states_of
 from lockd.workflows.serving.paging import PageBuilder, batches
 from lockd_client.proto import handover_pb2 as pb
 

@@ -12,6 +12,7 @@ from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import Places
 from lockd.workflows.jobs import DatabaseDown, Job, Jobs, OtherJob, Report, Seen, State, UnknownJob, WrongState
+from lockd.workflows.jobs.store import PAGE_MAX, REPORTS_MAX
 from lockd.workflows.steps import Failed, TryAgain
 
 T = TypeVar("T")
@@ -33,9 +34,6 @@ WATCH_S = 600.0
 """An authenticated watch ends after this many seconds, since its token may be revoked. Clients then reconnect."""
 
 PAGE = 100
-PAGE_MAX = 1000
-REPORTS_MAX = 1000
-"""One call of Jobs.reports() returns at most this many reports."""
 
 
 class Desk:

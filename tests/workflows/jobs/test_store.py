@@ -1,14 +1,18 @@
 """Jobs are taken in, found again and forgotten, in each database that may hold them."""
 
+import asyncio
 import itertools
 import stat
 import threading
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from sqlalchemy import Connection, Engine, event, update
 
+from lockd.access.caller import Caller
+from lockd.access.errors import Refused
 from lockd.workflows.jobs import (
     Database,
     DatabaseDown,
@@ -20,6 +24,7 @@ from lockd.workflows.jobs import (
     WrongDatabase,
     tables,
 )
+from lockd.workflows.serving.job_api import Desk
 
 SPEC = {"src_uri": "mysql://ada:s3cret@db/homo_sapiens_core_100_38", "nested": {"n": 1, "list": [1.5, None, "ä"]}}
 
@@ -122,15 +127,20 @@ def test_a_deleted_job_is_gone(jobs: Jobs) -> None:
     assert jobs.submit("handover", Submission({}, id="a")).spec == {}
 
 
-def test_a_watch_sees_a_job_to_its_end(local_jobs: Jobs) -> None:
-    jobs = local_jobs
+def test_a_watch_ends_when_its_job_is_deleted(local_jobs: Jobs) -> None:
+    jobs, caller = local_jobs, Caller("", None, "", "")
     jobs.submit("handover", Submission(SPEC, id="a"))
-    seen = jobs.watch("handover", "a", every=0.01)
-    assert next(seen).job.state is State.QUEUED
-    jobs.delete("handover", "a")
-    assert [each.job.state for each in seen] == [State.CANCELLED]
-    with pytest.raises(UnknownJob):
-        next(jobs.watch("handover", "a"))
+
+    async def watch(desk: Desk) -> None:
+        updates = desk.watch(caller, "handover", "a")
+        assert (await anext(updates)).job.state is State.QUEUED
+        jobs.delete("handover", "a")
+        assert [each.job.state async for each in updates] == [State.CANCELLED]
+        with pytest.raises(Refused, match="there is no job a"):
+            await anext(desk.watch(caller, "handover", "a"))
+
+    with closing(Desk(jobs)) as desk:
+        asyncio.run(watch(desk))
 
 
 def test_the_file_of_sqlite_is_private(tmp_path: Path) -> None:

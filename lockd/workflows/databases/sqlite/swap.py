@@ -14,7 +14,7 @@ from contextlib import closing, contextmanager
 from dataclasses import replace as changed
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import SQLITE_BESIDE, raw_connection, remove, trouble_of
+from lockd.workflows.databases.connections import SQLITE_BESIDE, raw_connection, remove, remove_database, trouble_of
 from lockd.workflows.steps import TryAgain
 
 
@@ -98,12 +98,6 @@ def _gather(target: Address) -> None:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     if any(os.path.exists(os.path.realpath(target.path) + ending) for ending in SQLITE_BESIDE):
         raise TryAgain(f"{target} is open in another program, which has to close it before it can be replaced")
-
-
-def remove_database(path: str) -> None:
-    """Removes a SQLite file and its journal files, if they exist."""
-    for ending in (*SQLITE_BESIDE, ""):
-        remove(path + ending)
 
 
 def sync(path: str) -> None:

@@ -8,8 +8,7 @@ All functions raise Failed or TryAgain on database errors, like databases.connec
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, case, delete, insert, inspect, select, update
@@ -60,14 +59,14 @@ def check(address: Address, analyses: Sequence[str]) -> None:
 
 def add(address: Address, inputs: Sequence[tuple[str, Mapping[str, Any]]]) -> tuple[int, ...]:
     """Creates a blocked job for each (analysis, input) pair in one transaction, and returns their ids."""
-    with _changing(address) as connection:
+    with open_hive(address, write=True) as connection:
         pipeline = _pipeline(connection, address, [analysis for analysis, _ in inputs])
         return tuple(_add(connection, pipeline, pipeline.analyses[analysis], input) for analysis, input in inputs)
 
 
 def start(address: Address, id: int) -> None:
     """Opens a job's semaphore so that eHive's workers can claim it. This is idempotent. Raises NoSuchJob."""
-    with _changing(address) as connection:
+    with open_hive(address, write=True) as connection:
         found = _job(connection, id)
         if found is None:
             raise NoSuchJob(f"{address} no longer has job {id}")
@@ -87,7 +86,7 @@ def reset_failed(address: Address, id: int) -> int:
     with open_hive(address) as connection:
         failed = Dependencies(connection).of(id).failed
     reset: Counter[int] = Counter()
-    with _changing(address) as connection:
+    with open_hive(address, write=True) as connection:
         for ids in batches(failed):
             is_failed = job.c.job_id.in_(ids) & (job.c.status == FAILED)
             reset.update(connection.scalars(select(job.c.analysis_id).where(is_failed).with_for_update()))
@@ -100,7 +99,7 @@ def reset_failed(address: Address, id: int) -> int:
 
 def withdraw(address: Address, ids: Iterable[int]) -> None:
     """Removes those of the jobs that no eHive worker has claimed yet."""
-    with _changing(address) as connection:
+    with open_hive(address, write=True) as connection:
         for id in ids:
             found = _job(connection, id)
             if found and found.status in (SEMAPHORED, READY) and not found.retry_count:
@@ -110,7 +109,7 @@ def withdraw(address: Address, ids: Iterable[int]) -> None:
 def forget(address: Address, id: int) -> None:
     """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress."""
     seen = look(address, id)
-    with _changing(address) as connection:
+    with open_hive(address, write=True) as connection:
         found = _job(connection, id)
         if found is None:
             raise NoSuchJob(f"{address} no longer has job {id}")
@@ -129,13 +128,6 @@ class _Pipeline(NamedTuple):
     tables: frozenset[str]
 
 
-@contextmanager
-def _changing(address: Address) -> Iterator[Connection]:
-    """Opens a write transaction, in which no other client can change a job that _job() has returned."""
-    with open_hive(address, write=True) as connection:  # SQLite has no row locks, so this locks the whole file
-        yield connection
-
-
 def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] = ()) -> _Pipeline:
     tables = frozenset(inspect(connection).get_table_names())
     if missing := sorted(NEEDED - tables):
@@ -150,6 +142,7 @@ def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] 
 
 
 def _job(connection: Connection, id: int) -> Any:
+    """Returns a job's row, if it exists, and locks it. On SQLite the write transaction locks the whole file."""
     query = select(job.c.job_id, job.c.analysis_id, job.c.status, job.c.retry_count)
     return connection.execute(query.where(job.c.job_id == id).with_for_update()).one_or_none()
 

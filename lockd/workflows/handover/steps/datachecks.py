@@ -18,7 +18,7 @@ from lockd.workflows.handover.ensembl_services import (
     words,
 )
 from lockd.workflows.handover.settings import Settings
-from lockd.workflows.handover.source_state import has_changed, state_of
+from lockd.workflows.handover.source_state import state_of
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run
@@ -47,7 +47,7 @@ def check_content(settings: Settings, run: Run, plan: Plan) -> str:
     check_access(settings, plan)
     state = state_of(plan.source, run.check, settings.copy_options.threads)
     before = run.recall(CHECKING) or run.recall(CHECKED)
-    outdated = forgotten(KEY) if before and has_changed(before, state) else {}  # that job saw other content
+    outdated = forgotten(KEY) if before and before != state else {}  # that job saw other content
     run.remember(**outdated, **{CHECKING: state, CHECKED: None})
     check_source(settings, plan.source, plan.name)  # the source may have changed since it was submitted
     outcome = run_checks(settings, run, plan)
@@ -74,7 +74,7 @@ def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
 def is_as_checked(run: Run, plan: Plan) -> bool:
     """Returns whether the source still has the content that passed the datachecks. The caller must hold its lock."""
     checked = run.recall(CHECKED)
-    return checked is not None and not has_changed(checked, state_of(plan.source, run.check))
+    return checked is not None and checked == state_of(plan.source, run.check)
 
 
 def groups_of(database_type: str) -> str:
