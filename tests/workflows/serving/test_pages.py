@@ -1,4 +1,4 @@
-"""The pages of both services, used as people do: in a browser, at a real service."""
+"""Tests the web pages of both services in a browser, against a real service."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -34,7 +34,7 @@ def url(service: Service) -> str:
 
 
 def check(page: Page) -> None:
-    """Whether everybody can use it, also on a phone."""
+    """Asserts that the page has no accessibility violations and needs no horizontal scrolling."""
     found = Axe().run(page)
     assert not found.violations_count, found.generate_report()
     assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
@@ -42,10 +42,10 @@ def check(page: Page) -> None:
 
 def hand_over(page: Page, database: str) -> None:
     page.get_by_role("button", name="Hand over a database…").click()
-    page.get_by_label("Database", exact=True).fill(database)
-    page.get_by_label("Your mail address").fill("ann@example.org")
-    page.get_by_label("What is new").fill("new genes")
-    page.get_by_role("button", name="Hand it over").click()
+    page.get_by_label("Source database", exact=True).fill(database)
+    page.get_by_label("Your email address").fill("ann@example.org")
+    page.get_by_label("Comment").fill("new genes")
+    page.get_by_role("button", name="Submit", exact=True).click()
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
@@ -55,14 +55,14 @@ def test_a_database_is_handed_over_followed_and_deleted(
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
     with looking(chromium, url(service), color_scheme=scheme, viewport={"width": 390, "height": 844}) as page:
         page.goto("/")
-        expect(page.get_by_text("No database was handed over yet.")).to_be_visible()
+        expect(page.get_by_text("No handovers have been submitted yet.")).to_be_visible()
         hand_over(page, "sqlite:////nowhere/x_core_100_1.db")
         expect(page.get_by_text("does not exist")).to_be_visible()
         check(page)
         page.get_by_role("button", name="Cancel").click()
         hand_over(page, uri)
         page.get_by_role("link", name=samples.CORE).click()
-        expect(page.get_by_text("in line")).to_be_visible()
+        expect(page.get_by_text("queued", exact=True)).to_be_visible()
         (job,) = service.jobs.list(kind="handover").jobs
         with service.jobs.database.writing() as connection:
             row = tables.jobs.c.number == job.number
@@ -72,8 +72,8 @@ def test_a_database_is_handed_over_followed_and_deleted(
         expect(page.get_by_role("cell", name="the copy is slow")).to_be_visible()
         check(page)
         page.get_by_role("button", name="Delete…").click()
-        page.get_by_role("button", name="Delete it").click()
-        expect(page.get_by_text("is deleted.")).to_be_visible()
+        page.get_by_role("button", name="Delete", exact=True).click()
+        expect(page.get_by_text("was deleted.")).to_be_visible()
 
 
 def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Path, events: Events) -> None:  # noqa: F811
@@ -83,14 +83,14 @@ def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Pa
     ):
         page.goto("/")
         page.get_by_role("button", name="Submit an event…").click()
-        page.get_by_label("What happened").select_option("new_assembly")
+        page.get_by_label("Event type").select_option("new_assembly")
         page.get_by_label("Genome", exact=True).last.fill("homo_sapiens")
-        page.get_by_label("Further fields").fill("{")
-        page.get_by_role("button", name="Submit it").click()
-        expect(page.get_by_text("are an object in JSON")).to_be_visible()
+        page.get_by_label("Additional fields").fill("{")
+        page.get_by_role("button", name="Submit", exact=True).click()
+        expect(page.get_by_text("must be a JSON object")).to_be_visible()
         check(page)
-        page.get_by_label("Further fields").fill('{"event_id": 17}')
-        page.get_by_role("button", name="Submit it").click()
+        page.get_by_label("Additional fields").fill('{"event_id": 17}')
+        page.get_by_role("button", name="Submit", exact=True).click()
         page.get_by_role("link", name="dump_dna").click()
         expect(page.get_by_text('"event_id": 17')).to_be_visible()
         expect(page.get_by_text("U+000A")).to_have_count(0)
@@ -98,5 +98,5 @@ def test_an_event_is_submitted_and_its_job_shown(chromium: Browser, tmp_path: Pa
         with service.jobs.database.writing() as connection:
             connection.execute(update(tables.jobs).values(state="FAILED", ended_ms=1))
         page.get_by_role("button", name="Retry…").click()
-        page.get_by_role("button", name="Retry it").click()
+        page.get_by_role("button", name="Retry", exact=True).click()
         expect(page.get_by_text("Retry requested")).to_be_visible()

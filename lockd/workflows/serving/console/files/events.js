@@ -1,4 +1,4 @@
-// The first page: jobs of events, the newest first, and a form to submit an event.
+// The event service's front page: a list of jobs, newest first, and a form for submitting an event.
 
 import { Problem, ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
@@ -23,12 +23,12 @@ function line(job) {
     h("th", { scope: "row" }, h("a", { href: page(job) }, said(`${job.process} ${job.id}`))),
     h("td", { "data-label": "State" }, badge(job.state), waits),
     h("td", { "data-label": "Event" }, said([job.event?.type, job.event?.genome].filter(Boolean).join(" "))),
-    h("td", { "data-label": "Last news" }, said(job.waitsFor.length ? "" : job.message)),
-    h("td", { "data-label": "Submitted" }, Number(job.createdMs) ? ago(job.createdMs) : "by others"),
+    h("td", { "data-label": "Last message" }, said(job.waitsFor.length ? "" : job.message)),
+    h("td", { "data-label": "Submitted" }, Number(job.createdMs) ? ago(job.createdMs) : "by another program"),
   );
 }
 
-const [loadPage, showPage, begin] = paged(load, line, "No event was submitted yet.");
+const [loadPage, showPage, begin] = paged(load, line, "No events have been submitted yet.");
 
 function show(found) {
   put(byId("summary"), counts(node.jobs));
@@ -36,36 +36,36 @@ function show(found) {
   showPage(found, put);
 }
 
-const look = live(loadPage, show);
-begin(look);
+const refresh = live(loadPage, show);
+begin(refresh);
 
-/** The fields of an event besides type and genome, from JSON. */
+/** Parses the JSON that the user entered for an event's fields other than type and genome. */
 function rest(text) {
   try {
     const found = JSON.parse(text || "{}");
     if (found && typeof found === "object" && !Array.isArray(found)) return found;
   } catch {
-    // told below
+    // Invalid JSON gets the same error as any other value that is not an object.
   }
-  throw new Problem(400, "", 'Further fields are an object in JSON, such as {"event_id": 17}', "");
+  throw new Problem(400, "", 'Additional fields must be a JSON object, such as {"event_id": 17}', "");
 }
 
 byId("submit").onclick = async () => {
   const { types } = await ask("GET", "types");
-  const option = ({ type, processes }) => h("option", { value: type }, `${type} (${processes.join(", ") || "nothing"})`);
+  const option = ({ type, processes }) => h("option", { value: type }, `${type} (${processes.join(", ") || "no processes"})`);
   const fields = [
-    field("What happened", h("select", { name: "type", required: true }, types.map(option)), "In brackets: what it starts."),
+    field("Event type", h("select", { name: "type", required: true }, types.map(option)), "The processes that each type starts are in parentheses."),
     field("Genome", h("input", { name: "genome", required: true, spellcheck: "false", autocomplete: "off" })),
-    field("Further fields", h("input", { name: "rest", spellcheck: "false", autocomplete: "off" }), "In JSON; may be empty."),
+    field("Additional fields", h("input", { name: "rest", spellcheck: "false", autocomplete: "off" }), "Optional. A JSON object."),
     field(
-      "If one of its processes runs for this genome",
-      h("select", { name: "ifRunning" }, h("option", { value: "WAIT" }, "wait"), h("option", { value: "REFUSE" }, "do nothing")),
+      "If a process is already running for this genome",
+      h("select", { name: "ifRunning" }, h("option", { value: "WAIT" }, "wait"), h("option", { value: "REFUSE" }, "refuse the event")),
     ),
   ];
-  dialog("Submit an event", fields, "Submit it", async ({ type, genome, rest: more, ifRunning }) => {
+  dialog("Submit an event", fields, "Submit", async ({ type, genome, rest: more, ifRunning }) => {
     const body = { event: { ...rest(more), type, genome }, ifRunning };
     const { jobs } = await ask("POST", "jobs", { body, silenceMs: 60_000 });
-    tell(jobs.length ? `Started: ${jobs.map((job) => `${job.process} ${job.id}`).join(", ")}.` : "Nothing follows it.");
-    look();
+    tell(jobs.length ? `Submitted: ${jobs.map((job) => `${job.process} ${job.id}`).join(", ")}.` : "No process is configured for this event type.");
+    refresh();
   });
 };

@@ -1,4 +1,4 @@
-// One handover: how it stands, for whom it waits, and what was reported.
+// The page of one handover: its state, the lock owners that it is waiting for, and its reports.
 
 import { ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
@@ -17,15 +17,15 @@ function show({ handover, reports }) {
   put(
     byId("facts"),
     facts([
-      ["From", said(handover.srcUri)],
-      ["To", said(handover.tgtUri)],
+      ["Source", said(handover.srcUri)],
+      ["Target", said(handover.tgtUri)],
       ["Release", handover.release],
       ["Contact", said(handover.contact)],
-      ["What is new", said(handover.comment)],
+      ["Comment", said(handover.comment)],
       ["Submitted", ago(handover.createdMs)],
-      ["By", handover.submittedBy && said(handover.submittedBy)],
+      ["Submitted by", handover.submittedBy && said(handover.submittedBy)],
       ["Ended", handover.endedMs !== "0" && ago(handover.endedMs)],
-      ["Token", said(handover.token)],
+      ["Handover ID", said(handover.token)],
     ]),
   );
   put(byId("reports"), reports.toReversed().map(report));
@@ -35,7 +35,7 @@ function show({ handover, reports }) {
 function answer(handover) {
   const { state, step } = handover;
   const where = !hasEnded(state) && step ? [" Step: ", said(step), "."] : "";
-  const waits = handover.waitsFor.length ? [" Waits for ", waitsFor(handover.waitsFor), "."] : "";
+  const waits = handover.waitsFor.length ? [" Waiting for ", waitsFor(handover.waitsFor), "."] : "";
   return [h("p", {}, badge(state), where, waits), progress(handover), h("p", {}, said(handover.message))];
 }
 
@@ -54,14 +54,14 @@ const button = (handover) =>
 
 function remove(handover) {
   const what = hasEnded(handover.state)
-    ? "Its reports are deleted, too. The databases stay as they are."
-    : "It is stopped before its next step. The target gets its former content back.";
+    ? "Its reports will be deleted too. No database will be changed."
+    : "It will be stopped. Unless its metadata are already loaded, the target gets its former content back.";
   const act = async () => {
     await ask("DELETE", `handovers/${encodeURIComponent(token)}`);
-    tell(["The handover of ", said(handover.database), " is deleted."]);
-    look();
+    tell(["The handover of ", said(handover.database), " was deleted."]);
+    refresh();
   };
-  dialog(["Delete the handover of ", said(handover.database), "?"], h("p", {}, what), "Delete it", act, "danger");
+  dialog(["Delete the handover of ", said(handover.database), "?"], h("p", {}, what), "Delete", act, "danger");
 }
 
-const look = live(load, show, 1000);
+const refresh = live(load, show, 1000);

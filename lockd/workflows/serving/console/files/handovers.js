@@ -1,4 +1,4 @@
-// The first page: handovers, the newest first, and a form to submit one.
+// The handover service's front page: a list of handovers, newest first, and a form for submitting one.
 
 import { ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
@@ -23,13 +23,13 @@ function line(handover) {
     { key: handover.token },
     h("th", { scope: "row" }, h("a", { href: page(handover.token) }, said(handover.database))),
     h("td", { "data-label": "State" }, badge(handover.state), waits),
-    h("td", { "data-label": "Last news" }, said(handover.message)),
+    h("td", { "data-label": "Last message" }, said(handover.message)),
     h("td", { "data-label": "Contact" }, said(handover.contact)),
     h("td", { "data-label": "Submitted" }, ago(handover.createdMs)),
   );
 }
 
-const [loadPage, showPage, begin] = paged(load, line, "No database was handed over yet.");
+const [loadPage, showPage, begin] = paged(load, line, "No handovers have been submitted yet.");
 
 function show(found) {
   put(byId("summary"), counts(node.jobs));
@@ -37,8 +37,8 @@ function show(found) {
   showPage(found, put);
 }
 
-const look = live(loadPage, show);
-begin(look);
+const refresh = live(loadPage, show);
+begin(refresh);
 
 function withPassword(uri, password) {
   const at = uri.lastIndexOf("@");
@@ -50,23 +50,23 @@ byId("submit").onclick = () => {
   const mail = localStorage.getItem(MAIL) ?? "";
   const fields = [
     field(
-      "Database",
+      "Source database",
       text("srcUri", { required: true, placeholder: "mysql://USER@HOST:3306/DATABASE", autocomplete: "off" }),
     ),
     field(
-      "Password of that user",
+      "Source password",
       text("password", { type: "password", autocomplete: "off" }),
-      "Empty: there is none. It is kept for the work, and shown nowhere.",
+      "Optional. It is stored with the handover and never displayed.",
     ),
-    field("To", text("tgtUri", { autocomplete: "off" }), "Empty: the staging server, under the same name."),
-    field("Your mail address", text("contact", { type: "email", required: true, value: mail, autocomplete: "email" })),
-    field("What is new", text("comment", { required: true })),
+    field("Target", text("tgtUri", { autocomplete: "off" }), "Optional. The default is the staging server, with the same database name."),
+    field("Your email address", text("contact", { type: "email", required: true, value: mail, autocomplete: "email" })),
+    field("Comment", text("comment", { required: true }), "What has changed in this database."),
   ];
-  dialog("Hand over a database", fields, "Hand it over", async ({ password, ...given }) => {
+  dialog("Hand over a database", fields, "Submit", async ({ password, ...given }) => {
     const srcUri = withPassword(given.srcUri, password);
     const { handover } = await ask("POST", "handovers", { body: { ...given, srcUri }, silenceMs: 120_000 });
     localStorage.setItem(MAIL, given.contact);
-    tell([said(handover.database), " is taken in. You may close this page: the work goes on."]);
-    look();
+    tell([said(handover.database), " was accepted. The handover continues if you close this page."]);
+    refresh();
   });
 };

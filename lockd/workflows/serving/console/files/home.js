@@ -1,22 +1,22 @@
-// What these pages are of: a workflow service. The pages of lockd itself have a module of the same name.
+// Adapts the shared page frame to a workflow service. lockd's own console has a module with the same exports.
 
 import { ask } from "./api.js";
 import { h, said } from "./dom.js";
 
-/** Who wants to know who somebody is. */
+/** The name under which the sign-in form asks for an access token. */
 export const ASKS = "This service";
 
 export const SILENT = "This service does not answer";
 
 export const status = () => ask("GET", "status");
 
-/** What programs can ask here. */
+/** Returns a link to the service's API documentation. */
 export const whose = () => h("a", { href: "../apidocs" }, "API");
 
-/** What is wrong though the service answers; null: nothing. */
+/** Returns a warning if the service is up but cannot run jobs, or null if it is healthy. */
 export function uneasy({ trouble }) {
   if (!trouble) return null;
-  return [h("strong", { role: "alert" }, "No work goes on now."), " It will, once this is over: ", said(trouble)];
+  return [h("strong", { role: "alert" }, "Jobs are blocked."), " They will resume when this is resolved: ", said(trouble)];
 }
 
 export const elsewhere = () => "";

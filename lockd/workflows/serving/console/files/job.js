@@ -1,4 +1,4 @@
-// One process of one event: how it stands, and what came out.
+// The page of one job of an event: its state, its event and its output.
 
 import { ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
@@ -12,7 +12,7 @@ const path = `jobs/${encodeURIComponent(process)}/${encodeURIComponent(id)}`;
 const load = () => ask("GET", path);
 
 function show({ job }) {
-  const waits = job.waitsFor.length ? [" Waits for ", waitsFor(job.waitsFor), "."] : "";
+  const waits = job.waitsFor.length ? [" Waiting for ", waitsFor(job.waitsFor), "."] : "";
   put(byId("answer"), h("p", {}, badge(job.state), waits), progress(job), h("p", {}, said(job.message)));
   put(byId("todo"), may("LOCK") && h("p", { class: "buttons" }, canRetry(job) && retryButton(), button(job)));
   const ended = job.completedMs !== "0" && ago(job.completedMs);
@@ -24,7 +24,7 @@ function show({ job }) {
   }
 }
 
-/** A text whose own line breaks stay what they are. */
+/** Escapes a multi-line text for display, and keeps its line breaks. */
 const lines = (text) => text.split("\n").map((line, index) => [index ? "\n" : "", said(line)]);
 
 const button = (job) => h("button", { type: "button", class: "danger", onclick: () => remove(job) }, "Delete…");
@@ -38,20 +38,20 @@ function retry() {
   const act = async () => {
     await ask("POST", `${path}/retry`, { body: {} });
     tell([said(`${process} ${id}`), " is queued again."]);
-    look();
+    refresh();
   };
-  dialog(["Retry ", said(`${process} ${id}`), "?"], h("p", {}, what), "Retry it", act);
+  dialog(["Retry ", said(`${process} ${id}`), "?"], h("p", {}, what), "Retry", act);
 }
 
 function remove(job) {
-  const what = hasEnded(job.state) ? "Other jobs stay." : "It is not done any more. Other jobs stay.";
+  const what = hasEnded(job.state) ? "Other jobs are not affected." : "It will be stopped. Other jobs are not affected.";
   const act = async () => {
     await ask("DELETE", path);
-    tell([said(`${process} ${id}`), " is deleted."]);
-    look();
+    tell([said(`${process} ${id}`), " was deleted."]);
+    refresh();
   };
-  dialog(["Delete ", said(`${process} ${id}`), "?"], h("p", {}, what), "Delete it", act, "danger");
+  dialog(["Delete ", said(`${process} ${id}`), "?"], h("p", {}, what), "Delete", act, "danger");
 }
 
 put(byId("name"), said(`${process} ${id}`));
-const look = live(load, show, 1000);
+const refresh = live(load, show, 1000);

@@ -1,21 +1,21 @@
-// What handovers and the jobs of events have in common: how they stand, how far they are, and lists with pages.
+// The parts that the handover and event pages share: state badges, progress bars and paginated lists.
 
 import { byId, h, said } from "./dom.js";
 import { count, duration, wallMoment } from "./times.js";
 
 const WORDS = {
-  QUEUED: ["in line", ""],
-  SUBMITTED: ["in line", ""],
-  RUNNING: ["under way", ""],
-  WAITING: ["waits", "waits"],
-  RETRYING: ["tries again", "waits"],
-  SUCCEEDED: ["done", "good"],
-  COMPLETE: ["done", "good"],
+  QUEUED: ["queued", ""],
+  SUBMITTED: ["queued", ""],
+  RUNNING: ["running", ""],
+  WAITING: ["waiting", "waits"],
+  RETRYING: ["retrying", "waits"],
+  SUCCEEDED: ["succeeded", "good"],
+  COMPLETE: ["succeeded", "good"],
   FAILED: ["failed", "bad"],
   CANCELLED: ["cancelled", ""],
 };
 
-/** A state in a word. */
+/** Returns a badge with the display name of a job state. */
 export function badge(state) {
   const [word, kind] = WORDS[state] ?? [state.toLowerCase(), ""];
   return h("span", { class: `badge ${kind}` }, word);
@@ -23,15 +23,15 @@ export function badge(state) {
 
 export const hasEnded = (state) => ["SUCCEEDED", "COMPLETE", "FAILED", "CANCELLED"].includes(state);
 
-/** How many there are in each state. */
+/** Returns a summary of the number of jobs in each state. */
 export function counts(jobs) {
   const some = Object.entries(jobs ?? {}).filter(([, number]) => Number(number));
   return some.length
     ? some.map(([state, number]) => h("span", {}, `${count(number)} ${WORDS[state]?.[0] ?? state}`))
-    : h("span", {}, "Nothing was submitted yet");
+    : h("span", {}, "No jobs");
 }
 
-/** For whom a job waits. Handovers are links. */
+/** Lists the lock owners that a job is waiting for. On the handover pages, other handovers become links. */
 export const waitsFor = (owners) =>
   owners.map((owner, index) => {
     const [kind, token] = [owner.slice(0, 9), owner.slice(9)];
@@ -51,8 +51,10 @@ export const ago = (ms) => h("span", { title: wallMoment(ms) }, `${duration(Date
 export const facts = (pairs) =>
   pairs.filter(([, value]) => value).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]);
 
-/** A list with pages and a search form. load: is given the search and where the page begins, and returns its rows and
- *  where the next one begins. Returns [load, show, begin] for live(): begin takes the function that looks again.
+/** Sets up a paginated list with a search form, and returns [load, show, begin].
+ *
+ *  The `load` argument receives the search fields and a page token, and returns the rows and the next page's token.
+ *  Pass the first two results to live(), and pass the refresh function that live() returns to `begin`.
  */
 export function paged(load, line, nothing) {
   const search = byId("search");
@@ -67,7 +69,7 @@ export function paged(load, line, nothing) {
     put(byId("rows"), rows.map(line));
     byId("table").hidden = !rows.length;
     byId("none").hidden = rows.length > 0;
-    byId("none").textContent = Object.keys(wanted()).length ? "Nothing fits this search." : nothing;
+    byId("none").textContent = Object.keys(wanted()).length ? "No results match this search." : nothing;
     byId("pages").hidden = pages.length === 1 && !next;
     byId("page").textContent = `Page ${count(pages.length)}`;
     byId("first").disabled = byId("previous").disabled = pages.length === 1;
@@ -75,10 +77,10 @@ export function paged(load, line, nothing) {
     byId("next").onclick = () => turn(() => pages.push(next));
   }
 
-  let look = () => {};
+  let refresh = () => {};
   function turn(change) {
     change();
-    look();
+    refresh();
   }
   function searched() {
     const fields = new URLSearchParams(wanted());
@@ -96,5 +98,5 @@ export function paged(load, line, nothing) {
   };
   byId("previous").onclick = () => turn(() => pages.pop());
   byId("first").onclick = () => turn(() => pages.splice(1));
-  return [() => load(wanted(), pages.at(-1)), shown, (again) => (look = again)];
+  return [() => load(wanted(), pages.at(-1)), shown, (again) => (refresh = again)];
 }
