@@ -9,7 +9,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.handover import Settings
 from lockd.workflows.handover.copy_progress import CopyProgress
-from lockd.workflows.handover.source_state import fingerprint_in, has_changed, state_of
+from lockd.workflows.handover.source_state import fingerprint_in, state_of
 from lockd.workflows.settings import BadSetting
 from lockd.workflows.steps import Failed
 from tests.workflows.handover import samples
@@ -80,7 +80,7 @@ def test_a_state_holds_the_fingerprint_and_never_equals_one_of_an_earlier_versio
     source = site.source(3)
     samples.execute(Path(source.path), 'CREATE TABLE "a b " (c)')
     assert fingerprint_in(state_of(source)) == databases.fingerprint_of(source)
-    assert has_changed(["12 8192 1700000000", None], state_of(source))
+    assert state_of(source) != ["12 8192 1700000000", None]
 
 
 def test_progress_has_bytes_and_an_estimate_and_is_reported_ever_less_often(lockd_client):

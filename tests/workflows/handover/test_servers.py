@@ -6,7 +6,7 @@ from sqlalchemy import text
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.handover import Rejected, Settings, check
-from lockd.workflows.handover.source_state import has_changed, state_of
+from lockd.workflows.handover.source_state import state_of
 from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 
@@ -59,16 +59,16 @@ def test_databases_that_cannot_be_had(source, mariadb, tmp_path):
 
 def test_a_source_that_was_written_to_or_replaced_is_not_what_was_checked(source):
     before = state_of(source)
-    assert not has_changed(before, state_of(source))
+    assert before == state_of(source)
 
     def write() -> bool:
         """The server counts in seconds."""
         with connected(source, write=True) as connection:
             connection.execute(text("UPDATE gene SET stable_id = CONCAT(stable_id, 'x')"))
-        return has_changed(before, state_of(source))
+        return state_of(source) != before
 
     eventually(write, 10)
     before = state_of(source)
     with connected(source, write=True) as connection:
         connection.execute(text("DROP TABLE gene"))
-    assert has_changed(before, state_of(source))
+    assert state_of(source) != before
