@@ -1,4 +1,4 @@
-"""A distributed lock service. The clients are offered here, and loaded when they are first asked for."""
+"""A distributed lock service. This package also exports LockdClient, which is imported on first use."""
 
 import os
 import sys
@@ -15,16 +15,16 @@ _CLIENTS = ("LockdClient",)
 
 
 def _bring_the_client(package: str) -> None:
-    """Has this process import the lockd_client that was installed with lockd: docs/adr/0024.
+    """Makes this process import the lockd_client that is bundled with lockd (docs/adr/0024).
 
-    lockd.pth puts that client at the end of the path, where a lockd-client that was installed apart comes first, of
-    whatever version. In a folder that `pip install --target` made, lockd.pth is not read.
+    lockd.pth puts the bundled client at the end of sys.path, so a separately installed lockd-client of any version
+    would take precedence. In a directory made by `pip install --target`, lockd.pth is not read at all.
     """
     bundled, installed_into = os.path.join(package, "_bundled"), os.path.dirname(package)
     if not os.path.isdir(bundled):
         return  # a checkout: the client is in pyclient/
     if "lockd_client" in sys.modules:
-        return  # loaded before: check_client() is for those who cannot work with another version
+        return  # It is already loaded. Code that requires the same version calls check_client().
     if os.path.isdir(os.path.join(installed_into, "lockd_client")) and installed_into in sys.path:
         sys.path.insert(sys.path.index(installed_into), bundled)
     elif bundled not in sys.path:
@@ -34,14 +34,14 @@ def _bring_the_client(package: str) -> None:
 def check_client() -> None:
     """Raises ImportError if this process loaded a lockd_client of another version before it imported lockd.
 
-    A program that only takes locks works with any version. A node in the process does not.
+    A program that only takes locks works with any version, but a node that runs in the process does not.
     """
     from importlib.metadata import PackageNotFoundError, version
 
     loaded = os.path.dirname(str(getattr(sys.modules.get("lockd_client"), "__file__", "")))
     apart = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lockd_client")
     if loaded != apart:
-        return  # none, lockd's own, or one that somebody put on the path
+        return  # No client is loaded, or it is the bundled one, or the user put it on the path.
     try:
         found = version("lockd-client")
     except PackageNotFoundError:

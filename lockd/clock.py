@@ -9,14 +9,14 @@ class Clock(Protocol):
     """A clock that never goes back. Only differences between its readings have a meaning."""
 
     def monotonic(self) -> float:
-        """The present reading, in seconds."""
+        """Returns the clock's current reading, in seconds."""
 
 
 class SystemClock:
-    """The system's CLOCK_MONOTONIC_RAW: nobody sets it or adjusts its rate.
+    """Reads the system's CLOCK_MONOTONIC_RAW, which is never set or slewed.
 
-    It stands still while the machine sleeps. That does no harm: if a leader reads too little time, leases end late,
-    never early.
+    That clock stops while the machine is suspended. This is safe: if a leader measures too little time, leases expire
+    late, never early.
     """
 
     monotonic = staticmethod(partial(time.clock_gettime, time.CLOCK_MONOTONIC_RAW))

@@ -1,10 +1,10 @@
-"""Text that came from callers, made fit for a terminal or a log line."""
+"""Escapes text from callers so that it is safe to print on a terminal or in a log line."""
 
 
 def escaped(text: str, *, keep: str = "") -> str:
-    """With every character that does not print, and the backslash, as Python writes it in a string.
+    """Returns `text` with backslashes and unprintable characters escaped as in a Python string literal.
 
-    keep: characters to leave alone, besides the space.
+    Spaces and the characters in `keep` are left unchanged.
     """
     if text.isprintable() and "\\" not in text:
         return text

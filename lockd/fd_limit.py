@@ -1,4 +1,4 @@
-"""Limits on client connections that leave the process enough file descriptors for its own work."""
+"""Limits client connections so that the process keeps enough file descriptors for its own work."""
 
 import resource
 from typing import NamedTuple
@@ -8,10 +8,10 @@ import structlog
 log = structlog.get_logger("lockd")
 
 RESERVE = 160
-"""File descriptors that a node keeps for its store, its log, and connections on the peer port."""
+"""The number of file descriptors that a node keeps for its store, its log, and connections on the peer port."""
 
 HTTP_SHARE = 4
-"""When descriptors are short, HTTP gets at least one in this many. gRPC has a fixed limit, so the two cannot borrow."""
+"""When file descriptors are short, HTTP gets at least one in this many. The split is fixed, because gRPC's limit is."""
 
 
 class ConnectionLimits(NamedTuple):
@@ -22,7 +22,7 @@ class ConnectionLimits(NamedTuple):
 
 
 def connection_limits(wanted: int, *, serves_http: bool, reserve: int = RESERVE) -> ConnectionLimits:
-    """Return `wanted` for each port, or less if the ports together could otherwise use up the descriptors.
+    """Returns `wanted` for each port, or less if the ports together could otherwise use up the file descriptors.
 
     This also raises the soft limit on open files to the hard limit.
     """

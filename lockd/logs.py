@@ -23,7 +23,7 @@ LEVELS: tuple[Level, ...] = get_args(Level)
 _GRPC = "grpc._cython.cygrpc"
 
 _QUIETER = {"asyncio": logging.INFO, "grpc": logging.INFO, "httpx": logging.WARNING, "pysyncobj": logging.INFO}
-"""Loggers that would fill the log at level debug, with the lowest level that they get."""
+"""The minimum levels of the library loggers that would flood the log at level debug."""
 
 
 def configure(
@@ -79,10 +79,7 @@ def configure(
 
 
 def _is_no_departure(record: logging.LogRecord) -> bool:
-    """False for a log line that means nothing.
-
-    gRPC logs an error with a traceback for each client that disconnects before it has its answer.
-    """
+    """Filters out the error and traceback that gRPC logs whenever a client disconnects before it gets its response."""
     return not record.getMessage().startswith("ExecuteBatchError raised in core")
 
 
@@ -95,7 +92,7 @@ def escape_values(_logger: WrappedLogger, _method: str, event: EventDict) -> Eve
 
 
 def lead_with_the_event(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    """Puts the fields first that every log line has: time, level, logger and event."""
+    """Moves the fields that every log line has to the front: timestamp, level, logger and event."""
     return {key: event[key] for key in ("timestamp", "level", "logger", "event") if key in event} | dict(event)
 
 

@@ -1,4 +1,4 @@
-"""Files of keys and secrets: read where others may not, written whole or not at all, and used without a copy."""
+"""Reads and writes files that hold keys and secrets. Reads check the permissions, and writes are atomic."""
 
 import os
 import stat
@@ -18,7 +18,7 @@ _GROUP = stat.S_IRGRP | stat.S_IWGRP
 
 
 class NotPrivate(Exception):
-    """`PATH is open to every user (mode 0644); say: chmod 600 PATH`"""
+    """A secret file can be read or written by every user. The message says how to fix its mode."""
 
 
 class NewFile(NamedTuple):
@@ -28,7 +28,10 @@ class NewFile(NamedTuple):
 
 
 def read_private(path: Path) -> tuple[bytes, tuple[str, ...]]:
-    """Its content, and warnings. Raises NotPrivate where every user may read or write it, and OSError."""
+    """Returns a file's content, with a warning if its group has access to it.
+
+    Raises NotPrivate if every user may read or write it, and OSError if it cannot be read.
+    """
     with path.open("rb") as file:
         mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
         if mode & _OTHERS:
@@ -38,9 +41,9 @@ def read_private(path: Path) -> tuple[bytes, tuple[str, ...]]:
 
 
 def write_new(*files: NewFile) -> None:
-    """All of a file appears at once, and all of the files or none. Raises FileExistsError, and other OSError.
+    """Creates all the files or none of them, each one atomically. Raises FileExistsError if one already exists.
 
-    The first to write a file wins. Folders that are missing are made; the last one is open to this user alone.
+    If two processes race, the first wins. Missing directories are created, the innermost with mode 0700.
     """
     made: list[Path] = []
     with _written_aside(files) as aside:
@@ -55,7 +58,7 @@ def write_new(*files: NewFile) -> None:
 
 
 def replace(*files: NewFile) -> None:
-    """As write_new, but what is there gives way, file by file in their order."""
+    """Writes the files atomically, one at a time and in order, replacing any that exist."""
     with _written_aside(files) as aside:
         for (path, _, _), name in zip(files, aside, strict=True):
             os.replace(name, path)
@@ -63,7 +66,7 @@ def replace(*files: NewFile) -> None:
 
 @contextmanager
 def _written_aside(files: Sequence[NewFile]) -> Iterator[list[str]]:
-    """Names of temporary files, each in the folder of its file."""
+    """Writes each file's content to a temporary file in the same directory, and yields the temporary names."""
     names: list[str] = []
     try:
         for path, content, mode in files:

@@ -1,4 +1,4 @@
-"""What strangers cause to be logged."""
+"""Rate-limits the warnings that unauthenticated peers can cause, so that they cannot fill the disk."""
 
 import time
 from typing import Final
@@ -7,17 +7,17 @@ import structlog
 
 
 class Complaints:
-    """Log lines about who and why, each at most once a minute: strangers must not be able to fill a disk."""
+    """Logs each distinct warning at most once a minute, and at most KINDS_MAX distinct warnings a minute."""
 
     INTERVAL_S: Final = 60.0
     KINDS_MAX: Final = 256
 
     def __init__(self, log: structlog.stdlib.BoundLogger) -> None:
         self._log = log
-        self._said: dict[tuple[object, ...], float] = {}  # in the order of their times
+        self._said: dict[tuple[object, ...], float] = {}  # oldest first
 
     def say(self, event: str, *, detail: str = "", **who_and_why: object) -> None:
-        """detail: of the first of a kind; another one makes no other kind."""
+        """Logs a warning unless one with the same event and fields was logged recently. `detail` is not compared."""
         now = time.monotonic()
         key = (event, *who_and_why.items())
         if now - self._said.get(key, -self.INTERVAL_S) < self.INTERVAL_S:

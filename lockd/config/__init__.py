@@ -1,4 +1,4 @@
-"""What a node is told: cluster.yml, environment and flags become one frozen, validated Config."""
+"""Combines cluster.yml, the environment and the command-line flags into one frozen, validated Config."""
 
 from lockd.config.load import load
 from lockd.config.security import NAME, NAME_IS, reread_tokens

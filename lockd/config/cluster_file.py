@@ -1,4 +1,4 @@
-"""Reading cluster.yml, and the Go lockd's JSON form of it. parse() is pure; ranges are validate.py's."""
+"""Parses cluster.yml, and the Go lockd's JSON cluster file. Value ranges are checked later, in validate.py."""
 
 import ipaddress
 import json
@@ -41,9 +41,9 @@ _FIELDS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFile:
-    """What the file says. source: what messages call it; empty where there is no file.
+    """Holds the parsed content of cluster.yml. `source` is its name in messages, or empty if there is no file.
 
-    Paths are as they stand there. A token that has a file has no hash yet.
+    Paths are kept as they are written. A token that is stored in a file has no hash yet.
     """
 
     source: str
@@ -61,7 +61,7 @@ class ClusterFile:
 
 
 def read_cluster(path: Path) -> str:
-    """Its text. Raises ConfigError."""
+    """Returns the text of a cluster file. Raises ConfigError if it cannot be read or decoded."""
     try:
         return files.text(path.read_bytes())
     except OSError as error:
@@ -71,7 +71,7 @@ def read_cluster(path: Path) -> str:
 
 
 def parse(text: str, source: str) -> ClusterFile:
-    """Raises ConfigError."""
+    """Parses the text of a cluster file, without any I/O. Raises ConfigError if it is malformed."""
     content = _load(text, source)
     if _is_go_form(content):
         return ClusterFile(source=source, nodes=_go_nodes(content, source))
@@ -84,7 +84,7 @@ def _json_object(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _load(text: str, source: str) -> object:
-    """Numbers are text, as they are written."""
+    """Parses JSON or YAML. Numbers are kept as strings, exactly as they are written."""
     try:
         if text.lstrip().startswith("{"):
             with suppress(json.JSONDecodeError, RecursionError):  # YAML has braces, too
@@ -116,7 +116,7 @@ def _go_node(id: int, value: object, source: str) -> NodeAddress:
 
 
 def split_address(text: str, name: str, source: str = "") -> tuple[str, int]:
-    """host:port or [v6]:port. Raises ConfigError."""
+    """Splits `host:port` or `[IPv6]:port`. Raises ConfigError, naming the setting `name`, for any other form."""
     host, colon, port = text.strip().rpartition(":")
     host = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     bare = host.count(":") and f"[{host}]" not in text
@@ -133,7 +133,7 @@ def is_ip(host: str) -> bool:
     return True
 
 
-# ---- our form
+# ---- cluster.yml
 
 
 class _Reader(Reader):
@@ -186,7 +186,7 @@ class _Reader(Reader):
         )
 
     def place(self, node: Mapping[str, object], name: str, port: int, prefix: str) -> tuple[str, int] | None:
-        """HOST:PORT, or HOST alone for the port that others are told."""
+        """Reads a bind address, which is HOST:PORT or HOST alone. The port defaults to the advertised `port`."""
         given = self.text(node, name, "HOST or HOST:PORT", f"{prefix}.")
         if given is None:
             return None

@@ -1,4 +1,4 @@
-"""Reading the fields of cluster.yml by their names and kinds. Pure: every refusal is a ConfigError."""
+"""Reads typed fields from the parsed content of cluster.yml. Every invalid value raises ConfigError."""
 
 import difflib
 import os
@@ -9,12 +9,16 @@ from lockd_client._config.strict_yaml import native, truth, whole
 
 
 class Reader:
-    """source: what messages call the file. A name in a message is prefix + name: `nodes[0].port`."""
+    """Reads and type-checks the fields of one file, which messages call `source`.
+
+    Errors name a field as `prefix` + `name`, for example `nodes[0].port`.
+    """
 
     def __init__(self, source: str) -> None:
         self.source = source
 
     def mapping(self, content: object, name: str, known: Iterable[str]) -> Mapping[str, object]:
+        """Returns `content` after checking that it is a mapping with only the known keys."""
         if not isinstance(content, dict):
             raise self.error(name, f"has no fields; it takes {', '.join(known)}")
         for key in content:
@@ -25,7 +29,7 @@ class Reader:
         return content
 
     def numbers(self, content: Mapping[str, object], names: Iterable[str], prefix: str = "") -> dict[str, int]:
-        """Those of the names that are given."""
+        """Returns the integer values of those named fields that are present."""
         found: dict[str, int] = {}
         for name in names:
             value = content.get(name)
@@ -38,7 +42,7 @@ class Reader:
         return found
 
     def truth(self, content: Mapping[str, object], name: str) -> bool:
-        """False where it is not given."""
+        """Returns a boolean field, which defaults to False."""
         value = content.get(name)
         found = False if value is None else truth(value)
         if found is None:
@@ -46,14 +50,19 @@ class Reader:
         return found
 
     def text(self, content: Mapping[str, object], name: str, what: str, prefix: str = "") -> str | None:
-        """As it is written, with or without quotes: 0777 is four digits."""
+        """Returns a string field exactly as it is written, even without quotes, so that 0777 keeps its four digits.
+
+        `expected` describes a valid value for the error message. A missing field gives None.
+        """
         value = content.get(name)
         if value is not None and not isinstance(value, str):
-            raise self.error(f"{prefix}{name}", f"is no text; it is {what}")  # it may be a secret
+            raise self.error(
+                f"{prefix}{name}", f"is no text; it is {what}"
+            )  # The value is omitted: it may be a secret.
         return None if value is None else str(value)
 
     def texts(self, content: Mapping[str, object], name: str, what: str) -> tuple[str, ...]:
-        """Of a list; empty where it is not given."""
+        """Returns a field that is a list of strings, or an empty tuple if it is missing."""
         value = content.get(name)
         if value is None:
             return ()
@@ -62,7 +71,7 @@ class Reader:
         return tuple(map(str, value))
 
     def path(self, content: Mapping[str, object], name: str, prefix: str = "") -> str | None:
-        """As text that the operating system takes for one."""
+        """Returns a string field after checking that the operating system would accept it as a path."""
         value = self.text(content, name, "a path", prefix)
         if value is None:
             return None

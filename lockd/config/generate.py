@@ -1,4 +1,4 @@
-"""Making what a cluster file names and what does not exist: certificates, the peers' secret, secrets of tokens."""
+"""Creates the missing files that a cluster file names: certificates, the peer secret and the secrets of tokens."""
 
 import os
 import secrets
@@ -17,18 +17,21 @@ from lockd.pki.issuing import Place, Written, issue_node, left_alone, make_autho
 from lockd.pki.x509 import NODE_DAYS
 from lockd.private_files import NewFile, write_new
 
-TOKEN_PREFIX = "lockd_"  # noqa: S105  # it marks a secret as one of ours, for people and for scanners
+TOKEN_PREFIX = "lockd_"  # noqa: S105  # It lets people and secret scanners recognise a lockd token.
 _TOKEN_BYTES = 32
 
 
 class ClusterCertificates:
-    """Of a cluster file, of which any file that it names may be missing. Raises ConfigError."""
+    """Manages the certificate and secret files that one cluster file names, any of which may be missing.
+
+    The constructor raises ConfigError if the cluster file itself is invalid.
+    """
 
     def __init__(self, path: Path) -> None:
         self._cluster = parse(read_cluster(path), str(path))
         self._source = self._cluster.source
         self._configs = {
-            # where it listens is for `serve` to judge, and where it keeps its data
+            # The listen address and the data directory do not matter here. `serve` checks them.
             node.id: resolve(
                 self._cluster,
                 Flags(cluster=path, id=node.id, data_dir=Path(), insecure=True),
@@ -39,7 +42,9 @@ class ClusterCertificates:
         }
 
     def authority(self) -> Place:
-        """Raises ConfigError, CannotIssue."""
+        """Returns the paths of the cluster's CA. Raises ConfigError unless all nodes share one, and may raise
+        CannotIssue.
+        """
         found = {config.tls.ca for config in self._configs.values() if config.tls is not None}
         if not found:
             raise ConfigError("tls", "is missing: it names the files of certificates", self._source)
@@ -48,7 +53,10 @@ class ClusterCertificates:
         return Place.of_authority(found.pop())
 
     def node(self, id: int) -> tuple[Place, tuple[str, ...]]:
-        """Where its certificate is, and the names under which it is reached. Raises ConfigError."""
+        """Returns the paths of a node's certificate and key, and the host names that the certificate must include.
+
+        Raises ConfigError if the node is not listed or TLS is not configured.
+        """
         config = self._configs.get(id)
         if config is None:
             known = ", ".join(map(str, self._configs))
@@ -58,9 +66,9 @@ class ClusterCertificates:
         return Place(config.tls.cert, config.tls.key), _hosts(config.me)
 
     def make_missing(self) -> Iterator[Written]:
-        """Each file when it has been made or looked at. Nothing is made where something is amiss beforehand.
+        """Creates the missing files, and yields a result for every file, whether it was created or already existed.
 
-        Raises ConfigError, CannotIssue, OSError.
+        The configuration is checked before anything is created. Raises ConfigError, CannotIssue or OSError on failure.
         """
         first = next(iter(self._configs.values()))
         peer_secret = self._peer_secret_file()
@@ -78,7 +86,7 @@ class ClusterCertificates:
             yield _secret(path, new_token)
 
     def wrong(self) -> list[str]:
-        """What `serve` would refuse in the files, in which old ones may stand beside those just made."""
+        """Returns the errors that `lockd serve` would report for the files, which may be a mix of old and new ones."""
         found: list[str] = []
         checks: list[Callable[[], object]] = [
             partial(check_certificates, config, self._source) for config in self._configs.values()
@@ -123,7 +131,7 @@ class ClusterCertificates:
         return None if named is None else beside(self._cluster, named, "peer_secret_file")
 
     def _refuse_twins(self, peer_secret: Path | None) -> None:
-        """Each file has one purpose."""
+        """Raises ConfigError if two settings name the same file."""
         uses: list[tuple[str, Path]] = []
         first = next(iter(self._configs.values()))
         if first.tls is not None:
@@ -150,7 +158,7 @@ class ClusterCertificates:
 
 
 def new_token() -> bytes:
-    """The content of a file for the secret of one."""
+    """Returns a new random access token, as the content of a token file."""
     return f"{TOKEN_PREFIX}{secrets.token_urlsafe(_TOKEN_BYTES)}\n".encode()
 
 
@@ -162,7 +170,10 @@ def _secret(path: Path, make: Callable[[], bytes]) -> Written:
 
 
 def _hosts(node: NodeAddress) -> tuple[str, ...]:
-    """On loopback also its other usual names, and for one that listens everywhere those of this machine."""
+    """Returns the names for a node's certificate.
+
+    A loopback host also gets the usual loopback names. A wildcard address gets those and this machine's host name.
+    """
     if node.host in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
         here = socket.gethostname()
         return (*((here,) if HOST.fullmatch(here) else ()), "localhost", "127.0.0.1")

@@ -1,4 +1,4 @@
-"""How much memory a process of this machine may have."""
+"""Determines how much memory this process may use."""
 
 import os
 from collections.abc import Iterator
@@ -6,16 +6,18 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 _FILES = {"": "memory.max", "memory": "memory/memory.limit_in_bytes"}
-"""By what /proc/self/cgroup calls the hierarchy: that of control groups v2, and the memory's of v1."""
+"""Maps a hierarchy's name in /proc/self/cgroup to its memory limit file. The empty name is cgroup v2."""
 
 
 def memory_bytes(root: Path = Path("/")) -> int:
-    """What the machine has, or less where the process is in a container or a unit with a limit."""
+    """Returns the machine's physical memory, or the limit of the container or systemd unit if that is lower."""
     return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *_limits(root)])
 
 
 def _limits(root: Path) -> Iterator[int]:
-    """Of its control group and those above it. A container may see them as the root alone."""
+    """Yields the memory limits of this process's cgroup and its ancestors. In a container, only the root may be
+    visible.
+    """
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:
@@ -27,5 +29,5 @@ def _limits(root: Path) -> Iterator[int]:
         folder, file = PurePosixPath("sys/fs/cgroup", _FILES[name]).parent, PurePosixPath(_FILES[name]).name
         inside = PurePosixPath(group.lstrip("/"))
         for place in (inside, *inside.parents):
-            with suppress(OSError, ValueError):  # it is not there, or says "max"
+            with suppress(OSError, ValueError):  # The file is missing, or contains "max".
                 yield int((root / folder / place / file).read_text())

@@ -1,4 +1,4 @@
-"""DNS lookups for the host names in a node's configuration."""
+"""Resolves the host names in a node's configuration."""
 
 import socket
 from collections.abc import Iterable
@@ -8,7 +8,7 @@ from typing import Any
 from lockd.config.values import ConfigError
 
 _Address = tuple[int, Any]
-"""An address family and a socket address."""
+"""A pair of an address family and a socket address, as getaddrinfo() returns them."""
 
 
 class UnresolvedHost(ConfigError):
@@ -23,26 +23,26 @@ class HostLookups:
         self._failures: dict[str, str] = {}
 
     def prefetch(self, hosts: Iterable[str]) -> None:
-        """Look the hosts up in parallel."""
+        """Looks up the hosts in parallel, and caches the results."""
         wanted = set(hosts)
         with ThreadPoolExecutor(max(1, len(wanted))) as pool:
             list(pool.map(self._look_up, wanted))
 
     def addresses(self, host: str) -> list[str]:
-        """Return the IP addresses of the host. The list is empty if the name does not resolve."""
+        """Returns the IP addresses of the host. The list is empty if the name does not resolve."""
         return [str(address[0]) for _, address in self._look_up(host)]
 
     def is_local(self, host: str) -> bool:
-        """Return whether the host has an address of this machine, which is one that a socket can bind to."""
+        """Returns whether the host has an address of this machine, which is one that a socket can bind to."""
         return any(_can_bind(family, address) for family, address in self._look_up(host))
 
     def failure(self, host: str) -> str:
-        """Return the resolver's reason why the name does not resolve, or an empty string if it resolves."""
+        """Returns the resolver's reason why the name does not resolve, or an empty string if it resolves."""
         self._look_up(host)
         return self._failures.get(host, "")
 
     def require(self, hosts: Iterable[str], field: str, source: str) -> None:
-        """Raise UnresolvedHost unless all the hosts resolve."""
+        """Raises UnresolvedHost unless all the hosts resolve."""
         failed = [f"{host} ({reason})" for host in dict.fromkeys(hosts) if (reason := self.failure(host))]
         if failed:
             raise UnresolvedHost(field, f"cannot resolve {', '.join(failed)}", source)

@@ -1,4 +1,7 @@
-"""From flags, environment and file to a Config. resolve() is pure; load() adds what touches this machine."""
+"""Builds a Config from the flags, the environment and cluster.yml.
+
+resolve() does no I/O. load() adds DNS lookups, secrets, certificates and the memory limit.
+"""
 
 import os
 from collections.abc import Callable, Iterator, Mapping
@@ -19,14 +22,16 @@ DEFAULT_HOST = "127.0.0.1"
 HTTP_OFF = "off"
 
 STATE_PART = 4
-"""Of the memory, for the replicated state. A node that fetches a snapshot has the state up to four times."""
+"""By default the replicated state may use the available memory divided by this number. A node that fetches a snapshot
+holds up to four copies of the state.
+"""
 
 
 def load(flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLookups | None = None) -> Config:
-    """Return the configuration of this node. This may create the per-user secret file.
+    """Returns the configuration of this node. This may create the per-user secret file.
 
-    Raises ConfigError. If the node has to find its entry by address and cannot because a name does not resolve, the
-    error is an UnresolvedHost.
+    Raises ConfigError if it is invalid. If the node has to find its entry by address and cannot because a name does not
+    resolve, the error is an UnresolvedHost.
     """
     environ = os.environ if environ is None else environ
     hosts = hosts or HostLookups()
@@ -41,7 +46,7 @@ def load(flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLook
 
 
 def load_to_serve(flags: Flags) -> Config:
-    """Like load(), but also raise UnresolvedHost if a name that the node has to listen on does not resolve."""
+    """Works like load(), but also raises UnresolvedHost if a name that the node has to listen on does not resolve."""
     hosts = HostLookups()
     config = load(flags, hosts=hosts)
     names = [config.listen_host]
@@ -54,9 +59,10 @@ def load_to_serve(flags: Flags) -> Config:
 
 
 def load_again(flags: Flags, running: Config) -> Config:
-    """Return the present configuration of a node that is already running. Raises ConfigError.
+    """Reads the configuration of a running node again. Raises ConfigError if it is invalid.
 
-    The node keeps its ID, so no name is looked up. A slow lookup would block the event loop and cost it the lead.
+    The node keeps its ID, so no name is looked up. A slow lookup would block the event loop, and could cost the node
+    its leadership.
     """
     cluster = _cluster(flags)
     if cluster.source:
@@ -71,7 +77,7 @@ def _cluster(flags: Flags) -> ClusterFile:
 
 
 def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]) -> Config:
-    """Add the secrets and the memory limit to the configuration, and check its certificates."""
+    """Adds the secrets and the memory limit to the configuration, and checks its certificates."""
     secret, warnings = _peer_secret(cluster, config, environ)
     warnings += check_certificates(config, cluster.source)
     auth = config.auth
@@ -87,7 +93,10 @@ def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]
 def examined(
     flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLookups | None = None
 ) -> tuple[Config, tuple[str, ...]]:
-    """What load() would warn of. It makes nothing, and leaves out the secrets. Raises ConfigError."""
+    """Returns the configuration without its secrets, and the warnings that load() would give.
+
+    Unlike load(), this creates no files. Raises ConfigError if the configuration is invalid.
+    """
     assert flags.cluster is not None
     cluster = parse(read_cluster(flags.cluster), str(flags.cluster))
     hosts = hosts or HostLookups()
@@ -101,9 +110,9 @@ def examined(
 
 
 def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_local: Callable[[str], bool]) -> Config:
-    """Everything but what is in files: the peers' secret, the tokens' secrets, certificates. Raises ConfigError.
+    """Builds and validates a Config without reading the peer secret, the token files or the certificates.
 
-    is_local: whether a host is an address of this machine.
+    `is_local` returns whether a host is an address of this machine. Raises ConfigError for invalid settings.
     """
     me = _choose_me(cluster, flags, environ, is_local)
     here = me.listen or (me.host, me.port)
@@ -135,7 +144,10 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
 
 
 def _heard_by_nobody(config: Config, hosts: HostLookups) -> tuple[str, ...]:
-    """A warning where a name of this machine leads to loopback here, as Debian's /etc/hosts has it (127.0.1.1)."""
+    """Returns a warning if the node would listen on a host name that resolves to loopback on this machine.
+
+    Debian's /etc/hosts maps the machine's own name to 127.0.1.1, which other hosts cannot reach.
+    """
     places = {"listen": config.listen_host}
     if len(config.nodes) > 1:
         places["peer_listen"] = config.peer_place[0]
@@ -149,7 +161,7 @@ def _heard_by_nobody(config: Config, hosts: HostLookups) -> tuple[str, ...]:
 
 
 def _loopback_of(host: str, hosts: HostLookups) -> str:
-    """`NAME is ADDRESS on this machine, …`; empty where it is no name, or leads elsewhere."""
+    """Returns a phrase for the warning if `host` is a name that resolves only to loopback, and otherwise ""."""
     if is_loopback(host) or is_ip(host):
         return ""
     found = hosts.addresses(host)
@@ -158,7 +170,7 @@ def _loopback_of(host: str, hosts: HostLookups) -> str:
 
 
 def _alone(flags: Flags) -> ClusterFile:
-    """One node, without a file."""
+    """Returns the ClusterFile of a single node that runs without --cluster."""
     if flags.id is not None:
         raise ConfigError("--id", "chooses a node of --cluster, which is not given")
     host, port = split_address(flags.listen, "--listen") if flags.listen else (DEFAULT_HOST, DEFAULT_PORT)
@@ -168,7 +180,7 @@ def _alone(flags: Flags) -> ClusterFile:
 
 
 def _http(flags: Flags, me: NodeAddress, listen_host: str) -> tuple[str, int] | None:
-    """Where this node serves HTTP."""
+    """Returns the address at which this node serves HTTP, or None if HTTP is off."""
     if flags.http and flags.http != HTTP_OFF:
         return split_address(flags.http, "--http")
     return None if flags.http or not me.http_port else (listen_host, me.http_port)
@@ -220,15 +232,15 @@ def _data_dir(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], me
 
 
 def beside(cluster: ClusterFile, path: str, field: str) -> Path:
-    """A path from the file is relative to the file's folder."""
+    """Resolves a path from the cluster file relative to that file's directory, and expands `~`."""
     try:
         return Path(cluster.source).parent / Path(path).expanduser()
-    except RuntimeError as error:  # a home that is not known
+    except RuntimeError as error:  # The path names an unknown user's home directory.
         raise ConfigError(field, f"{path!r}: {error}", cluster.source) from error
 
 
 def _tls(cluster: ClusterFile, me: NodeAddress) -> Tls | None:
-    """With the files of this node."""
+    """Returns the TLS settings with resolved paths, in which `{id}` is replaced by this node's ID."""
     if cluster.tls is None:
         return None
 
@@ -240,7 +252,7 @@ def _tls(cluster: ClusterFile, me: NodeAddress) -> Tls | None:
 
 
 def _auth(cluster: ClusterFile) -> Auth | None:
-    """With the places of its files."""
+    """Returns the auth settings with the paths of the token files resolved."""
     if cluster.auth is None:
         return None
     tokens = [
@@ -285,7 +297,7 @@ def _warnings(cluster: ClusterFile, flags: Flags, config: Config) -> tuple[str, 
 
 
 def _prefixes(auth: Auth | None) -> Iterator[tuple[str, str]]:
-    """Each with the name of its field."""
+    """Yields (field name, prefix) for every lock name prefix in the auth settings."""
     for kind in ("tokens", "certificates") if auth is not None else ():
         for place, grant in enumerate(getattr(auth, kind)):
             yield from ((f"auth.{kind}[{place}].prefixes", prefix) for prefix in grant.prefixes)
@@ -304,7 +316,7 @@ def _insecure(config: Config, beyond: str) -> str:
 
 
 def check_certificates(config: Config, source: str) -> tuple[str, ...]:
-    """Warnings. Raises ConfigError where the files are not what this node needs."""
+    """Checks this node's TLS files and returns their warnings. Raises ConfigError if they cannot be used."""
     tls, me = config.tls, config.me
     if tls is None:
         return ()

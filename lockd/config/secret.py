@@ -1,4 +1,7 @@
-"""The secret by which nodes know each other: read from a file, or made once for a user's own nodes on loopback."""
+"""Provides the shared secret with which nodes authenticate each other.
+
+It is read from a file, or generated once per user for a cluster on loopback.
+"""
 
 import os
 import secrets
@@ -18,12 +21,12 @@ _NOT_MINE = stat.S_IRWXG | stat.S_IRWXO
 
 
 def new_secret() -> bytes:
-    """The content of a file for one."""
+    """Returns a new random peer secret, as the content of a secret file."""
     return secrets.token_hex(SECRET_BYTES).encode() + b"\n"
 
 
 def checked_secret(text: bytes, field: str, source: str) -> bytes:
-    """As it stands in a clean file, see saved.secret(). Raises ConfigError."""
+    """Returns the secret as files.secret() normalises it. Raises ConfigError if it is too short."""
     secret = files.secret(text)
     if len(secret) < SECRET_BYTES_MIN:
         raise ConfigError(field, f"has {len(secret)} bytes; the least is {SECRET_BYTES_MIN}", source)
@@ -31,7 +34,10 @@ def checked_secret(text: bytes, field: str, source: str) -> bytes:
 
 
 def read_file(path: Path, field: str, source: str) -> tuple[bytes, tuple[str, ...]]:
-    """What is in a file that is this user's alone, and warnings. Raises ConfigError, also where all may read it."""
+    """Returns the content of a private file, and any warnings about its permissions.
+
+    Raises ConfigError if it cannot be read, or if all users have access to it.
+    """
     try:
         content, warnings = read_private(path)
     except NotPrivate as error:
@@ -42,13 +48,16 @@ def read_file(path: Path, field: str, source: str) -> tuple[bytes, tuple[str, ..
 
 
 def read_secret(path: Path, source: str) -> tuple[bytes, tuple[str, ...]]:
-    """The secret, and warnings. Raises ConfigError, also where everybody on this machine may read the file."""
+    """Returns the peer secret in a file, and any warnings. Raises ConfigError if it is unreadable, public or too short."""
     text, warnings = read_file(path, FIELD, source)
     return checked_secret(text, FIELD, source), warnings
 
 
 def users_secret(folder: Path) -> bytes:
-    """This user's secret, made on first use. Nodes that start at once agree on one. Raises ConfigError."""
+    """Returns this user's default peer secret, and creates it on first use. Raises ConfigError if that fails.
+
+    Nodes that start at the same time end up with the same secret.
+    """
     path = folder / "peer-secret"
     try:
         if not path.exists():

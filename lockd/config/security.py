@@ -1,4 +1,4 @@
-"""The sections `tls` and `auth` of cluster.yml, and the files of declared tokens."""
+"""Parses the `tls` and `auth` sections of cluster.yml, and reads the token files that `auth` names."""
 
 import hashlib
 import re
@@ -35,16 +35,16 @@ _TLS_FIELDS = ("ca", "cert", "key", "client_certificates")
 _AUTH_FIELDS = ("tokens", "certificates")
 _GRANT_FIELDS = ("name", "role", "prefixes")
 _TOKEN_FIELDS = (*_GRANT_FIELDS, "file", "sha256")
-_HASH = re.compile(r"\s*([0-9A-Fa-f]{64})(\s+\S*)?\s*")  # sha256sum prints the name of its file behind it
+_HASH = re.compile(r"\s*([0-9A-Fa-f]{64})(\s+\S*)?\s*")  # sha256sum prints a file name after the hash.
 _UNREAD = b""
-"""The hash of a token whose file has not been read."""
+"""The placeholder hash of a token whose file has not been read yet."""
 
 
-# ---- the sections. Pure
+# ---- parsing the sections
 
 
 def tls_section(reader: Reader, content: object) -> Tls:
-    """Paths as they stand there. Raises ConfigError."""
+    """Parses the `tls` section, and keeps its paths as they are written. Raises ConfigError if it is invalid."""
     section = reader.mapping(content, "tls", _TLS_FIELDS)
     paths = {}
     for name in ("ca", "cert", "key"):
@@ -57,7 +57,9 @@ def tls_section(reader: Reader, content: object) -> Tls:
 
 
 def auth_section(reader: Reader, content: object) -> Auth:
-    """Paths as they stand there; the tokens of files have no hash yet. Raises ConfigError."""
+    """Parses the `auth` section without reading token files or resolving their paths. Raises ConfigError if it is
+    invalid.
+    """
     section = reader.mapping(content, "auth", _AUTH_FIELDS)
     tokens = _entries(reader, section, "tokens")
     certificates = _entries(reader, section, "certificates")
@@ -94,7 +96,7 @@ def _token(reader: Reader, entry: object, place: str) -> DeclaredToken:
     if file is not None:
         return DeclaredToken(**grant, sha256=_UNREAD, file=Path(file))
     digits = _HASH.fullmatch(hash) if isinstance(hash, str) else None
-    if digits is None:  # what stands there may be the secret: it is not said
+    if digits is None:  # The value might be the secret itself, so the message omits it.
         raise reader.error(
             f"{place}.sha256", "is not 64 hexadecimal digits; make them with: printf %s SECRET | sha256sum"
         )
@@ -116,7 +118,7 @@ def _prefixes(reader: Reader, grant: Mapping[str, object], place: str) -> tuple[
     if "prefixes" not in grant:
         return ()
     found = grant["prefixes"]
-    if not isinstance(found, list) or not found:  # empty could be meant as none
+    if not isinstance(found, list) or not found:  # An empty list could be read as either no names or all.
         raise reader.error(place, "is a list of prefixes of lock names; without the field it is all names")
     if len(found) > PREFIXES_MAX:
         raise reader.error(place, f"has {len(found)} prefixes; the most is {PREFIXES_MAX}")
@@ -155,16 +157,16 @@ def _choice(
     return str(value)
 
 
-# ---- the files of tokens
+# ---- reading token files
 
 
 def reread_tokens(auth: Auth, source: str = "") -> Auth:
-    """With the hashes of what stands in the tokens' files. Raises ConfigError, and then nothing is to be taken."""
+    """Returns `auth` with the hashes of the current token files. Raises ConfigError if any of them is invalid."""
     return read_tokens(auth, source)[0]
 
 
 def read_tokens(auth: Auth, source: str) -> tuple[Auth, tuple[str, ...]]:
-    """As reread_tokens, and warnings."""
+    """Works like reread_tokens(), but also returns warnings about the permissions of the files."""
     tokens: list[DeclaredToken] = []
     warnings: tuple[str, ...] = ()
     place_of: dict[bytes, int] = {}

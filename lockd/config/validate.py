@@ -1,4 +1,4 @@
-"""The one validation: ranges from a table, then what fields must be to each other. Pure."""
+"""Validates a Config: the node list, the range of each number, the relations between settings, and network exposure."""
 
 import ipaddress
 import re
@@ -54,7 +54,7 @@ ORIGIN = re.compile(r"https?://[A-Za-z0-9._\[\]:-]+/?")
 
 
 def validate(config: Config, source: str, *, has_secret: bool) -> None:
-    """has_secret: whether the file configures one. Raises ConfigError."""
+    """Raises ConfigError if a setting is invalid. `has_secret` is whether cluster.yml configures a peer secret."""
     _check_nodes(config, source)
     _check_ranges(config, source)
     _check_relations(config, source)
@@ -63,12 +63,12 @@ def validate(config: Config, source: str, *, has_secret: bool) -> None:
 
 
 def is_loopback(host: str) -> bool:
-    """Names other than localhost count as beyond loopback: what they resolve to may change."""
+    """Returns whether `host` is a loopback address or `localhost`. Other names do not count, since DNS can change."""
     return ipaddress.ip_address(host).is_loopback if is_ip(host) else host.lower() == "localhost"
 
 
 def exposed(config: Config) -> tuple[str, ...]:
-    """The addresses beyond loopback where this node or its peers listen with too little protection."""
+    """Returns the non-loopback addresses at which this node or its peers listen without TLS or authentication."""
     found = []
     if not is_loopback(config.listen_host) and (config.tls is None or is_open(config)):
         found.append(address(config.listen_host, config.listen_port))
@@ -139,7 +139,7 @@ def _check_node(node: NodeAddress, source: str, *, alone: bool) -> None:
 
 
 def check_host(name: str, host: str, source: str) -> None:
-    """Raises ConfigError."""
+    """Raises ConfigError, naming the setting `name`, unless `host` is a well-formed host name or IP address."""
     if not HOST.fullmatch(host) or (":" in host and not is_ip(host)):
         raise ConfigError(name, f"{host!r} is not a host name or an address", source)
 
@@ -230,7 +230,7 @@ def _check_grants(config: Config, source: str) -> None:
 
 
 def is_open(config: Config) -> bool:
-    """Whether callers are asked for neither a token nor a certificate."""
+    """Returns whether clients need neither an access token nor a client certificate."""
     return config.auth is None and (config.tls is None or config.tls.client_certificates == "none")
 
 

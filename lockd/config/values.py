@@ -1,4 +1,4 @@
-"""The values of a configuration, with their defaults, and the error that says what is wrong with them."""
+"""Defines the dataclasses of a node's configuration, with their defaults, and ConfigError."""
 
 import socket
 from contextlib import suppress
@@ -10,7 +10,7 @@ Persistence = Literal["leveldb", "memory"]
 
 
 class ConfigError(Exception):
-    """The message names the file, the field and what is wrong with it: `cluster.yml: heartbeat_ms: 0 is below 10`."""
+    """A setting is invalid. The message has the form `FILE: FIELD: PROBLEM`, without the file if there is none."""
 
     def __init__(self, field: str, what: str, source: str = "") -> None:
         super().__init__(f"{source}: {field}: {what}" if source else f"{field}: {what}")
@@ -19,20 +19,21 @@ class ConfigError(Exception):
 
 
 def address(host: str, port: int) -> str:
-    """host:port, or [host]:port for IPv6, in the one form that clients compare."""
+    """Formats `host:port`, or `[host]:port` for IPv6, in the canonical form that clients compare."""
     if ":" not in host:
         return f"{host}:{port}"
     literal, percent, zone = host.partition("%")
-    with suppress(OSError):  # what is no address is refused by validate()
+    with suppress(OSError):  # validate() reports an invalid address.
         literal = socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, literal))
     return f"[{literal}{percent}{zone}]:{port}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeAddress:
-    """A node as the others and clients reach it. http_port 0: no HTTP.
+    """Describes one node of cluster.yml, with the host and ports at which peers and clients reach it.
 
-    listen, peer_listen: host and port to which it binds for clients and for its peers; None: where they reach it.
+    An `http_port` of 0 disables HTTP. `listen` and `peer_listen` are the addresses that the node binds to for clients
+    and for peers, if they differ from the advertised ones.
     """
 
     id: int
@@ -45,7 +46,7 @@ class NodeAddress:
 
     @property
     def endpoint(self) -> str:
-        """For clients."""
+        """The `host:port` at which clients reach this node over gRPC."""
         return address(self.host, self.port)
 
     @property
@@ -55,7 +56,7 @@ class NodeAddress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """heartbeat_ms * 3 < election_timeout_min_ms < election_timeout_max_ms."""
+    """Holds the Raft timeouts. They must satisfy 3 * heartbeat_ms < election_timeout_min_ms < election_timeout_max_ms."""
 
     election_timeout_min_ms: int = 400
     election_timeout_max_ms: int = 1000
@@ -72,9 +73,10 @@ class Compaction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What callers are held to. 2 * election_timeout_max_ms <= ttl_min_ms <= ttl_max_ms.
+    """Holds the limits that a node enforces on its clients. They must satisfy two conditions:
 
-    metadata_bytes + reason_bytes + owner_bytes + name_bytes <= message_bytes / 2.
+    - 2 * election_timeout_max_ms <= ttl_min_ms <= ttl_max_ms
+    - metadata_bytes + reason_bytes + owner_bytes + name_bytes <= message_bytes / 2
     """
 
     message_bytes: int = 1024 * 1024
@@ -82,36 +84,46 @@ class Limits:
     reason_bytes: int = 512
     owner_bytes: int = 256
     name_bytes: int = 512
-    ttl_min_ms: int = 2000  # unless configured: twice the upper election timeout
+    ttl_min_ms: int = 2000  # In cluster.yml the default is twice election_timeout_max_ms.
     ttl_max_ms: int = 24 * 3600 * 1000
     wait_max_ms: int = 24 * 3600 * 1000
     waiters_per_name_max: int = 10_000
     waiters_per_session_max: int = 10_000
     sessions_per_caller_max: int = 10_000
     calls_per_caller_max: int = 1_000
-    """Calls of one caller that this node works on. A List counts once for every ten rows that it may have; those that
-    wait for locks do not count."""
+    """The limit on one caller's calls in progress on this node. Calls that are waiting for a lock do not count, and a
+    List counts once for every ten rows that it may return.
+    """
     waits_per_caller_max: int = 10_000
-    """Calls of one caller that wait for locks through this node."""
+    """The limit on one caller's calls that are waiting for locks through this node."""
     unsent_bytes_max: int = 32 * 1024 * 1024
-    """Of answers to one caller that it has not read yet. Beyond it nothing more is done for it."""
+    """The limit on response bytes that one caller has not read yet. Above it, the node does no more work for that
+    caller.
+    """
     records_per_caller_max: int = 1_000_000
-    """Request ids on record. Unlocking may go up to twice these two, so that what is held can be freed."""
+    """The limit on request IDs that are remembered for one caller.
+
+    Unlock calls may use up to twice this limit and twice calls_per_caller_max, so that held locks can still be
+    released.
+    """
     tokens_max: int = 1000
-    """That the cluster keeps; those of cluster.yml are not among them."""
+    """The limit on access tokens stored in the cluster. Those declared in cluster.yml do not count."""
     state_bytes_max: int = 0
-    """Of memory for all that the cluster keeps, about. load() has a quarter of what this machine has in place of 0."""
+    """The limit on the estimated memory of the replicated state. load() replaces 0 with a quarter of the available
+    memory.
+    """
     registered_max: int = 100_000
-    """Clients and resources that have ids."""
+    """The limit on clients and resources in the registry."""
     connections_max: int = 10_000
-    """Of clients, to this node."""
+    """The limit on client connections to each of this node's client ports."""
     streams_max: int = 10_000
-    """On this node, as are watchers."""
+    """The limit on open Stream calls on this node."""
     stream_operations_max: int = 10_000
-    """Of one stream and not answered yet, those that wait for locks included."""
+    """The limit on unanswered operations in one stream, including those that are waiting for locks."""
     watchers_max: int = 1_000
     events_kept_max: int = 10_000
-    """By this node, for watchers: how far back one may begin, and how far one may fall behind."""
+    """The number of events that this node keeps for watchers. It limits how far back a watch can start or fall behind.
+    """
     list_page_max: int = 1000
     default_deadline_ms: int = 10_000
 
@@ -122,9 +134,9 @@ RoleName = Literal["read", "lock", "admin"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tls:
-    """Files in PEM, read again when they change. They serve clients and peers, and identify this node to its peers.
+    """Holds the paths of the PEM files that secure client and peer connections. They are reloaded when they change.
 
-    ca: the authorities whose certificates are believed, of peers and, where they are required, of clients.
+    `ca` contains the trusted CA certificates. They verify peers, and also clients if client certificates are required.
     """
 
     ca: Path
@@ -135,9 +147,10 @@ class Tls:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeclaredToken:
-    """A bearer token of cluster.yml. Those of one name are one caller. prefixes: of names; none: all names.
+    """An access token that is declared in cluster.yml. Tokens with the same name count as one caller.
 
-    file: where the secret is, where the hash is not given itself; read again when it changes.
+    `prefixes` restricts the lock names that it may use, and is empty for all names. `file` is the path of the secret,
+    unless the hash is given directly. That file is reloaded when it changes.
     """
 
     name: str
@@ -149,7 +162,7 @@ class DeclaredToken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateGrant:
-    """What the owner of a client certificate of this name may do."""
+    """Gives a role, and optionally lock name prefixes, to the client whose certificate has this name."""
 
     name: str
     role: RoleName
@@ -158,7 +171,7 @@ class CertificateGrant:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Auth:
-    """Who may call. Where a node has none, whoever reaches it may do everything."""
+    """Lists the access tokens and client certificates that may call the cluster. Without it, anyone may do anything."""
 
     tokens: tuple[DeclaredToken, ...] = ()
     certificates: tuple[CertificateGrant, ...] = ()
@@ -166,7 +179,7 @@ class Auth:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flags:
-    """The command line of `lockd serve`."""
+    """Holds the command-line options of `lockd serve`."""
 
     cluster: Path | None = None
     id: int | None = None
@@ -180,21 +193,15 @@ class Flags:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """listen_host and listen_port: where this node serves clients, `me`'s unless --listen says otherwise.
-    peer_listen: the same for its peers.
-
-    http: the same for HTTP; None: off. http_is_default: nobody chose that port, and where it is taken the node does
-    without. http_origins: of web pages of other sites that may ask.
-
-    data_dir: None where persistence is memory. peer_secret: empty for a node without peers. warnings: to be said at
-    every start. source: where cluster.yml is; empty where there is none.
-    """
+    """Holds the complete, validated configuration of one node."""
 
     me: NodeAddress
     nodes: tuple[NodeAddress, ...]
     listen_host: str
     listen_port: int
+    """The gRPC server binds to listen_host and this port. They come from `me` unless --listen overrides them."""
     data_dir: Path | None
+    """The data directory, or None if `persistence` is "memory"."""
     persistence: Persistence
     insecure: bool
     timing: Timing
@@ -203,14 +210,23 @@ class Config:
     tls: Tls | None = None
     auth: Auth | None = None
     peer_listen: tuple[str, int] | None = None
+    """The address to bind to for peers, if it differs from the advertised one."""
     http: tuple[str, int] | None = None
+    """The address to bind to for HTTP, or None if HTTP is off."""
     http_is_default: bool = False
+    """Whether the HTTP port is a default that the user did not choose. If so, the node runs without HTTP when it is in
+    use.
+    """
     http_origins: tuple[str, ...] = ()
+    """The origins of other sites whose web pages may call the HTTP API."""
     peer_secret: bytes = field(default=b"", repr=False)
+    """The secret that authenticates peers. It is empty for a single node."""
     warnings: tuple[str, ...] = ()
+    """The warnings about this configuration, which are logged at every start."""
     source: str = ""
+    """The path of cluster.yml, or an empty string if there is none."""
 
     @property
     def peer_place(self) -> tuple[str, int]:
-        """Host and port to which this node binds for its peers."""
+        """The host and port that this node binds to for its peers."""
         return self.peer_listen or (self.me.host, self.me.peer_port)

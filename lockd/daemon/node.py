@@ -1,7 +1,8 @@
-"""One node, from configuration to exit code: the place that constructs and wires everything.
+"""Builds a node from its configuration, runs it, and turns its errors into exit codes.
 
-Start: store, replica, the clients' port, the peers' port, the first turn. Stop, in the order that loses nothing:
-no new calls, the lead handed over, calls in flight answered, ports closed, the last write, the store closed.
+A node starts its store, its replica, its client ports and its peer port, and then runs the replica's loop. It stops in
+an order that loses nothing: it refuses new calls, transfers leadership, answers the calls in flight, closes its ports,
+finishes its last write and closes the store.
 """
 
 import asyncio
@@ -47,33 +48,36 @@ from lockd.server.tls import ServerTls
 log = structlog.get_logger("lockd")
 
 DRAIN_S = 3.0
-"""How long a stopping node waits for its calls to be answered, its callers to leave and another node to lead."""
+"""A stopping node waits at most this many seconds for its calls to finish, its clients to leave and a new leader."""
 
 WATCH_S = 0.1
-"""How often health follows what the replica knows."""
+"""The interval, in seconds, at which the gRPC health status is updated from the replica."""
 
 LOOK_S = 1.0
-"""How often it is looked whether files of certificates and tokens have changed."""
+"""The interval, in seconds, of slower checks, such as for changed certificate and token files and for free disk space.
+"""
 
 MOVED_AT_ONCE = 20
-"""Streams and watches, every WATCH_S, after certificates have changed."""
+"""After certificates change, this many streams and watches are asked to reconnect every HEALTH_INTERVAL_S."""
 
 JOIN_REMINDER_S = 10.0
 
 COLLECTOR_THRESHOLDS = (10_000, 10, 1_000)
-"""Of Python's cyclic garbage collector. A full collection looks at every row of the state, about 240 ms for 100,000
-locks, and by default it comes whenever they have grown by a quarter. Rows are in no cycles: what is dropped goes at
-once. Calls and connections that leave cycles behind are found by the two young generations (up to 100,000 objects,
-about 40 ms); a full collection comes after 100 million more objects were made than freed.
+"""The thresholds of Python's cyclic garbage collector, chosen to make full collections rare.
+
+A full collection visits every row of the state, which takes about 240 ms for 100,000 locks. By default one runs
+whenever the number of objects has grown by a quarter. Rows are never part of a cycle, so reference counting frees them
+at once. The cycles that calls and connections leave behind are found in the two young generations (up to 100,000
+objects, about 40 ms). With these values, a full collection runs after 100 million net allocations.
 """
 
 EXIT_OK, EXIT_DATA, EXIT_UNAVAILABLE, EXIT_SOFTWARE, EXIT_IO, EXIT_CONFIG = 0, 65, 69, 70, 74, 78
 
 
 def serve(config: Config, reload: Callable[[], Config]) -> int:
-    """Runs a node until SIGTERM or SIGINT. Returns the process's exit code; what went wrong is in the log.
+    """Runs a node until SIGTERM or SIGINT, and returns the process's exit code. Errors are logged.
 
-    reload: the configuration as it is now, for SIGHUP. May raise ConfigError.
+    `reload` is called on SIGHUP to read the configuration again. It may raise ConfigError.
     """
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
@@ -100,13 +104,13 @@ def serve(config: Config, reload: Callable[[], Config]) -> int:
 
 
 async def _serve(config: Config, reload: Callable[[], Config]) -> None:
-    """Run the node. If its store turns out to be rolled back, set it aside and start again with an empty one."""
+    """Runs the node. If its store turns out to be rolled back, sets it aside and starts again with an empty one."""
     while True:
         try:
             with _storage(config) as (store, shelf), ThreadPoolExecutor(1, "lockd-worker") as worker:
                 gc.disable()
                 node = Node(config, store, shelf, worker, reload)
-                gc.freeze()  # what was read from disk is not looked at again
+                gc.freeze()  # The collector need never visit the state that was loaded from disk.
                 gc.set_threshold(*COLLECTOR_THRESHOLDS)
                 gc.enable()
                 node.heed_signals()
@@ -128,7 +132,7 @@ async def _serve(config: Config, reload: Callable[[], Config]) -> None:
 
 
 class Node:
-    """port: that clients are served on, once run() listens; 0 before."""
+    """Wires together the replica, the services and the listeners of one node, and runs them."""
 
     def __init__(
         self,
@@ -141,7 +145,10 @@ class Node:
         clock: Clock | None = None,
         options: ServerOptions = CONNECTIONS,
     ) -> None:
-        """clock: the system's unless given. options: of gRPC, for clients' connections. Raises CertificateError."""
+        """`clock` defaults to the system clock, and `options` are the gRPC options for client connections.
+
+        Raises CertificateError if the configured certificates cannot be used.
+        """
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
         self._renewal = Renewal(config, self._renew_certificates, self._declare)
@@ -194,7 +201,7 @@ class Node:
             options=options,
         )
         self._revoked = 0
-        """Tokens of the log, when it was looked at last."""
+        """The number of access tokens that had been revoked at the last check."""
         self._stop = asyncio.Event()
 
     @property
@@ -213,18 +220,18 @@ class Node:
         return self._stop.is_set()
 
     def heed_signals(self) -> None:
-        """In the main thread."""
+        """Makes SIGTERM and SIGINT stop the node, and SIGHUP reload it. This must be called in the main thread."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self.stop)
         loop.add_signal_handler(signal.SIGHUP, self._read_again)
 
     def stop(self) -> None:
-        """Lets run() end."""
+        """Begins a graceful shutdown, after which run() returns."""
         self._stop.set()
 
     async def run(self) -> None:
-        """Until stop(), or until the replica fails."""
+        """Serves until stop() is called or the replica fails."""
         await self._listen()
         replica = asyncio.ensure_future(self.replica.run())
         watch = asyncio.ensure_future(self._watch())
@@ -232,7 +239,7 @@ class Node:
         try:
             await asyncio.wait([replica, stop, watch], return_when=asyncio.FIRST_COMPLETED)
             if watch.done():
-                watch.result()  # raises: it ends by a fault alone, and without it nobody revoked is shut out
+                watch.result()  # This raises. Running on without the task would let revoked tokens keep streams.
             if not replica.done():
                 await self._drain()
         finally:
@@ -276,7 +283,9 @@ class Node:
         )
 
     def _security(self, material: Material | None) -> Security | None:
-        """What peers' connections need. Raises CertificateError."""
+        """Returns the TLS settings for peer connections, or None without TLS. Raises CertificateError if they are
+        unusable.
+        """
         if material is None:
             return None
         try:
@@ -290,14 +299,14 @@ class Node:
         return Security(server=server, client=client, names=names)
 
     def _is_node(self, names: frozenset[str]) -> bool:
-        """Whether a certificate with these names is a member's."""
+        """Returns whether a certificate with these subject alternative names belongs to a cluster member."""
         hosts = frozenset(name.lower() for name in names)
         return any(names_node(node.id, node.host, names, hosts) for node in self._nodes)
 
-    # -- meanwhile
+    # -- while running
 
     def _read_again(self) -> None:
-        """SIGHUP."""
+        """Reloads cluster.yml after SIGHUP. If the file is invalid, the current configuration stays in effect."""
         try:
             config = self._reload()
         except ConfigError as error:
@@ -310,7 +319,7 @@ class Node:
         log.info("cluster.yml reloaded", http_origins=list(config.http_origins))
 
     def _meet(self, nodes: tuple[NodeAddress, ...]) -> None:
-        """Other nodes, or other addresses, in cluster.yml."""
+        """Applies a changed list of nodes, or changed addresses, from cluster.yml."""
         self._nodes = nodes
         self._link.meet({node.id: (node.host, node.peer_port) for node in nodes})
         self.services.meet(nodes)
@@ -322,7 +331,7 @@ class Node:
         self.services.end_unknown()
 
     def _renew_certificates(self, material: Material) -> None:
-        """Raises CertificateError, and then everything stays as it is."""
+        """Switches all ports to new certificates. If they are unusable, raises CertificateError and changes nothing."""
         security = self._security(material)
         assert security is not None
         self.listeners.renew(material)
@@ -332,7 +341,7 @@ class Node:
         self._moving = asyncio.ensure_future(self._go_over())
 
     async def _go_over(self) -> None:
-        """Streams and watches come back on connections with the new certificates."""
+        """Asks streams and watches to reconnect, a few at a time, so that they use the new certificates."""
         told = itertools.count(1)
 
         async def pace() -> None:
@@ -341,7 +350,7 @@ class Node:
         await self.services.move(pace)
 
     async def _watch(self) -> None:
-        """Keeps health true, and tells the log who leads."""
+        """Runs the node's periodic tasks: it updates the health status, reloads changed files and logs leader changes."""
         loop = asyncio.get_running_loop()
         told: int | None = None
         serving = False
@@ -385,7 +394,7 @@ class Node:
             await asyncio.sleep(WATCH_S)
 
     def _end_unknown_callers(self) -> None:
-        """Streams and watches of tokens that were revoked. What they ask for is refused anyway."""
+        """Ends the streams and watches of access tokens that were revoked since the last check."""
         state = self.replica.state
         revoked = state.scalars.last_credential - len(state.credentials)
         if revoked != self._revoked:
@@ -450,7 +459,7 @@ def _storage(config: Config) -> Iterator[tuple[LevelStore, DirectoryShelf] | tup
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop, where it is installed: a third less CPU a request."""
+    """Returns uvloop's loop factory if it is installed, because it uses a third less CPU per request."""
     try:
         import uvloop
     except ImportError:

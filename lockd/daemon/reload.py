@@ -1,6 +1,6 @@
-"""What a running node takes from files again when they change: certificates, and the tokens of cluster.yml.
+"""Reloads a running node's certificates, and the access tokens declared in cluster.yml, when their files change.
 
-It also says, once a day, that its certificate will soon end.
+It also logs a daily warning when the node's certificate is about to expire.
 """
 
 from collections.abc import Callable, Sequence
@@ -25,13 +25,15 @@ def _now() -> datetime:
 
 
 def judged(ca: bytes, certificate: bytes) -> Standing:
-    """What the authorities in ca say of a client's certificate, both in PEM."""
+    """Returns when a client certificate expires, and whether one of the CAs in `ca` issued it. Both are in PEM."""
     expires, is_issued = standing(ca, certificate)
     return Standing(expires.timestamp(), is_issued)
 
 
 class Renewal:
-    """Files that do not fit are not taken, and looked at again when they change again."""
+    """Watches the certificate and token files and applies their changes. Invalid files are ignored until they are
+    fixed.
+    """
 
     def __init__(
         self,
@@ -40,11 +42,13 @@ class Renewal:
         declare: Callable[[Auth], None],
         now: Callable[[], datetime] = _now,
     ):
-        """new_certificates: raises CertificateError where they cannot be used, and has changed nothing then.
-        declare: is given what cluster.yml grants, with the tokens' present hashes. Raises CertificateError.
+        """`apply_certificates` must change nothing if it raises CertificateError. `apply_auth` receives the `auth`
+        section with the current hashes of its tokens.
+
+        Raises CertificateError if the configured certificates cannot be used.
         """
         self._now = now
-        self._reminded = now()  # whoever starts a node is told with the configuration's other warnings
+        self._reminded = now()  # The first warning is logged at start-up, with the configuration's other warnings.
         self._new_certificates, self._declare = new_certificates, declare
         self._started = config
         self._take(config)
@@ -56,11 +60,11 @@ class Renewal:
         self._tokens = _Files([token.file for token in config.auth.tokens if token.file] if config.auth else [])
 
     def expires(self) -> datetime | None:
-        """When the certificate that is in use does; None: there is none."""
+        """Returns when the certificate in use expires, or None without TLS."""
         return self.material.expires if self.material else None
 
     def look(self) -> None:
-        """Costs a stat of each file."""
+        """Reloads the files that have changed. This costs one stat() per file."""
         self._remind()
         if self._certificates.have_changed():
             self._renew_certificates()
@@ -75,7 +79,7 @@ class Renewal:
                 log.warning(reminder)
 
     def reload(self, config: Config) -> None:
-        """Apply the certificates and tokens of a reloaded cluster.yml, and log the changes that need a restart."""
+        """Applies the certificates and tokens of a reloaded cluster.yml, and logs the changes that require a restart."""
         started = self._started
         if ignored := needs_restart(started, config):
             log.warning("changes of cluster.yml that need a new start", fields=ignored)
@@ -123,7 +127,9 @@ class Renewal:
 
 
 class _Files:
-    """A group that is replaced file by file: it is looked at again as long as it does not fit."""
+    """Watches a group of files that are replaced one at a time. The group counts as changed for as long as it is
+    invalid.
+    """
 
     def __init__(self, paths: Sequence[Path]) -> None:
         self._watched = Watched(paths)
@@ -137,7 +143,9 @@ class _Files:
         self._misfits = 0
 
     def complain(self, event: str, error: Exception) -> None:
-        """Between two files of a group nothing fits for a moment: only what lasts is said, once."""
+        """Logs an error once, on the second failure in a row. A group is briefly invalid while its files are being
+        replaced.
+        """
         self._misfits += 1
         if self._misfits == 2:
             log.error(event, reason=str(error))
@@ -150,7 +158,7 @@ _NOT_SETTINGS = frozenset({"warnings", "source", "http_is_default"})
 
 
 def needs_restart(started: Config, wanted: Config) -> list[str]:
-    """Return the names of the settings that differ between the two and that a reload cannot apply."""
+    """Returns the names of the settings that differ between the two configurations and that a reload cannot apply."""
     names = [field.name for field in fields(Config) if field.name not in _RELOADED | _NOT_SETTINGS]
     changed = [name for name in names if getattr(wanted, name) != getattr(started, name)]
     if len(started.nodes) == 1 != len(wanted.nodes):
@@ -166,7 +174,9 @@ def _certificate_files(config: Config) -> list[Path]:
 
 
 def _material(config: Config) -> Material | None:
-    """Raises CertificateError."""
+    """Reads and checks the node's certificate files. Returns None without TLS, and raises CertificateError for bad
+    files.
+    """
     tls = config.tls
     me = config.me
     return read(tls.ca, tls.cert, tls.key, me.id, me.host, cluster=config.source) if tls else None

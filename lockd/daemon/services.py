@@ -1,4 +1,4 @@
-"""What answers clients: every service of a node, behind its gRPC server and its HTTP application."""
+"""Creates the services that answer a node's clients, and wires them to the replica and the metrics."""
 
 import socket
 from collections.abc import Callable, Iterable, Sequence
@@ -49,7 +49,7 @@ _LOCKAPI = lockapi_pb2.DESCRIPTOR.services_by_name
 
 
 class Services:
-    """server: gRPC's, without a port. web: the ASGI application."""
+    """Holds the gRPC service implementations of one node, and `web`, the ASGI application that serves them over HTTP."""
 
     def __init__(
         self,
@@ -60,8 +60,8 @@ class Services:
         expires: Callable[[], datetime | None],
         guests: Guests | None,
     ) -> None:
-        """is_node: whether a certificate with these names is a member's. expires: when this node's own one does; None
-        where it has none. guests: None without TLS.
+        """`is_node` checks whether a certificate's names belong to a member, and `expires` returns when this node's
+        certificate expires. `client_certs` is None without TLS.
         """
         limits = config.limits
         self.admission = Admission(replica, limits, authority)
@@ -139,7 +139,7 @@ class Services:
         )
 
     def _publish(self, events: Sequence[Event], revision: int) -> None:
-        """What an entry did to locks."""
+        """Passes the lock events of one log entry to the watchers and the metrics."""
         self.feed.publish(events, revision)
         self._locks.note(events)
 
@@ -148,32 +148,32 @@ class Services:
         self._calls.work_in()
 
     def meet(self, nodes: Iterable[NodeAddress]) -> None:
-        """Where the members serve clients, and HTTP."""
+        """Records the gRPC and HTTP addresses at which these members serve clients."""
         for node in nodes:
             self._addresses[node.id] = node.endpoint
             self._web_addresses[node.id] = address(node.host, node.http_port) if node.http_port else ""
 
     def allow_origins(self, config: Config) -> None:
-        """Apply the host names and http_origins of a reloaded configuration to HTTP requests."""
+        """Applies the host names and http_origins of a reloaded configuration to HTTP requests."""
         self.web.allow(_host_names(config), config.http_origins)
 
     def end_unknown(self) -> None:
-        """Streams and watches of tokens that were revoked. What they ask for is refused anyway."""
+        """Ends the streams and watches whose access tokens are no longer valid."""
         self.streams.end_unknown()
         self.watches.end_unknown()
 
     async def move(self, pace: Pace) -> None:
-        """Streams and watches to other connections."""
+        """Asks all streams and watches to reconnect, and awaits `pace` after each."""
         await self.streams.move(pace)
         await self.watches.move(pace)
 
     def end(self) -> None:
-        """The node stops: no new calls; what is in flight is answered."""
+        """Begins shutdown by refusing new calls and ending the streams. Calls in flight are still answered."""
         self.admission.is_stopping = True
         self.streams.end()
         self.feed.end()
 
 
 def _host_names(config: Config) -> set[str]:
-    """Return the names that HTTP requests may use for this node."""
+    """Returns the names that HTTP requests may use for this node."""
     return {socket.gethostname(), *(node.host for node in config.nodes)}

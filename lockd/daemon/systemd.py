@@ -1,7 +1,7 @@
-"""What systemd is told of a node: that it can serve, that it lives, and what it waits for.
+"""Reports a node's readiness, liveness and status to systemd through the sd_notify protocol.
 
-systemd names its socket in NOTIFY_SOCKET for units of Type=notify, and in WATCHDOG_USEC how long it waits for a sign of
-life before it kills the node. Where nobody asks, nobody is told.
+systemd sets NOTIFY_SOCKET for units of Type=notify. WATCHDOG_USEC is how long it waits for a keep-alive ping before it
+kills the node. Without these variables, nothing is sent.
 """
 
 import contextlib
@@ -12,12 +12,13 @@ from collections.abc import Callable, Mapping
 from lockd.metrics.health import Checks, all_hold
 
 BEATS = 3
-"""Signs of life in the time that systemd waits for one."""
+"""The number of keep-alive pings that are sent within one watchdog timeout."""
 
 
 class Supervisor:
+    """Sends systemd notifications based on the node's liveness and readiness checks."""
+
     def __init__(self, environment: Mapping[str, str], live: Callable[[], Checks], ready: Callable[[], Checks]) -> None:
-        """live, ready: what is wrong with the node by the name of each check, as Health has it."""
         self._place = environment.get("NOTIFY_SOCKET", "")
         self._live, self._ready = live, ready
         is_for_us = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
@@ -26,7 +27,10 @@ class Supervisor:
         self._status, self._is_ready = "", False
 
     def look(self, now: float) -> None:
-        """To be called again and again: a node that does not come to it does not live. now: monotonic, in seconds."""
+        """Sends the notifications that are due. `now` is monotonic time, in seconds.
+
+        Call this regularly from the event loop, so that the watchdog fires if the loop hangs.
+        """
         if not self._place:
             return
         if self._pause_s and now - self._beat_at >= self._pause_s and all_hold(self._live()):
@@ -46,7 +50,7 @@ class Supervisor:
             self._tell("STOPPING=1")
 
     def _tell(self, what: str) -> None:
-        """A manager that does not listen is no reason to fail."""
+        """Sends one notification. Errors are ignored, because the node works even if systemd does not listen."""
         place = "\0" + self._place[1:] if self._place.startswith("@") else self._place
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             manager.setblocking(False)

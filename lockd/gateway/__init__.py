@@ -1,1 +1,1 @@
-"""Where HTTP ends: the API in JSON, and what people and monitoring look at."""
+"""The HTTP front end. It serves the JSON API, the web console, the metrics and the health probes."""

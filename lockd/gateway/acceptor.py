@@ -17,7 +17,7 @@ BATCH = 64
 """At most this many connections are accepted in one iteration of the event loop."""
 
 RETRY_S = 0.1
-"""The pause after accept() has failed, which it does when the system runs out of descriptors or memory."""
+"""The number of seconds to wait after accept() fails, as it does when the system runs out of descriptors or memory."""
 
 ProtocolFactory = Callable[[Callable[[], None]], asyncio.Protocol]
 """Creates the protocol of a connection. The protocol must call the given function when it loses the connection."""
@@ -36,7 +36,7 @@ class Acceptor:
         tls: ssl.SSLContext | None,
         handshake_s: float,
     ) -> None:
-        """At the limit, make_room is called to close an idle connection. It returns whether there was one."""
+        """At the limit, `evict_idle` is called to close an idle connection. It returns whether there was one."""
         self._listener, self._create_protocol, self._make_room = listener, create_protocol, make_room
         self._limit, self._tls, self._handshake_s = limit, tls, handshake_s
         self._open: set[socket.socket] = set()
@@ -49,7 +49,7 @@ class Acceptor:
         self._resume()
 
     async def stop(self) -> None:
-        """Close the listening socket and abort unfinished handshakes. Established connections stay open."""
+        """Closes the listening socket and aborts unfinished handshakes. Established connections stay open."""
         if self._retry:
             self._retry.cancel()
         asyncio.get_running_loop().remove_reader(self._listener.fileno())

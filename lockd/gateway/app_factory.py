@@ -1,4 +1,4 @@
-"""What HTTP serves of a process, whichever protocol it has: routes behind one guard, errors in one form."""
+"""Builds an ASGI application from a list of routes. Nodes and the workflow services both use this module."""
 
 from collections.abc import Iterable
 
@@ -20,14 +20,14 @@ from lockd.gateway.sse import Watch
 def site(
     routes: Iterable[BaseRoute], hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool, origins_in: str
 ) -> Guard:
-    """hosts, origins, asks_for_tokens, origins_in: as Guard's."""
+    """Returns an application that serves the routes behind a BrowserGuard, which takes the other arguments."""
     app = Starlette(routes=list(routes), exception_handlers={HTTPException: _not_routed})
     app.router.redirect_slashes = False  # a slash at the end may be part of a lock's name
     return Guard(app, hosts, origins, asks_for_tokens=asks_for_tokens, origins_in=origins_in)
 
 
 def calls(offered: Iterable[Offered], edge: Edge) -> list[BaseRoute]:
-    """What answers the routes of such a table."""
+    """Returns a Starlette route for each entry of a table of API routes."""
     found: list[BaseRoute] = []
     for route in offered:
         # Only a name may contain slashes. Other fields match one segment, so that a path may go on after them.
@@ -40,7 +40,10 @@ def calls(offered: Iterable[Offered], edge: Edge) -> list[BaseRoute]:
 
 
 def _not_routed(request: Request, error: Exception) -> Response:
-    """A path may have a route for each of its methods."""
+    """Returns the 404 or 405 response for a request that matches no route.
+
+    A path may have a separate route for each HTTP method, so the Allow header is collected from all of them.
+    """
     assert isinstance(error, HTTPException)
     if error.status_code == 404:
         return problems.of(Problem(404, "there is nothing at this path"))

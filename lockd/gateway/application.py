@@ -1,4 +1,4 @@
-"""The ASGI application of a node: what answers which path."""
+"""Assembles the ASGI application of a node from its API, console, compatibility and monitoring routes."""
 
 from collections.abc import Iterable
 
@@ -12,7 +12,7 @@ from lockd.gateway.routes import ROUTES
 
 
 def application(edge: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> Guard:
-    """hosts, origins, asks_for_tokens: as Guard's."""
+    """Returns the node's HTTP application. See BrowserGuard for the arguments after `context`."""
     routes = [
         *calls(ROUTES, edge),
         *console.routes(console.LOCKD),

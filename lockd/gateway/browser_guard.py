@@ -1,12 +1,12 @@
-"""Who may ask over HTTP from a browser, and what every answer says to one.
+"""Protects the HTTP port from cross-site requests and DNS rebinding, and adds security headers to every response.
 
-A page of any site that an operator has open can send requests to a node that the operator's machine reaches. It must
-not lock or break anything there. So a request must come from a page of this node, and name the node as it is known:
-else another site's name could lead to this address.
+Any web page that an operator has open can send requests to a node that the operator's machine can reach. Such a page
+must not be able to take or break locks. A request must therefore come from one of this node's own pages or from a
+listed origin. It must also use a known host name, because another site's name could be made to resolve to this node.
 
-Where callers need a token, two kinds of requests are let past this. One with a token was meant, since no browser adds a
-bearer token by itself. One without a token and without a certificate gets nothing anyway. Where nobody needs a token, a
-header with one proves nothing: any page could have made it up.
+When access tokens are required, two kinds of request skip these checks. A request with a token was sent on purpose,
+because browsers never add a bearer token by themselves. A request with neither a token nor a client certificate is
+refused anyway. When tokens are not required, an Authorization header proves nothing, because any page can invent one.
 """
 
 import ipaddress
@@ -29,7 +29,8 @@ SECURITY_HEADERS = {
     "cross-origin-resource-policy": "same-origin",
 }
 POLICY = "default-src 'none'; frame-ancestors 'none'"
-"""Of what is no page. Pages have their own, which lets in what this node serves."""
+"""The default Content-Security-Policy, which allows nothing. HTML pages set their own, which allows this node's files.
+"""
 
 ALLOWED_HEADERS = "authorization, content-type, last-event-id"
 ALLOWED_VERBS = "GET, POST, DELETE"
@@ -37,23 +38,25 @@ PREFLIGHT_S = 600
 
 
 PROBES = ("/livez", "/readyz")
-"""Whoever asks may know. Probes name a node by its address, or by a name that only they use."""
+"""The paths that skip the host and origin checks. They are public, and probes may use a host name unknown to the node.
+"""
 
 
 class Guard:
-    """An ASGI application around another one."""
+    """Wraps an ASGI application to check the Host and Origin of requests, and to answer CORS preflights."""
 
     def __init__(
         self, app: ASGIApp, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool, origins_in: str
     ) -> None:
-        """hosts: the names under which this node is known. origins: of pages of other sites that may ask. origins_in:
-        where an operator adds one.
+        """`hosts` are the names of this node, and `origins` are the other sites whose pages may call it.
+
+        `origins_in` names the setting that lists the origins, for use in error messages.
         """
         self._app, self._asks_for_tokens, self._origins_in = app, asks_for_tokens, origins_in
         self.allow(hosts, origins)
 
     def allow(self, hosts: Iterable[str], origins: Iterable[str]) -> None:
-        """Replace the accepted host names and origins. This applies to every request that arrives from now on."""
+        """Replaces the accepted host names and origins for all later requests."""
         self._origins = frozenset(origin.lower().rstrip("/") for origin in origins)
         self._hosts = frozenset(
             {"localhost", *(host.lower() for host in hosts), *(urlsplit(each).hostname or "" for each in self._origins)}
@@ -91,7 +94,7 @@ class Guard:
         await self._app(scope, receive, answer)
 
     def _check(self, scope: Scope, headers: Headers, origin: str, *, is_listed: bool) -> None:
-        """Raises Problem."""
+        """Raises Problem if the request names an unknown host or comes from another site's page."""
         has_certificate = bool(scope["state"].get(CERTIFICATE))
         if is_listed or (self._asks_for_tokens and (HEADER in headers or not has_certificate)):
             return
@@ -112,7 +115,7 @@ class Guard:
             )
 
     def _is_known(self, host: str) -> bool:
-        """An address cannot be another site's name."""
+        """Returns whether a Host header names this node. An IP address always passes, because it cannot be rebound."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
         except ValueError:
@@ -126,7 +129,7 @@ class Guard:
 
 
 def _other_scheme(origin: str) -> str:
-    """TLS may end before this node."""
+    """Returns the origin with http and https swapped, because a proxy in front of the node may terminate TLS."""
     scheme, _, rest = origin.partition("://")
     return f"{'http' if scheme == 'https' else 'https'}://{rest}"
 

@@ -1,4 +1,4 @@
-"""A protocol's calls over HTTP: the same messages, implementations, callers, turns and bounds as over gRPC."""
+"""Serves unary gRPC methods over HTTP, with the same messages, implementations, authentication and limits as gRPC."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -29,54 +29,57 @@ from lockd.metrics.health import Checks
 log = structlog.get_logger("lockd.gateway.calls")
 
 LIMIT_PAUSE_S = 0.05
-"""Who met a limit is told so after this time: asking faster serves nobody."""
+"""The response to a caller that hit a limit is delayed by this many seconds, to slow down its retries."""
 
 CERTIFICATE = "certificate"
-"""Where a connection's client certificate stands in the state of its requests."""
+"""The key under which a request's ASGI state holds the client certificate of its connection."""
 
 Services = Mapping[ServiceDescriptor, tuple[object, ...]]
-"""What each service is made of. Each of its calls is a method of one of these, given a message and a Caller."""
+"""Maps each gRPC service to the objects that implement it. Each RPC is a method of one of them, and takes the request
+message and a Caller.
+"""
 
 Shown = Callable[[Refused | Problem], Response]
-"""How an error looks."""
+"""A function that turns an error into an HTTP response."""
 
 
 class Checkup(Protocol):
-    """Whether a process lives and whether it can serve, each as named checks."""
+    """Provides the named checks behind the liveness and readiness probes."""
 
     def live(self) -> Checks: ...
     def ready(self) -> Checks: ...
 
 
 class Monitored(Protocol):
-    """What a process says of itself."""
+    """Provides the metrics and the health checks of a process."""
 
     @property
     def health(self) -> Checkup: ...
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
-        """Its metrics as this caller may see them, and their media type. accepted: the media types that the caller
-        takes. Raises Refused.
+        """Returns the metrics that this caller may see, and their media type.
+
+        `accepted` is the request's Accept header. Raises Refused if the caller may not read the metrics.
         """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """What all calls over HTTP share."""
+    """Holds the services, authentication and limits that all HTTP requests share, and handles requests with them."""
 
     services: Services
     authentication: KnowsCallers
     refusals: Refusals
     room: Room
     message_bytes: int
-    """The longest body that is looked at."""
+    """The largest request body that is accepted, in bytes."""
     calls: Calls = field(default_factory=Calls)
     monitor: Monitored | None = None
-    """None: there is nothing to say of this process."""
+    """The source of /metrics and the health probes. If it is None, those paths are not served."""
 
     def method(self, service: str, call: str) -> tuple[MethodDescriptor, Any]:
-        """Its descriptor and its implementation."""
+        """Returns the descriptor of an RPC and the function that implements it."""
         descriptor, implementation = self._found(service, call)
         return descriptor.methods_by_name[call], implementation
 
@@ -85,14 +88,14 @@ class Edge:
         return descriptor, next(getattr(part, call) for part in parts if hasattr(part, call))
 
     async def caller(self, scope: Scope) -> Caller:
-        """Raises Refused."""
+        """Authenticates a request and returns its caller. Raises Refused if authentication fails."""
         host, port = scope["client"] or ("", 0)
         certificate: Certificate | None = scope["state"].get(CERTIFICATE)
         identity = await self.authentication.identity(Headers(scope=scope).getlist(HEADER), certificate)
         return Caller(f"http:{host}:{port}", None, identity.name, identity.credential)
 
     async def ask(self, service: str, call: str, message: Message, caller: Caller) -> Any:
-        """The answer to a call that has one. Raises Refused."""
+        """Calls a unary RPC within the caller's limits and returns the response message. May raise Refused."""
         descriptor, implementation = self._found(service, call)
         with self.calls.one(label(descriptor, call)) as counted:
             self.room.unsent.check(caller.key)
@@ -100,7 +103,7 @@ class Edge:
             return counted.answer(await implementation(message, caller))
 
     async def answer(self, response: Response, caller: Caller, scope: Scope, receive: Receive, send: Send) -> None:
-        """Its size counts until the caller has taken it."""
+        """Sends a response. Its size counts against the caller's send buffer limit until it has been sent."""
         size = len(response.body)
         self.room.turns.charge(size)
         self.room.unsent.add(caller.key, size)
@@ -117,7 +120,10 @@ class Edge:
         send: Send,
         shown: Shown = problems.of,
     ) -> None:
-        """One request, from who calls to what they get. answer: may raise Refused, Problem and CallerGone."""
+        """Authenticates a request, runs `handler`, and sends its response or an error.
+
+        The handler may raise Refused, Problem or ClientDisconnected.
+        """
         with suppress(CallerGone), self.calls.caused_by(Headers(scope=scope).items):
             try:
                 with self.calls.refusals(HTTP):
@@ -127,7 +133,7 @@ class Edge:
                 await self.refuse(error, scope, receive, send, shown)
             except CallerGone:
                 raise
-            except Exception as error:  # noqa: BLE001  # the edge: the fault is logged, and its caller told
+            except Exception as error:  # noqa: BLE001  # It is logged, and the caller gets a 500.
                 await self.refuse(_fault(error, scope["path"]), scope, receive, send, shown)
             else:
                 await self.answer(found, caller, scope, receive, send)
@@ -135,6 +141,7 @@ class Edge:
     async def refuse(
         self, error: Refused | Problem, scope: Scope, receive: Receive, send: Send, shown: Shown = problems.of
     ) -> None:
+        """Sends an error response, and records a refusal in the audit log."""
         if isinstance(error, Refused):
             host, port = scope["client"] or ("", 0)
             self.refusals.note(error, f"http:{host}:{port}")
@@ -144,13 +151,13 @@ class Edge:
 
 
 def _fault(error: Exception, path: str) -> Refused:
-    """The caller is told that it failed, and the log has the rest."""
+    """Logs an unexpected exception, and returns an INTERNAL error that reveals no details to the caller."""
     log.error("a request over HTTP failed", path=path, exc_info=error)
     return Refused(Reason.INTERNAL)
 
 
 class Call:
-    """An ASGI application that answers one route."""
+    """An ASGI application that serves one unary RPC as JSON."""
 
     def __init__(self, route: Route, edge: Edge) -> None:
         self._route, self._edge = route, edge
@@ -168,7 +175,7 @@ class Call:
         await edge.serve(answer, scope, receive, send)
 
     async def _message(self, scope: Scope, receive: Receive) -> Message:
-        """Raises Refused, Problem, and CallerGone."""
+        """Builds the request message from the path and the body or query. Raises Refused or Problem for bad input."""
         route, kind = self._route, self._method.input_type
         fields = fields_of_path(scope, route)
         if route.verb == "POST":
@@ -179,7 +186,7 @@ class Call:
 
 
 def fields_of_path(scope: Scope, route: Route) -> dict[str, str]:
-    """Raises Refused, Problem."""
+    """Returns the request fields that the route takes from the URL path. Raises Refused or Problem for a bad path."""
     if not route.field:
         return {}
     values = requests.parts_of_path(scope, route.path, route.then, len(route.fields))
@@ -187,7 +194,7 @@ def fields_of_path(scope: Scope, route: Route) -> dict[str, str]:
 
 
 def query(scope: Scope) -> list[tuple[str, str]]:
-    """Raises Refused where it is not UTF-8."""
+    """Returns the query string as (name, value) pairs. Raises Refused if it is not valid UTF-8."""
     try:
         return parse_qsl(scope["query_string"].decode("ascii"), keep_blank_values=True, errors="strict")
     except ValueError:

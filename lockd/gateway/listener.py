@@ -1,4 +1,4 @@
-"""Where a process serves HTTP: its port, its certificates, its start and its end."""
+"""Opens and closes the HTTP port of a process, and keeps its TLS certificates up to date."""
 
 import socket
 import ssl
@@ -14,7 +14,7 @@ log = structlog.get_logger("lockd")
 
 
 class Pem(Protocol):
-    """A server's certificate, its key, and the authorities that it believes."""
+    """Holds a server's certificate, its private key and its trusted CA certificates, all in PEM."""
 
     @property
     def ca(self) -> bytes: ...
@@ -25,21 +25,21 @@ class Pem(Protocol):
 
 
 class Certificates:
-    """Of a server, as new connections get them."""
+    """Provides an SSL context whose certificates can be replaced while the server runs."""
 
     def __init__(self, material: Pem, *, asks_clients: bool) -> None:
-        """asks_clients: whether a connection needs a client certificate of one of the authorities in ca."""
+        """If `asks_clients` is true, clients must present a certificate from one of the trusted CAs."""
         self._asks_clients = asks_clients
         self._present = self._made(material)
         self.context = self._made(material)
         self.context.sni_callback = self._hand_over
 
     def renew(self, material: Pem) -> None:
-        """Connections that are there stay."""
+        """Uses these certificates for new connections. Existing connections are not affected."""
         self._present = self._made(material)
 
     def _hand_over(self, connection: Any, _name: str | None, _context: ssl.SSLContext) -> None:
-        """At each handshake, with or without a name."""
+        """Gives a new connection the current context. OpenSSL calls this in every handshake, even without SNI."""
         connection.context = self._present
 
     def _made(self, material: Pem) -> ssl.SSLContext:
@@ -54,7 +54,7 @@ class Certificates:
 
 
 class Door:
-    """port: that it serves on, once it is open; 0 before."""
+    """Serves an ASGI application on one TCP port, with or without TLS."""
 
     def __init__(
         self,
@@ -66,8 +66,10 @@ class Door:
         asks_clients: bool = False,
         is_optional: bool = False,
     ) -> None:
-        """place: host and port; None: nowhere. material: without it there is no TLS. asks_clients: as Certificates'.
-        is_optional: nobody chose that port, and where it is taken the process does without.
+        """If `address` is None, nothing is served. If `material` is None, TLS is off.
+
+        `is_optional` marks a default port that the user did not choose. If that port is in use, the process logs a
+        warning and runs without HTTP.
         """
         self._app, self.address, self._is_optional = app, place, is_optional
         self._connections_max = connections_max
@@ -75,9 +77,10 @@ class Door:
         self._ca = material.ca if material else b""
         self._listener: Listener | None = None
         self.port = 0
+        """The port in use, or 0 while the listener is not open."""
 
     def open(self) -> None:
-        """Raises OSError where the port is taken, unless it is optional."""
+        """Starts serving. Raises OSError if the port cannot be bound, unless it is optional."""
         place = self.address
         if place is None:
             return
@@ -98,7 +101,7 @@ class Door:
         self.port = sock.getsockname()[1]
 
     def renew(self, material: Pem) -> None:
-        """Raises what SSLContext does, and then everything stays as it is."""
+        """Switches to new certificates. If SSLContext rejects them, its error is raised and nothing changes."""
         if self._certificates:
             self._certificates.renew(material)
             if self._listener and material.ca != self._ca:
@@ -111,7 +114,7 @@ class Door:
 
 
 def _bind(host: str, port: int) -> socket.socket:
-    """At the first address of host. Raises OSError."""
+    """Returns a non-blocking socket bound to the first address that `host` resolves to. Raises OSError on failure."""
     family, _, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
     found = socket.socket(family, socket.SOCK_STREAM)
     try:

@@ -1,4 +1,4 @@
-"""Messages as JSON, in protobuf's own mapping, and as the fields of a query."""
+"""Converts protobuf messages to and from JSON, in protobuf's standard mapping, and builds them from query strings."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -13,16 +13,16 @@ _BOOLS = {"true": True, "1": True, "false": False, "0": False}
 
 
 def to_json(message: Message) -> str:
-    """Fields that are 0, false or empty are there, too: whoever reads it need not know the defaults."""
+    """Returns the message as JSON. Fields with default values are included, so readers need not know the defaults."""
     return json_format.MessageToJson(message, always_print_fields_with_no_presence=True, indent=None)
 
 
 def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Message:
-    """fields: further ones, which the path gives. Raises Refused."""
+    """Parses a JSON body into a message and adds `fields`, which come from the URL path. Raises Refused for bad input."""
     message = message_factory.GetMessageClass(kind)()
     try:
         text = body.decode().strip() or "{}"
-        if not text.startswith("{"):  # the parser takes an empty list, and an empty text
+        if not text.startswith("{"):  # The parser would accept an empty list or string.
             raise _invalid(f"the body is no {kind.name} in JSON: it is no object")
         json_format.Parse(text, message)
     except UnicodeDecodeError:
@@ -33,7 +33,10 @@ def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Messa
 
 
 def from_query(kind: Descriptor, query: Iterable[tuple[str, str]], fields: Mapping[str, str]) -> Message:
-    """Each field once, and a repeated one as often as it has values. Raises Refused."""
+    """Builds a message from query parameters and path fields. Raises Refused for bad input.
+
+    Only a repeated field may appear more than once.
+    """
     return _filled(message_factory.GetMessageClass(kind)(), [*query, *fields.items()])
 
 
@@ -60,7 +63,7 @@ def _filled(message: Message, fields: Iterable[tuple[str, str]]) -> Message:
 
 
 def _value(field: Any, text: str) -> Any:
-    """As protobuf's JSON has it: numbers and the names of an enum may be text there."""
+    """Converts a query value to protobuf's JSON form, in which numbers and enum names may remain strings."""
     if field.enum_type is not None and text not in field.enum_type.values_by_name:
         raise _invalid(f"{field.name} is one of {', '.join(field.enum_type.values_by_name)}, not {text[:100]!r}")
     if field.cpp_type != FieldDescriptor.CPPTYPE_BOOL:

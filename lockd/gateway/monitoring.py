@@ -1,4 +1,4 @@
-"""What monitoring asks for: metrics, and whether the node lives and is ready."""
+"""Serves /metrics and the liveness and readiness probes."""
 
 import json
 from collections.abc import Callable
@@ -14,7 +14,9 @@ from lockd.gateway.calls import Edge
 from lockd.metrics.health import Checks, all_hold
 
 Text = Callable[[str, str], tuple[bytes, str]]
-"""The metrics and their media type, for the media types and the credential of a caller. Raises Refused."""
+"""A function that takes an Accept header and a credential, and returns the metrics and their media type. It may raise
+Refused.
+"""
 
 
 def routes(edge: Edge) -> list[BaseRoute]:
@@ -29,7 +31,7 @@ def routes(edge: Edge) -> list[BaseRoute]:
 
 
 class Metrics:
-    """An ASGI application."""
+    """An ASGI application that serves the Prometheus metrics to an authenticated caller."""
 
     def __init__(self, edge: Edge, text: Text) -> None:
         self._edge, self._text = edge, text
@@ -47,7 +49,7 @@ class Metrics:
 
 
 class Probe:
-    """An ASGI application."""
+    """An ASGI application that reports health checks as JSON, with status 200 if all pass and 503 otherwise."""
 
     def __init__(self, checks: Callable[[], Checks]) -> None:
         self._checks = checks

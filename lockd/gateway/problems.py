@@ -1,4 +1,4 @@
-"""Errors over HTTP: RFC 9457's problem+json, with the reasons that gRPC's errors have."""
+"""Renders errors as RFC 9457 problem+json responses, with the same reasons as gRPC errors."""
 
 import json
 
@@ -37,7 +37,7 @@ STATUS = {
     Reason.OUTAGE: 503,
     Reason.INTERNAL: 500,
 }
-"""The one table from reasons to statuses."""
+"""Maps each refusal reason to its HTTP status."""
 
 MEDIA_TYPE = "application/problem+json"
 
@@ -45,7 +45,7 @@ DETAIL_CHARACTERS_MAX = 2048
 
 
 class Problem(Exception):
-    """What HTTP itself has against a request. title: in a few words."""
+    """An error in the HTTP request itself, which has no gRPC reason. `title` summarises it in a few words."""
 
     def __init__(self, status: int, title: str, detail: str = "", headers: dict[str, str] | None = None) -> None:
         super().__init__(detail or title)
@@ -53,6 +53,7 @@ class Problem(Exception):
 
 
 def of(error: Refused | Problem) -> Response:
+    """Returns the problem+json response for an error."""
     if isinstance(error, Problem):
         return _response(error.status, error.title, error.detail, headers=error.headers)
     status = STATUS[error.reason]
@@ -63,7 +64,7 @@ def of(error: Refused | Problem) -> Response:
 def _response(
     status: int, title: str, detail: str, reason: str = "", headers: dict[str, str] | None = None
 ) -> Response:
-    """The type is about:blank where HTTP's status says it all, as the RFC has it."""
+    """Builds a problem+json response. Without a reason its type is about:blank, as RFC 9457 specifies."""
     found = {
         "type": f"urn:lockd:reason:{reason}" if reason else "about:blank",
         "title": title,

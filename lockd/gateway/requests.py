@@ -1,4 +1,4 @@
-"""What a request brings: its body within its bounds, the rest of its path, and whether its caller is still there."""
+"""Reads the body and path of an HTTP request, and detects when the client disconnects."""
 
 import asyncio
 import codecs
@@ -15,13 +15,13 @@ from lockd.gateway.problems import Problem
 from lockd_client._config import files
 
 BODY_S = 30.0
-"""A body that has not arrived by then is given up."""
+"""The whole request body must arrive within this many seconds."""
 
 T = TypeVar("T")
 
 
 REST = "rest"
-"""The convertor, in a route's path, of what rest_of_path reads: any text, also with line breaks."""
+"""The name of a Starlette path convertor that matches any text, including slashes and line breaks."""
 
 
 class _Rest(Convertor[str]):
@@ -38,11 +38,11 @@ register_url_convertor(REST, _Rest())
 
 
 class CallerGone(Exception):
-    """The caller closed the connection. Nobody is left to answer."""
+    """The client closed the connection, so no response can be sent."""
 
 
 async def body(receive: Receive, bytes_max: int) -> bytes:
-    """Raises Problem, and CallerGone."""
+    """Reads the request body. Raises Problem if it is too large or too slow, or ClientDisconnected."""
     parts = bytearray()
     try:
         async with asyncio.timeout(BODY_S):
@@ -79,15 +79,15 @@ async def json_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
 
 
 def rest_of_path(scope: Scope, before: str, after: str = "") -> str:
-    """What stands between the two, decoded once. Slashes in it may be written as they are.
+    """Returns the part of the path between `before` and `after`, percent-decoded once. It may contain slashes.
 
-    Raises Problem where the path has another form, and Refused where it is not UTF-8.
+    Raises Problem if the path does not have this form, and Refused if it is not valid UTF-8.
     """
     return parts_of_path(scope, before, after, 1)[0]
 
 
 def parts_of_path(scope: Scope, before: str, after: str, count: int) -> list[str]:
-    """The same in so many parts. Slashes may be written as they are in the last of them alone."""
+    """Like rest_of_path(), but splits the result into `count` parts. Only the last may contain unescaped slashes."""
     raw: bytes = scope["raw_path"]
     head, tail = before.encode() + b"/", after.encode()
     parts = raw[len(head) : len(raw) - len(tail)].split(b"/", count - 1)
@@ -101,9 +101,9 @@ def parts_of_path(scope: Scope, before: str, after: str, count: int) -> list[str
 
 
 async def while_there(work: Awaitable[T], receive: Receive) -> T:
-    """The result of work, which is cancelled once its caller has gone. To be used after the body was read.
+    """Returns the result of `work`, or cancels it and raises ClientDisconnected if the client disconnects first.
 
-    Raises CallerGone.
+    Call this only after the body has been read.
     """
     task = asyncio.ensure_future(work)
     gone = asyncio.ensure_future(_gone(receive))

@@ -1,7 +1,7 @@
-"""Calls that stream their answers, over HTTP: as server-sent events.
+"""Serves server-streaming RPCs over HTTP as server-sent events.
 
-Each event is one message. Where messages have a revision, as those of LockService.Watch, it is the event's id: whoever
-comes back with it in Last-Event-ID, as a browser does, misses nothing.
+Each event carries one message. If the messages have a revision, as those of LockService.Watch do, it becomes the
+event's ID. A client that reconnects with that ID in Last-Event-ID, as browsers do, misses nothing.
 """
 
 import asyncio
@@ -24,10 +24,11 @@ from lockd.gateway.routes import Route
 from lockd.metrics.calls import label
 
 BEAT_S = 15.0
-"""So often something is sent, so that whatever stands between keeps the connection, and one that is gone is noticed."""
+"""A comment is sent at this interval, in seconds, to keep proxies from closing the stream and to detect dead clients.
+"""
 
 SLOW_S = 30.0
-"""A caller who takes nothing for so long is left."""
+"""A client that reads nothing for this many seconds is disconnected."""
 
 _HEADERS = [
     (b"content-type", b"text/event-stream; charset=utf-8"),
@@ -37,7 +38,7 @@ _HEADERS = [
 
 
 class Watch:
-    """An ASGI application."""
+    """An ASGI application that serves one server-streaming RPC as server-sent events."""
 
     def __init__(self, route: Route, edge: Edge) -> None:
         self._route, self._edge = route, edge
@@ -65,7 +66,9 @@ class Watch:
                     await self._edge.refuse(error, scope, receive, send)
 
     def _message(self, scope: Scope) -> Message:
-        """Raises Refused, Problem."""
+        """Builds the request message from the query, the path and Last-Event-ID. Raises Refused or Problem for bad
+        input.
+        """
         kind = self._method.input_type
         message: Any = messages.from_query(kind, query(scope), fields_of_path(scope, self._route))
         last = Headers(scope=scope).get("last-event-id")
@@ -75,15 +78,16 @@ class Watch:
 
 
 class _Events:
+    """Writes one stream of server-sent events. The response headers are sent with the first event."""
+
     def __init__(self, send: Send, kind: Descriptor) -> None:
-        """kind: of the messages."""
         self._send = send
         self._class = message_factory.GetMessageClass(kind)
         self._has_revision = "revision" in kind.fields_by_name
         self.have_begun = False
 
     async def tell(self, message: bytes) -> None:
-        """Encoded."""
+        """Sends a serialised protobuf message as one JSON event."""
         await self._begin()
         found: Any = self._class.FromString(message)
         id = f"id: {found.revision}\n" if self._has_revision else ""
@@ -96,13 +100,15 @@ class _Events:
                 await self._write(":\n\n")
 
     async def end(self, error: Refused | Problem) -> None:
-        """Says why. Without an id: who comes back goes on behind the last event."""
+        """Ends the stream with a `problem` event. It has no ID, so a client that reconnects resumes after the last
+        message.
+        """
         said = json.loads(bytes(problems.of(error).body))
         await self._write(f"event: problem\ndata: {json.dumps(said)}\n\n")
         await self.close()
 
     async def close(self) -> None:
-        """All was told."""
+        """Ends the stream normally."""
         await self._begin()
         await self._send({"type": "http.response.body", "body": b"", "more_body": False})
 

@@ -1,4 +1,4 @@
-"""The HTTP server in the node's event loop: uvicorn, with bounds on those who are slow or many."""
+"""Runs uvicorn in the process's event loop, with a connection limit and timeouts for slow clients."""
 
 import asyncio
 import contextlib
@@ -20,13 +20,13 @@ from lockd.gateway.calls import CERTIFICATE
 
 HEAD_BYTES_MAX = 32 * 1024
 HEAD_S = 10.0
-"""The head of a request is due so long after the connection, or after its first byte."""
+"""A request's headers must arrive within this many seconds of the connection opening, or of their first byte."""
 
 IDLE_S = 75
-"""A connection on which nothing is asked is closed."""
+"""A keep-alive connection is closed after this many seconds without a request."""
 
 CERTIFICATE_GRACE_S = 10.0
-"""A connection ends so long after its client certificate has, or after other authorities are believed."""
+"""A connection is closed this many seconds after its client certificate expires, or after the trusted CAs change."""
 
 EVICT_AFTER_S = 1.0
 """At the connection limit, a keep-alive connection that has been idle this long is closed to admit a new one.
@@ -35,20 +35,19 @@ Otherwise a proxy's idle pool could lock out health probes. A connection that wa
 """
 
 DRAIN_S = 2
-"""What a stopping node gives requests that it has begun."""
+"""At shutdown, requests in progress get this many seconds to finish."""
 
 
 class Listener:
-    """Serves an ASGI application on a socket until stop()."""
+    """Serves an ASGI application on a socket until stop() is called."""
 
     def __init__(self, app: ASGIApp, place: socket.socket, tls: ssl.SSLContext | None, connections_max: int) -> None:
-        """tls: may be changed while it serves; new connections take it as it is then."""
-        # Connections inherit it. Else an answer's body waits 40 ms for its head to be acknowledged: asyncio's own loop
-        # sets it only where a socket names its protocol.
+        """The `tls` context may be changed while the server runs. Changes apply to new connections."""
+        # Connections inherit TCP_NODELAY. Without it, a response body waits 40 ms for the headers to be acknowledged.
+        # asyncio sets it by itself only on sockets that were created with an explicit protocol.
         place.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        logging.getLogger("uvicorn.error").setLevel(
-            logging.CRITICAL
-        )  # what a request did wrong is its caller's to know
+        # Malformed requests are reported to the client, and need not be logged.
+        logging.getLogger("uvicorn.error").setLevel(logging.CRITICAL)
         config = uvicorn.Config(
             app,
             http=_Protocol,
@@ -64,14 +63,14 @@ class Listener:
         config.load()
         self._server, self._place = _Embedded(config), place
         self._idle: dict[_Protocol, float] = {}
-        """The keep-alive connections that wait for a request, and since when. The oldest comes first."""
+        """The idle keep-alive connections and the times when they became idle, oldest first."""
         self._acceptor = Acceptor(
             place, self._create_protocol, self._evict_idle, limit=connections_max, tls=tls, handshake_s=HEAD_S
         )
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start serving. Clients can connect as soon as this returns."""
+        """Starts serving. Clients can connect as soon as this returns."""
         self._task = asyncio.ensure_future(self._server.serve(sockets=[]))
         self._acceptor.start()
 
@@ -81,7 +80,7 @@ class Listener:
         return protocol
 
     def _evict_idle(self) -> bool:
-        """Close the connection that has been idle longest, and return whether there was one to close."""
+        """Closes the connection that has been idle longest, and returns whether there was one to close."""
         for protocol, since in self._idle.items():
             if time.monotonic() - since < EVICT_AFTER_S:
                 break
@@ -92,8 +91,9 @@ class Listener:
         return False
 
     def renew(self) -> None:
-        """Other authorities are believed. Whoever has shown a certificate connects again: after the answer that is on
-        its way, and else in a while.
+        """Makes clients with certificates reconnect, because the trusted CAs have changed.
+
+        Each connection is closed after its current response, or after CERTIFICATE_GRACE_S at the latest.
         """
         connections = self._server.server_state.connections
         outdated = [each for each in connections if isinstance(each, _Protocol) and each.is_certified]
@@ -102,7 +102,7 @@ class Listener:
             connection.end_in(CERTIFICATE_GRACE_S)
 
     async def stop(self) -> None:
-        """What is in flight has DRAIN_S to end."""
+        """Stops the server, giving requests in progress DRAIN_S seconds to finish."""
         if self._task and not self._server.should_exit:
             await self._acceptor.stop()
         self._server.should_exit = True
@@ -111,7 +111,7 @@ class Listener:
 
 
 class _Embedded(uvicorn.Server):
-    """Signals are the node's business."""
+    """A uvicorn server that leaves signal handling to the process that embeds it."""
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -119,8 +119,9 @@ class _Embedded(uvicorn.Server):
 
 
 class _Protocol(H11Protocol):
-    """Closes connections whose requests do not arrive, or whose client certificates have expired, and tells requests of
-    those certificates.
+    """Extends uvicorn's HTTP protocol with a header timeout, idle tracking and client certificates.
+
+    It puts the client certificate into each request's state, and closes the connection when the certificate expires.
     """
 
     on_lost: Callable[[], None]
@@ -128,7 +129,7 @@ class _Protocol(H11Protocol):
     _due: asyncio.TimerHandle | None = None
     _end: asyncio.TimerHandle | None = None
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # uvicorn's signature
         super().connection_made(transport)
         if found := transport.get_extra_info("peercert"):
             self.app_state = {**self.app_state, CERTIFICATE: _certificate(found)}
@@ -153,7 +154,7 @@ class _Protocol(H11Protocol):
         return CERTIFICATE in self.app_state
 
     def end_in(self, seconds: float) -> None:
-        """Whatever is on its way then."""
+        """Closes the connection after this many seconds, even if a request is in progress."""
         if self._end:
             self._end.cancel()
         self._end = self.loop.call_later(seconds, self.transport.close)
@@ -176,6 +177,6 @@ class _Protocol(H11Protocol):
 
 
 def _certificate(found: dict[str, Any]) -> Certificate:
-    """found: as SSLSocket.getpeercert has it."""
+    """Extracts the common name and the alternative names from the result of SSLSocket.getpeercert()."""
     common = [value for name in found.get("subject", ()) for key, value in name if key == "commonName"]
     return Certificate(common[0] if common else "", frozenset(value for _, value in found.get("subjectAltName", ())))

@@ -1,5 +1,5 @@
-"""What a node counts while it works, and how it says so to Prometheus and to probes.
+"""Collects a node's metrics and health checks, and exports them to Prometheus and to probes.
 
-Counting has to cost next to nothing. So what is counted is plain numbers, and what the node knows anyway is read when
-somebody asks.
+Counting must cost almost nothing. Counters are therefore plain numbers, and values that the node tracks anyway are read
+only when the metrics are scraped.
 """

@@ -1,4 +1,4 @@
-"""Calls by method and outcome, whichever way they come: one by one over gRPC, on a stream, or over HTTP."""
+"""Counts and times calls by method and outcome, whether they arrive as unary gRPC calls, on a stream or over HTTP."""
 
 import asyncio
 from collections import Counter, defaultdict
@@ -18,54 +18,57 @@ from lockd_client.proto import lockd_pb2 as pb
 SECONDS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 OK = 0
-"""The outcome of an answer that has no field of this name."""
+"""The outcome that is recorded for a response without an `outcome` field."""
 
 LEFT = "LEFT"
-"""The outcome of a call whose caller did not wait for the answer."""
+"""The outcome that is recorded when the caller disconnected or cancelled before the response."""
 
 NOT_DONE = "NOT_DONE"
-"""The outcome of lockapi's calls that were answered with success = false."""
+"""The outcome that is recorded for a lockapi call whose response has success = false."""
 
 HTTP = "HTTP"
-"""The method of a request over HTTP whose caller was refused before it was looked at."""
+"""The method label of an HTTP request that failed authentication, before its RPC was considered."""
 
 
 def label(service: ServiceDescriptor, method: str) -> str:
-    """Its name; of other APIs than lockd.v1 with their service before it."""
+    """Returns the method label of an RPC. Methods outside lockd.v1 are prefixed with the name of their service."""
     return method if service.file is pb.DESCRIPTOR else f"{service.name}.{method}"
 
 
 T = TypeVar("T")
 
 Answered = tuple[str, dict[str, Any], float]
-"""A call's method, the fields of its response, and when it began, by time.monotonic()."""
+"""Describes an answered call on a stream: its method, the fields of its response, and its monotonic start time."""
 
 _OF_NOBODY = nullcontext()
 
 
 class Calls:
+    """Counts calls by method and outcome, measures their durations, and optionally emits a trace span for each."""
+
     def __init__(self, spans: Spans | None = None) -> None:
         self._spans = spans
         self._counts: defaultdict[tuple[str, int | str], int] = defaultdict(int)
         self.durations: dict[str, Distribution] = {}
-        """By method. Of calls that were answered, without those that waited for a lock."""
+        """The durations of answered calls, by method. Calls that waited for a lock are left out."""
         self._noted: list[tuple[float, Iterable[Answered]]] = []
         self.note = self._count_answered if spans else self._noted.append
-        """Takes when calls of a stream were answered, and the calls. They are counted by work_in(), unless spans say
-        when they ended.
+        """Records a batch of answered stream calls, given as (end time, calls).
+
+        Counting is deferred until flush(), unless tracing is on, because a span must be emitted when its call ends.
         """
 
     def one(self, method: str, *gone: type[BaseException]) -> "Call":
-        """A context for one call, from its arrival to its answer. gone: with these its caller has left."""
+        """Returns a context manager that measures one call. The exceptions in `disconnects` mean that the caller left."""
         return Call(self, method, gone)
 
     def caused_by(self, headers: Callable[[], Iterable[tuple[str, Any]] | None]) -> AbstractContextManager[None]:
-        """For a request with these headers, and the calls that it makes."""
+        """Returns a context in which spans join the trace that the request's headers name, if tracing is on."""
         return self._spans.caused_by(dict(headers() or ())) if self._spans else _OF_NOBODY
 
     @contextmanager
     def refusals(self, method: str) -> Iterator[None]:
-        """For what is done before a call is asked for: it counts where that is refused."""
+        """Counts a refusal that happens before the call itself begins, for example while its request is parsed."""
         try:
             yield
         except Refused as refused:
@@ -73,13 +76,13 @@ class Calls:
             raise
 
     def work_in(self) -> None:
-        """Counts what was noted."""
+        """Counts the stream calls whose counting was deferred."""
         for answered in self._noted:
             self._count_answered(answered)
         self._noted.clear()
 
     def _count_answered(self, answered: tuple[float, Iterable[Answered]]) -> None:
-        """Those that are alike, as most of one message are, are counted together."""
+        """Counts a batch of answered calls. Most calls in a batch are alike, so they are grouped first."""
         now, calls = answered
         alike: dict[tuple[str, int, float, bool], int] = {}
         for method, fields, begun in calls:
@@ -91,7 +94,7 @@ class Calls:
                 self.time(method, now - begun, times)
 
     def count(self, method: str, outcome: int | str, seconds: float = 0.0, times: int = 1) -> None:
-        """outcome: the API's number of it, or the name of what stands in for one."""
+        """Counts finished calls. `outcome` is a value of the API's Outcome enum, or a name such as a refusal reason."""
         self._counts[method, outcome] += times
         if self._spans:
             for _ in range(times):
@@ -104,7 +107,7 @@ class Calls:
         found.put(seconds, times)
 
     def counts(self) -> Counter[tuple[str, str]]:
-        """By method and outcome, with the names that the API gives them."""
+        """Returns the number of calls for each method and outcome name."""
         self.work_in()
         found: Counter[tuple[str, str]] = Counter()
         for (method, outcome), count in self._counts.items():
@@ -113,6 +116,8 @@ class Calls:
 
 
 class Call:
+    """A context manager that records the outcome and the duration of one call when it exits."""
+
     __slots__ = ("_begun", "_calls", "_gone", "_method", "_response")
 
     def __init__(self, calls: Calls, method: str, gone: Sequence[type[BaseException]]) -> None:
@@ -122,7 +127,7 @@ class Call:
         self._response: Any = None
 
     def answer(self, response: T) -> T:
-        """response: the message, which is returned."""
+        """Remembers the response, so that its outcome can be counted, and returns it."""
         self._response = response
         return response
 

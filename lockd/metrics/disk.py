@@ -1,4 +1,4 @@
-"""How much room a node's file system has, and a warning while there is still some."""
+"""Measures the free space on a node's file system, and warns before it runs out."""
 
 import os
 import time
@@ -11,13 +11,13 @@ log = structlog.get_logger("lockd")
 
 LITTLE_BYTES = 1024**3
 LITTLE_PART = 5
-"""Less than a gibibyte is little, or than a fifth where the whole file system is small."""
+"""Free space is low when it is below both LOW_BYTES and the size of the file system divided by this number."""
 
 REMIND_S = 3600.0
 
 
 class Room(NamedTuple):
-    """Bytes that this process may still write, and of the whole file system. 0 and 0: nothing is kept on disk."""
+    """The free and total bytes of a file system. Both are 0 if the node keeps nothing on disk."""
 
     free: int = 0
     size: int = 0
@@ -28,6 +28,8 @@ class Room(NamedTuple):
 
 
 class Disk:
+    """Monitors the file system that holds the data directory."""
+
     def __init__(self, data_dir: Path | None) -> None:
         self._place = data_dir
         self._told_at: float | None = None
@@ -37,12 +39,12 @@ class Disk:
             return Room()
         try:
             found = os.statvfs(self._place)
-        except OSError:  # its writes say what is wrong with it
+        except OSError:  # If the disk is broken, the next write reports it.
             return Room()
         return Room(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
 
     def look(self) -> None:
-        """Says in the log when room becomes little, again every hour, and when there is enough again."""
+        """Logs a warning when free space becomes low, repeats it every hour, and logs when the space has recovered."""
         room, now = self.room(), time.monotonic()
         if room.is_little and (self._told_at is None or now - self._told_at >= REMIND_S):
             self._told_at = now

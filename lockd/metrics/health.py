@@ -1,4 +1,4 @@
-"""Whether a node lives and whether it can serve, each as named checks."""
+"""Implements the liveness and readiness checks of a node."""
 
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
@@ -6,23 +6,27 @@ from datetime import UTC, datetime
 from lockd.access.admission import Admission
 
 Checks = Mapping[str, str]
-"""By name, what is wrong; empty where nothing is."""
+"""Maps the name of each health check to its failure message, which is empty if the check passes."""
 
 SLOW_S, STUCK_S = 2.0, 60.0
-"""A node does nothing until its write is on disk. After the second it will hardly ever be."""
+"""A disk write that lasts longer than SLOW_S makes the node unready, because the node does nothing until it finishes.
+One that lasts longer than STUCK_S will probably never finish, and fails the liveness check.
+"""
 
 
 class Health:
+    """Runs the liveness and readiness checks of one node."""
+
     def __init__(self, admission: Admission, expires: Callable[[], datetime | None]) -> None:
-        """expires: when the node's certificate does; None: it has none."""
+        """`expires` returns when the node's certificate expires, or None without TLS."""
         self._admission, self._expires = admission, expires
 
     def live(self) -> Checks:
-        """Where one of these fails, only a new start helps."""
+        """Returns the liveness checks. If one of them fails, only a restart helps."""
         return {"event loop": "", "disk": self._disk(STUCK_S)}
 
     def ready(self) -> Checks:
-        """Where one of these fails, the node cannot answer callers now."""
+        """Returns the readiness checks. If one of them fails, the node cannot serve clients at the moment."""
         expires = self._expires()
         is_expired = expires is not None and expires <= datetime.now(UTC)
         return {

@@ -1,4 +1,4 @@
-"""Values in buckets, for Prometheus' histograms."""
+"""Provides a minimal histogram that can be exported to Prometheus."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -6,10 +6,12 @@ from itertools import accumulate
 
 
 class Distribution:
+    """Counts values in fixed buckets, and keeps their sum."""
+
     __slots__ = ("_bounds", "_counts", "sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
-        """bounds: rising. A value that equals one is within it."""
+        """`bounds` are the inclusive upper bounds of the buckets, in ascending order."""
         self._bounds = bounds
         self._counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
@@ -23,5 +25,5 @@ class Distribution:
         return sum(self._counts)
 
     def buckets(self) -> list[tuple[str, float]]:
-        """Each with all values up to its bound, as Prometheus has them."""
+        """Returns (upper bound, cumulative count) pairs, as Prometheus expects them."""
         return list(zip([*map(str, map(float, self._bounds)), "+Inf"], accumulate(self._counts), strict=True))

@@ -1,19 +1,19 @@
-"""Names of locks as labels: few, however many locks there are."""
+"""Reduces lock names to templates such as `job/*`, so that metrics have few label values however many locks exist."""
 
 import re
 
 TEMPLATES_MAX = 50
-"""Of a node, since its start. Names that would need another one count as OTHER."""
+"""A node tracks at most this many name templates after it starts. Names that need another are counted as OTHER."""
 
 OTHER = "(other)"
 
 VARIABLE = "*"
-"""Stands for a number, a UUID, or a run of hexadecimal digits."""
+"""The placeholder that replaces a number, a UUID or a run of hexadecimal digits in a lock name."""
 
 CHARACTERS_MAX = 80
 
 KNOWN_MAX = 4096
-"""Names whose template is remembered."""
+"""The cache of templates holds at most this many lock names."""
 
 _VARIABLE = re.compile(
     r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"
@@ -24,14 +24,16 @@ _VARIABLE = re.compile(
 
 
 class Templates:
+    """Maps lock names to a limited set of templates."""
+
     def __init__(self, most: int = TEMPLATES_MAX) -> None:
         self._most = most
         self._all: set[str] = set()
         self.known: dict[str, str] = {}
-        """The templates of recent names."""
+        """A cache of the templates of recently seen lock names."""
 
     def of(self, name: str) -> str:
-        """job/17 and job/18 have job/* in common."""
+        """Returns the template of a lock name. For example, job/17 and job/18 both become job/*."""
         found = self.known.get(name)
         if found is None:
             found = self._place(template(name))
@@ -54,5 +56,5 @@ def template(name: str) -> str:
 
 
 def head(found: str) -> str:
-    """What all names of a template begin with."""
+    """Returns the prefix that all lock names with this template share."""
     return "" if found == OTHER else found.partition(VARIABLE)[0]

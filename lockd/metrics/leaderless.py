@@ -1,4 +1,4 @@
-"""Why a cluster has had no leader for a while, for the log."""
+"""Logs the likely cause when a cluster has had no leader for a while."""
 
 from collections.abc import Set
 from typing import Protocol
@@ -8,10 +8,14 @@ import structlog
 log = structlog.get_logger("lockd")
 
 FIRST_S, REMIND_S = 10.0, 60.0
-"""An election takes a second or two."""
+"""The first warning comes after FIRST_S seconds without a leader, and is repeated every REMIND_S. A normal election
+takes only a second or two.
+"""
 
 
 class Member(Protocol):
+    """The parts of a replica that are needed to explain why there is no leader."""
+
     @property
     def reaches_leader(self) -> bool: ...
     @property
@@ -23,12 +27,17 @@ class Member(Protocol):
 
 
 class Leaderless:
+    """Tracks how long a node has been without a leader, and logs a warning with the likely cause."""
+
     def __init__(self, member: Member, election_max_ms: int, now: float) -> None:
         self._member, self._election_max_ms = member, election_max_ms
         self._tell_at = now + FIRST_S
 
     def look(self, now: float, *, votes: bool = True) -> None:
-        """To be called every second or so. votes: False while the node joins, which has messages of its own."""
+        """Logs the warning if it is due. Call this about once a second.
+
+        `votes` is false while the node is joining the cluster, which logs its own messages.
+        """
         if self._member.reaches_leader or not votes:
             self._tell_at = now + FIRST_S
         elif now >= self._tell_at:

@@ -1,6 +1,7 @@
-"""What happens to locks, from the events that a node applies.
+"""Derives lock metrics from the events that a node applies.
 
-Every node counts what happens in the whole cluster. A node that was away and got a snapshot has missed something.
+Every node counts the events of the whole cluster. A node that catches up from a snapshot misses the events that the
+snapshot covers.
 """
 
 from collections.abc import Sequence
@@ -12,20 +13,22 @@ from lockd.metrics.labels import Templates
 SECONDS = (0.001, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0, 36_000.0)
 
 Times = dict[str, Distribution]
-"""By template of the lock's name."""
+"""Maps each lock name template to a histogram of durations."""
 
 
 class Locks:
+    """Counts lock events, and measures how long locks are waited for and held."""
+
     def __init__(self) -> None:
         self._events = dict.fromkeys(What, 0)
         self.waits: Times = {}
-        """From a request to its grant; 0 where it was granted at once."""
+        """The times from a request to its grant. An immediate grant counts as 0."""
         self.holds: Times = {}
-        """From a grant to its end."""
+        """The times from a grant to the end of the hold."""
         self._templates = Templates()
 
     def note(self, events: Sequence[Event]) -> None:
-        """Those of one entry. What is alike, as most of them are, is counted together."""
+        """Records the events of one log entry. Most of them are alike, so they are grouped first."""
         known = self._templates.known
         alike: dict[tuple[What, str, int], int] = {}
         for event in events:
@@ -41,5 +44,5 @@ class Locks:
             times[template].put(took_ms / 1000, count)
 
     def events(self) -> dict[str, int]:
-        """How often each happened, by its name."""
+        """Returns the number of events of each kind, by its lower-case name."""
         return {what.name.lower(): self._events[what] for what in What}

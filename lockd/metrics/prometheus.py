@@ -1,4 +1,4 @@
-"""What Prometheus is told of a node: the names, the units and the help of its metrics."""
+"""Defines the names, units and help texts of a node's Prometheus metrics, and renders them."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -54,7 +54,7 @@ _RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sources:
-    """Where a node's figures are."""
+    """Holds the objects from which a node's metrics are read."""
 
     replica: Replica
     calls: Calls
@@ -64,22 +64,23 @@ class Sources:
     authority: Authority
     health: Health
     open: Mapping[str, Callable[[], int]]
-    """How many streams of each kind are open."""
+    """Maps each streaming method to a function that returns the number of its open streams."""
     state_bytes_max: int
     expires: Callable[[], datetime | None]
-    """When the node's certificate does; None: it has none."""
+    """Returns when the node's certificate expires, or None without TLS."""
     disk: Disk = field(default_factory=lambda: Disk(None))
 
 
 class Monitor:
-    """health: of the same node."""
+    """Renders the metrics of one node for /metrics, and exposes its health checks."""
 
     def __init__(self, sources: Sources) -> None:
         self._sources, self.health = sources, sources.health
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
-        """The metrics as this caller may see them, and their media type. accepted: the media types that the caller
-        takes. Raises Refused.
+        """Returns the metrics that this caller may see, and their media type.
+
+        `accepted` is the request's Accept header. Raises Refused if the credential is not valid.
         """
         self._sources.authority.check_known(credential)
         registry = CollectorRegistry(auto_describe=False)
@@ -91,10 +92,13 @@ class Monitor:
 
 
 class Families(Collector):
-    """What a caller may know, as it is when it is collected."""
+    """Collects the current values of the metrics that one caller may see."""
 
     def __init__(self, sources: Sources, credential: str) -> None:
-        """Who is bound to prefixes is told of the node, and of locks within them: no totals, which tell of others."""
+        """A caller that is restricted to prefixes sees the node's metrics and those of its own locks.
+
+        It sees no totals, because they would reveal the activity of others.
+        """
         self._sources, self._credential = sources, credential
         self._is_bound = sources.authority.is_bound(credential)
         self._sees = sources.authority.sight(credential)
@@ -176,7 +180,7 @@ class Families(Collector):
         )
 
     def _quotas(self) -> Iterator[Metric]:
-        """Those that the caller may see; nothing where there is none."""
+        """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""
         bounds = self._sources.authority.quotas(self._credential)
         labels = ["prefix", "identity", "counted"]
         used = Gauge(

@@ -1,6 +1,6 @@
-"""Spans for OpenTelemetry: one for each call, made when it has ended.
+"""Emits an OpenTelemetry span for each call when the call ends.
 
-opentelemetry-api is the only package of it that is needed here. Whoever starts the process says where spans go.
+This requires only the opentelemetry-api package. The program that starts the process configures the exporter.
 """
 
 from collections.abc import Iterator, Mapping
@@ -14,17 +14,19 @@ from lockd.access.errors import Reason
 FAULTS = frozenset(
     reason.name for reason in (Reason.INTERNAL, Reason.NO_LEADER, Reason.NO_ANSWER, Reason.OUTCOME_UNKNOWN)
 )
-"""Outcomes for which a server is to blame, and not its caller."""
+"""The outcomes that are the server's fault rather than the caller's. Their spans get the status ERROR."""
 
 
 class Spans:
+    """Creates the spans of finished calls."""
+
     def __init__(self, provider: Any) -> None:
-        """provider: an opentelemetry.trace.TracerProvider."""
+        """`provider` is an opentelemetry.trace.TracerProvider."""
         self._tracer = provider.get_tracer("lockd", __version__)
 
     @contextmanager
     def caused_by(self, headers: Mapping[str, str]) -> Iterator[None]:
-        """What is added meanwhile belongs to the caller's trace, where the headers name one."""
+        """Makes the spans added in this context part of the caller's trace, if the headers name one."""
         from opentelemetry import context, propagate
 
         token = context.attach(propagate.extract(headers))
@@ -34,7 +36,7 @@ class Spans:
             context.detach(token)
 
     def add(self, method: str, outcome: str, seconds: float) -> None:
-        """A call that has just ended."""
+        """Emits the span of a call that has just ended and took `seconds`."""
         from opentelemetry.trace import SpanKind, StatusCode
 
         ended = time_ns()
@@ -47,7 +49,7 @@ class Spans:
 
 
 def wanted() -> Spans | None:
-    """None unless this process was started with a tracer provider, as `opentelemetry-instrument` does it."""
+    """Returns a Spans if the process has a tracer provider, as under `opentelemetry-instrument`, and None otherwise."""
     try:
         from opentelemetry import trace
     except ImportError:

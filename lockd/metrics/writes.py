@@ -1,4 +1,4 @@
-"""How long a node's writes take, and how large the entries of the log are among them."""
+"""Measures the duration of a node's disk writes and the size of the log entries in them."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -12,10 +12,12 @@ SECONDS = (0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0
 BYTES = (64, 256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576)
 
 LATEST = 256
-"""Writes that are remembered one by one."""
+"""The durations of this many recent writes are kept individually, for the status report."""
 
 
 class Writes:
+    """Keeps histograms of write durations and of log entry sizes."""
+
     def __init__(self) -> None:
         self.durations = Distribution(SECONDS)
         self.entries = Distribution(BYTES)
@@ -23,7 +25,7 @@ class Writes:
 
     @property
     def latest(self) -> tuple[float, float]:
-        """Seconds that the last writes took: the median, and the longest."""
+        """The median and the maximum duration of the most recent writes, in seconds."""
         if not self._latest:
             return 0.0, 0.0
         return median(self._latest), max(self._latest)

@@ -1,1 +1,1 @@
-"""Certificates: what they say of their owner, making them for development, reading and watching their files."""
+"""Creates, checks and watches the TLS certificates of nodes and clients."""

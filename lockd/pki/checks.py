@@ -1,4 +1,4 @@
-"""What a node's certificate must be, each with the message of its own that says what to do. Pure."""
+"""Checks a node's certificate for common mistakes, each with an error message that says how to fix it."""
 
 import ipaddress
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ _TIME = "%Y-%m-%d %H:%M UTC"
 
 
 class CertificateError(Exception):
-    """The message names the field of cluster.yml, the file and what is wrong with it: `tls.key: node.key: …`."""
+    """A certificate or key cannot be used. The message names the field of cluster.yml, the file and the problem."""
 
     def __init__(self, field: str, what: str) -> None:
         super().__init__(f"{field}: {what}")
@@ -36,9 +36,10 @@ def chain(
     cert: str,
     ca: str,
 ) -> list[x509.Certificate]:
-    """From the node's own certificate to one of the authorities, through others of its file. Raises CertificateError.
+    """Builds the chain from the node's certificate, through the intermediates in `others`, to a trusted CA.
 
-    Of several ways the one by the latest authority: after a rotation the old one stands beside it.
+    If several CAs match, the one that expires last is chosen, because the old CA stays in the file after a rotation.
+    `cert` and `ca` are file names for messages. Raises CertificateError if there is no chain.
     """
     found = [own]
     while len(found) < CHAIN_MAX:
@@ -67,7 +68,7 @@ def chain(
 
 
 def has_issued(issuer: x509.Certificate, issued: x509.Certificate) -> bool:
-    """Itself, without others between them."""
+    """Returns whether `issuer` is a CA that signed `issued` directly."""
     try:
         issued.verify_directly_issued_by(issuer)
         constraints = _extension(issuer, x509.BasicConstraints)
@@ -77,18 +78,19 @@ def has_issued(issuer: x509.Certificate, issued: x509.Certificate) -> bool:
 
 
 class Ending(NamedTuple):
-    """The certificate of a chain that expires first."""
+    """Identifies the certificate in a chain that expires first."""
 
     at: datetime
     place: int
-    """In the chain: 0 is the node's own."""
+    """The certificate's position in the chain, where 0 is the node's own certificate."""
     field: str
     what: str
 
 
 def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: str, ca: str) -> Ending:
-    """Of several that expire together, the one that issued the others: they end with it. Raises CertificateError where
-    one has expired, or is not valid yet.
+    """Returns the certificate of the chain that expires first. In a tie the issuer wins, because it limits the others.
+
+    Raises CertificateError if a certificate has expired or is not valid yet.
     """
     endings = []
     for place, each in enumerate(chain):
@@ -111,7 +113,10 @@ def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: st
 
 
 def check_uses(own: x509.Certificate, cert: str) -> None:
-    """Raises CertificateError. A certificate that lists no uses is good for all."""
+    """Raises CertificateError unless the extended key usage allows both server and client authentication.
+
+    A certificate without that extension allows every use.
+    """
     uses = _extension(own, x509.ExtendedKeyUsage)
     if uses is None or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in uses:
         return
@@ -124,9 +129,9 @@ def check_uses(own: x509.Certificate, cert: str) -> None:
 
 
 def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
-    """Raises CertificateError unless it is the node's, and its host is where clients look for it.
+    """Raises CertificateError unless the certificate identifies this node and names the host that clients connect to.
 
-    A host of 0.0.0.0 or :: is no place where they look: then any host will do.
+    Clients never connect to 0.0.0.0 or ::, so for those hosts any name in the certificate is accepted.
     """
     uris, names, addresses = subject_names(own)
     here = plain(host)
@@ -149,7 +154,7 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
 
 
 def subject_names(certificate: x509.Certificate) -> tuple[frozenset[str], frozenset[str], frozenset[str]]:
-    """Its subject alternative names: URIs, DNS names in lower case, and IP addresses."""
+    """Returns the subject alternative names as three sets: URIs, lower-case DNS names and IP addresses."""
     found = _extension(certificate, x509.SubjectAlternativeName)
     if found is None:
         return frozenset(), frozenset(), frozenset()

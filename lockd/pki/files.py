@@ -1,7 +1,7 @@
-"""The files of a node's certificates: read and checked as one, and watched for changes.
+"""Reads and checks a node's CA, certificate and key files together, and watches them for changes.
 
-What goes wrong often has a check of its own here, whose message says what to do. What is left is found by OpenSSL, in
-a handshake of the node with itself: a certificate that the node's peers would refuse is refused before it is used.
+Common mistakes have their own checks, whose messages say what to do. The rest are found by a TLS handshake of the node
+with itself, so a certificate that peers would reject is rejected before it is used.
 """
 
 import shlex
@@ -36,27 +36,27 @@ _UNREADABLE = (
 )
 
 _TURNS = 4
-"""Of each end; a handshake needs two."""
+"""The self-test lets each side advance its handshake this many times. Two would be enough."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Material:
-    """Files that fit together, in PEM. fingerprint: SHA-256 of the node's certificate, in hexadecimal digits.
-
-    expires: when the first certificate of the chain does; ending: which one, and how to replace it.
-    warnings: to be said whenever it is taken into use.
-    """
+    """Holds a node's CA certificates, certificate and private key in PEM, after they have been checked together."""
 
     ca: bytes
     cert: bytes
     key: bytes = field(repr=False)
     expires: datetime
+    """The time at which the first certificate in the chain expires."""
     ending: tuple[str, str]
+    """Two phrases for the expiry warning: which certificate expires first, and how to replace it."""
     fingerprint: str
+    """The SHA-256 hash of the node's certificate, in hexadecimal."""
     warnings: tuple[str, ...] = ()
+    """The warnings to log whenever these files are put into use."""
 
     def reminder(self, now: datetime) -> str:
-        """That it expires soon, and what to do; empty where it does not."""
+        """Returns a warning with renewal instructions if the chain expires soon, and an empty string otherwise."""
         left = self.expires - now
         if left >= EXPIRES_SOON:
             return ""
@@ -68,11 +68,11 @@ class Material:
 def read(
     ca: Path, cert: Path, key: Path, id: int, host: str, *, now: datetime | None = None, cluster: str = "FILE"
 ) -> Material:
-    """For node `id`, which the cluster's file has at `host`. now: by default the system's time. cluster: the path of
-    that file, for what people are told to type.
+    """Reads and checks the TLS files of node `id`, whose host in cluster.yml is `host`.
 
-    Raises CertificateError where a file cannot be read, or they are not what a node needs. What is returned is what
-    was checked: no file is read twice.
+    `cluster` is the path of that file, for use in suggested commands. `now` defaults to the current time. Each file is
+    read only once, so the result is exactly what was checked. Raises CertificateError if a file is unreadable or
+    unsuitable.
     """
     now = datetime.now(UTC) if now is None else now
     pem_ca, pem_cert, (pem_key, warnings) = _content(ca, CA), _content(cert, CERT), _private_content(key)
@@ -109,8 +109,9 @@ def _how_to_replace(ending: checks.Ending, id: int, cluster: str) -> str:
 
 
 def standing(ca: bytes, certificate: bytes) -> tuple[datetime, bool]:
-    """When somebody's certificate expires, or the authority that issued it if that is sooner; and whether one of those
-    in ca has issued it. Both in PEM. OpenSSL believed it, and may read what cannot be read here: it is taken as valid.
+    """Returns when a client certificate or its CA expires, and whether a CA in `ca` issued it. Both are in PEM.
+
+    OpenSSL has already accepted the certificate. If it cannot be parsed here, it is treated as never expiring.
     """
     try:
         own = x509.load_pem_x509_certificate(certificate)
@@ -122,9 +123,9 @@ def standing(ca: bytes, certificate: bytes) -> tuple[datetime, bool]:
 
 
 class Watched:
-    """Whether files have changed since they were last asked about. It costs a stat of each.
+    """Detects changes to a set of files, at the cost of one stat() per file.
 
-    A file is followed through symbolic links, so that it has changed when a link on its way leads elsewhere.
+    Symbolic links are followed, so a file also counts as changed when a link on its path is redirected.
     """
 
     def __init__(self, paths: Iterable[Path]) -> None:
@@ -132,14 +133,17 @@ class Watched:
         self._seen: tuple[object, ...] | None = None
 
     def changed(self) -> bool:
-        """True the first time. Read the files after asking: what changes while they are read is seen next time."""
+        """Returns whether a file has changed since the last call. The first call returns True.
+
+        Read the files after this call, so that a change made while they are being read is detected next time.
+        """
         found = tuple(map(_state, self._paths))
         changed, self._seen = found != self._seen, found
         return changed
 
 
 def _state(path: Path) -> object:
-    """Another one after each change of the content or of who may read it, also while it cannot be read."""
+    """Returns a value that changes whenever the file's content or permissions do, or the errno if stat() fails."""
     try:
         found = path.stat()
     except OSError as error:
@@ -147,7 +151,7 @@ def _state(path: Path) -> object:
     return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 
-# ---- one file
+# ---- reading one file
 
 
 def _content(path: Path, field: str) -> bytes:
@@ -177,10 +181,8 @@ def _pem(content: bytes, kind: str, path: Path, field: str) -> bytes:
 def _certificates(pem: bytes, path: Path, field: str) -> list[x509.Certificate]:
     try:
         found = x509.load_pem_x509_certificates(pem)
-        _ = (
-            [(each.subject, each.issuer, each.extensions) for each in found],
-            found[0].public_key(),
-        )  # decoded when asked
+        # These fields are parsed lazily, so access them now to detect damage.
+        _ = [(each.subject, each.issuer, each.extensions) for each in found], found[0].public_key()
     except _UNREADABLE as error:
         what = "a certificate that is damaged" if b"-----BEGIN CERTIFICATE-----" in pem else "no certificate in PEM"
         raise CertificateError(field, f"{path} holds {what}") from error
@@ -204,11 +206,11 @@ def _check_fit(own: x509.Certificate, cert: Path, pem_key: bytes, key: Path) -> 
         )
 
 
-# ---- OpenSSL's own view
+# ---- the self-test with OpenSSL
 
 
 def _shake_hands_alone(pem_ca: bytes, pem_cert: bytes, pem_key: bytes, cert: Path) -> None:
-    """TLS between the node and itself, in memory. Each end asks for the other's certificate."""
+    """Runs a mutual TLS handshake of the node with itself, in memory. Raises CertificateError if it fails."""
     try:
         ends = [_end(side, pem_ca, pem_cert, pem_key) for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)]
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -227,8 +229,8 @@ def _shake_hands_alone(pem_ca: bytes, pem_cert: bytes, pem_key: bytes, cert: Pat
 
 def _end(side: int, ca: bytes, cert: bytes, key: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
-    context.check_hostname = False  # the names are checked with messages of their own
+    context.check_hostname = False  # check_names() does this, with better messages.
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=ca.decode())
-    load_chain(context, cert, key, password="")  # never asks for one on a terminal
+    load_chain(context, cert, key, password="")  # An empty password prevents a prompt on the terminal.
     return context

@@ -1,4 +1,4 @@
-"""Certificates in files: an authority, and what it issues. A file that is there stays, unless it is to be renewed."""
+"""Creates a CA and issues certificates as files. Existing files are replaced only when renewal is requested."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -16,7 +16,7 @@ _CERT_MODE = 0o644
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a certificate and its private key are."""
+    """Holds the paths of a certificate and its private key."""
 
     cert: Path
     key: Path
@@ -27,14 +27,17 @@ class Place:
 
     @classmethod
     def of_authority(cls, cert: Path) -> "Place":
-        """The key stands beside the certificate. Raises CannotIssue where it would have the certificate's own name."""
+        """Returns the paths of a CA, whose key is next to its certificate with the suffix `.key`.
+
+        Raises CannotIssue if the certificate's own name ends in `.key`.
+        """
         key = cert.with_suffix(".key")
         if key == cert:
             raise CannotIssue(f"{cert} is the certificate of an authority, whose key would have the same name")
         return cls(cert, key)
 
     def exists(self) -> bool:
-        """Raises CannotIssue where one file is there without the other."""
+        """Returns whether both files exist. Raises CannotIssue if only one of them does."""
         there = [path for path in (self.cert, self.key) if path.exists()]
         if len(there) == 1:
             missing = self.key if there == [self.cert] else self.cert
@@ -46,7 +49,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """A file, and what was done about it: `made`, `renewed` or `left alone`. note: for people, or empty."""
+    """Reports what was done to one file: `done` is "made", "renewed" or "left alone". `note` is an optional remark."""
 
     path: Path
     done: str
@@ -58,7 +61,7 @@ def left_alone(place: Place) -> list[Written]:
 
 
 def make_authority(place: Place) -> list[Written]:
-    """Raises CannotIssue, OSError."""
+    """Creates a CA at these paths unless one already exists. Raises CannotIssue or OSError on failure."""
     if place.exists():
         return left_alone(place)
     return _write(place, make_ca(f"lockd CA {datetime.now(UTC):%Y-%m-%d %H:%M}"), renew=False)
@@ -67,12 +70,15 @@ def make_authority(place: Place) -> list[Written]:
 def issue_node(
     authority: Place, place: Place, id: int, hosts: Sequence[str], *, days: float, renew: bool = False
 ) -> list[Written]:
-    """renew: a certificate and key that are there give way. Raises CannotIssue, OSError."""
+    """Issues a node certificate and key. Existing files are replaced only if `renew` is true.
+
+    Raises CannotIssue if the CA is unusable, and OSError if the files exist or cannot be written.
+    """
     return _issue(authority, place, lambda ca: make_node(ca, id, hosts, days=days), renew)
 
 
 def issue_client(authority: Place, place: Place, name: str, *, days: float, renew: bool = False) -> list[Written]:
-    """As issue_node."""
+    """Issues a client certificate and key, with the same options and errors as issue_node()."""
     return _issue(authority, place, lambda ca: make_client(ca, name, days=days), renew)
 
 
@@ -94,7 +100,7 @@ def _issue(authority: Place, place: Place, make: Callable[[Pair], Pair], renew: 
 
 
 def _write(place: Place, pair: Pair, *, renew: bool) -> list[Written]:
-    """The key first: a node that looks in between finds that they do not fit, and looks again."""
+    """Writes the key and then the certificate. A node that reads them in between sees a mismatch and retries."""
     files = NewFile(place.key, pair.key), NewFile(place.cert, pair.cert, _CERT_MODE)
     done = "renewed" if renew and place.cert.exists() else "made"
     if renew:

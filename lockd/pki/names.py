@@ -1,4 +1,4 @@
-"""What a certificate says of its owner, by a URI among its subject alternative names. Pure."""
+"""Defines the URIs by which a certificate's subject alternative names identify a node or a client."""
 
 import ipaddress
 
@@ -7,29 +7,29 @@ CLIENT = "urn:lockd:client:"
 
 
 def node_uri(id: int) -> str:
-    """Names a member of the cluster."""
+    """Returns the URI that identifies a cluster member in its certificate."""
     return f"{NODE}{id}"
 
 
 def client_uri(name: str) -> str:
-    """Names a caller."""
+    """Returns the URI that identifies a client in its certificate."""
     return f"{CLIENT}{name}"
 
 
 def names_node(id: int, host: str, uris: frozenset[str], hosts: frozenset[str]) -> bool:
-    """Whether a certificate is that of node `id`, which the cluster's file has at `host`.
+    """Returns whether a certificate identifies node `id`, whose host in cluster.yml is `host`.
 
-    uris, hosts: of its subject alternative names, hosts being DNS names and IP addresses. A certificate with URIs of
-    lockd's names those nodes alone; another one names whichever node has one of its hosts.
+    `uris` and `hosts` (DNS names and IP addresses) are the certificate's subject alternative names. A certificate with
+    lockd URIs identifies only the nodes that they name. Any other certificate identifies the nodes whose host it lists.
     """
     ours = [uri for uri in uris if uri.startswith((NODE, CLIENT))]
     return node_uri(id) in ours if ours else plain(host) in {plain(each) for each in hosts}
 
 
 def plain(host: str) -> str:
-    """The one way to write a host's name or address: an IPv6 address has many, and OpenSSL's is not Python's.
+    """Returns the canonical form of a host name or IP address, because OpenSSL and Python write IPv6 differently.
 
-    Without a zone, `%eth0`, which is no part of what a certificate says.
+    A zone such as `%eth0` is removed, since certificates do not contain one.
     """
     try:
         return str(ipaddress.ip_address(host.partition("%")[0]))

@@ -1,4 +1,4 @@
-"""Making a certificate authority and its certificates: for development, tests and small clusters."""
+"""Generates a certificate authority (CA) and its certificates, for development, tests and small clusters."""
 
 import ipaddress
 from collections.abc import Sequence
@@ -15,10 +15,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from lockd.pki.names import client_uri, node_uri
 
 CLOCKS_DIFFER = timedelta(minutes=5)
-"""Certificates are valid from this long before they are made: another host's clock may be behind."""
+"""Certificates are backdated by this much, because another host's clock may be behind."""
 
 CA_DAYS, NODE_DAYS, CLIENT_DAYS = 3650, 825, 365
-"""How long certificates are valid unless they are made for longer or shorter."""
+"""The default lifetimes of CA, node and client certificates, in days."""
 
 _NEVER = datetime.max.replace(tzinfo=UTC)
 _NODE_USES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)  # nodes dial each other
@@ -27,14 +27,14 @@ _CLIENT_USES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """A certificate and its private key, in PEM."""
+    """Holds a certificate and its private key, in PEM."""
 
     cert: bytes
     key: bytes = field(repr=False)
 
 
 def make_ca(name: str = "lockd CA", *, days: float = CA_DAYS) -> Pair:
-    """An authority that may issue certificates, but no further authorities."""
+    """Returns a new self-signed CA, which may issue certificates but not intermediate CAs."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _subject(name)
     builder = (
@@ -47,21 +47,21 @@ def make_ca(name: str = "lockd CA", *, days: float = CA_DAYS) -> Pair:
 
 
 def make_node(ca: Pair, id: int, hosts: Sequence[str], *, days: float = NODE_DAYS) -> Pair:
-    """For a node that is reached under these host names and addresses: it serves clients and peers, and dials peers.
+    """Returns a server and client certificate for a node that is reached at these host names and addresses.
 
-    It does not outlive its authority. Raises CannotIssue.
+    The certificate expires no later than its CA. Raises CannotIssue if the CA is unusable.
     """
     names = [_host(host) for host in hosts]
     return _issue(ca, f"lockd node {id}", [*names, x509.UniformResourceIdentifier(node_uri(id))], _NODE_USES, days)
 
 
 def make_client(ca: Pair, name: str, *, days: float = CLIENT_DAYS) -> Pair:
-    """For a caller of this name. It does not outlive its authority. Raises CannotIssue."""
+    """Returns a client certificate for this name, which expires no later than its CA. May raise CannotIssue."""
     return _issue(ca, name, [x509.UniformResourceIdentifier(client_uri(name))], _CLIENT_USES, days)
 
 
 class CannotIssue(Exception):
-    """The message says why the authority's files will not do, or why the certificate cannot be made."""
+    """A certificate cannot be issued, usually because the CA's files are unusable. The message says why."""
 
 
 def _issue(
@@ -81,7 +81,7 @@ def _issue(
 
 
 def _authority(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
-    """Of several certificates that of the key. Raises CannotIssue."""
+    """Loads a CA's key and the certificate in its file that matches the key. Raises CannotIssue if they are unusable."""
     try:
         found = x509.load_pem_x509_certificates(ca.cert)
         key = load_pem_private_key(ca.key, None)
@@ -100,7 +100,11 @@ def _authority(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey |
 
 
 def _key_identifier(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
-    """As the authority writes it itself: OpenSSL takes one that differs for another key's."""
+    """Returns the authority key identifier for certificates from this issuer.
+
+    It copies the issuer's own subject key identifier if there is one, because OpenSSL treats a different value as a
+    different key.
+    """
     try:
         own = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
@@ -125,7 +129,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(min(now, now + timedelta(days=days)) - CLOCKS_DIFFER)  # days below 0: one that has expired
+        .not_valid_before(min(now, now + timedelta(days=days)) - CLOCKS_DIFFER)  # Negative days give an expired one.
         .not_valid_after(min(now + timedelta(days=days), no_later_than))
     )
 
@@ -136,7 +140,7 @@ def _subject(name: str) -> x509.Name:
 
 def _host(host: str) -> x509.GeneralName:
     try:
-        return x509.IPAddress(ipaddress.ip_address(host.partition("%")[0]))  # a zone is the dialling host's own matter
+        return x509.IPAddress(ipaddress.ip_address(host.partition("%")[0]))  # Certificates have no IPv6 zones.
     except ValueError:
         return x509.DNSName(host)
 

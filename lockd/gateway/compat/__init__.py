@@ -1,4 +1,4 @@
-"""The REST of other lock services, so that their users' programs go on."""
+"""Implements the REST APIs of other lock services, so that their existing clients work with lockd."""
 
 from collections.abc import Callable
 
@@ -16,7 +16,7 @@ def routes(edge: Edge) -> list[BaseRoute]:
 
 
 def root(info: Callable[[], Response]) -> BaseRoute:
-    """`/`. info: what it tells programs. Browsers ask for HTML, and get the pages for people."""
+    """Returns the route for `/`. It redirects browsers to the console, and sends other clients the response of `info`."""
 
     async def answer(request: Request) -> Response:
         is_browser = "text/html" in request.headers.get("accept", "")

@@ -1,4 +1,7 @@
-"""What the older forms have in common: they are called as lockd.v1 is, and their errors are {"error": TEXT}."""
+"""Provides the request handling that the compatibility APIs share.
+
+Their requests are authenticated and limited like those of lockd.v1, but their errors have the form {"error": TEXT}.
+"""
 
 import json
 from collections.abc import Awaitable, Callable
@@ -19,7 +22,7 @@ from lockd_client._config import files
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """A request whose body has arrived. edge, caller: by which it makes its calls."""
+    """An authenticated request to a compatibility API, whose body has been read."""
 
     edge: Edge
     caller: Caller
@@ -27,15 +30,15 @@ class Asked:
     body: bytes
 
     async def ask(self, service: str, call: str, message: Message) -> Any:
-        """Raises Refused."""
+        """Calls an RPC on behalf of this request's caller, and returns the response. May raise Refused."""
         return await self.edge.ask(service, call, message, self.caller)
 
     def rest_of_path(self, before: str) -> str:
-        """Raises Refused."""
+        """Returns the decoded part of the path that follows `before`. Raises Refused if it is not valid UTF-8."""
         return requests.rest_of_path(self.scope, before)
 
     def json(self) -> dict[str, Any]:
-        """The body, which is an object. Raises Refused."""
+        """Parses the body as a JSON object. Raises Refused if it is anything else."""
         try:
             found = json.loads(self.body.decode())
         except UnicodeDecodeError:
@@ -50,14 +53,14 @@ class Asked:
         return found
 
     def text(self, name: str) -> str:
-        """A field of the body. Raises Refused."""
+        """Returns a string field of the JSON body. Raises Refused if it is missing or not a string."""
         found = self.json().get(name)
         if not isinstance(found, str):
             raise invalid(f"{name} is missing" if found is None else f"{name} is no text")
         return checked(name, found)
 
     def query(self, *known: str) -> dict[str, str]:
-        """The fields that there are. Raises Refused for others, and for one that is there twice."""
+        """Returns the query parameters. Raises Refused if one is repeated or is not among `known`."""
         found: dict[str, str] = {}
         for name, value in query(self.scope):
             if name not in known:
@@ -69,10 +72,10 @@ class Asked:
 
 
 class Form:
-    """An ASGI application that answers one path and its methods."""
+    """An ASGI application that serves one path of a compatibility API, with a handler for each HTTP method."""
 
     def __init__(self, edge: Edge, **answers: Callable[[Asked], Awaitable[Response]]) -> None:
-        """answers: by method. They may raise Refused and Problem."""
+        """Each keyword is an HTTP method, and its value is the handler, which may raise Refused or Problem."""
         self._edge, self._answers = edge, answers
         self.methods = list(answers)
 
@@ -88,7 +91,7 @@ class Form:
 
 
 def shown(error: Refused | Problem) -> Response:
-    """With the status and the headers of the same error of lockd.v1."""
+    """Renders an error as {"error": TEXT}, with the status and headers that lockd.v1 gives the same error."""
     found = problems.of(error)
     said = {"error": str(error)[: problems.DETAIL_CHARACTERS_MAX]}
     if isinstance(error, Refused):
@@ -98,7 +101,7 @@ def shown(error: Refused | Problem) -> Response:
 
 
 def checked(what: str, text: str) -> str:
-    """Raises Refused where text is nothing that UTF-8 can hold: JSON can write half a character."""
+    """Returns `text`, or raises Refused if it cannot be encoded as UTF-8. JSON strings can contain lone surrogates."""
     try:
         text.encode()
     except UnicodeEncodeError:

@@ -43,7 +43,7 @@ def routes(edge: Edge) -> list[BaseRoute]:
 
 
 def info() -> Response:
-    """What `/` tells programs."""
+    """Returns the response that `/` gives to clients other than browsers."""
     return JSONResponse({"title": TITLE})
 
 
@@ -94,7 +94,7 @@ async def _unlock(asked: Asked) -> Response:
 
 
 class _Entries:
-    """field: of the query of a POST."""
+    """Handles the requests for either clients or resources. `field` is the query parameter that names a new entry."""
 
     def __init__(self, path: str, kind: Kind, field: str) -> None:
         self._path, self._kind, self._field = path, kind, field
@@ -117,7 +117,9 @@ class _Entries:
         return JSONResponse(self._shown(found))
 
     async def delete(self, asked: Asked) -> Response:
-        """What is in use stays: 400, where a lock that is in the way is 424."""
+        """Deletes an entry. An entry that has locks is kept, and the status is 400 rather than the 424 of a lock
+        conflict.
+        """
         id = _id(asked, self._path)
         await _run(asked, resources.deleting(self._kind, id), HTTPStatus.BAD_REQUEST)
         return JSONResponse({"id": id})
@@ -127,20 +129,20 @@ class _Entries:
         return kind(entry.id, entry.name).to_dict()
 
 
-# ---- how a flow is run here
+# ---- running the client library's flows
 
 
 async def _run(asked: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_DEPENDENCY) -> T:
-    """Its calls, one after the other, at this node. conflict: the status of a LockException.
+    """Runs one of the client library's generator flows by making its calls in order on this node.
 
-    Raises Refused and Problem.
+    `conflict` is the HTTP status for a LockException. Raises Refused or Problem if the flow fails.
     """
     try:
         call = next(flow)
         while True:
             try:
                 answer = await _answer(asked, call)
-            except BaseException as error:  # noqa: BLE001  # the flow gets it, and raises what it does not expect
+            except BaseException as error:  # noqa: BLE001  # The flow handles it or raises it again.
                 call = flow.throw(error)
             else:
                 call = flow.send(answer)
@@ -156,7 +158,9 @@ async def _run(asked: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_
 
 
 async def _answer(asked: Asked, call: calls.Call[T]) -> T:
-    """Raises Refused, and InvalidArgument as a client does."""
+    """Makes one call of a flow. A bad argument raises InvalidArgument, as in the client, and other errors raise
+    Refused.
+    """
     _, service, method = call.method.path.split("/")
     try:
         found = await asked.ask(service.rpartition(".")[2], method, call.message)
@@ -171,12 +175,12 @@ _background: set[asyncio.Task[None]] = set()
 
 
 def _in_background(work: Awaitable[None]) -> None:
-    """Its caller has an answer already, or is gone."""
+    """Runs clean-up work in a task, because the client already has its response or has disconnected."""
 
     async def do() -> None:
         try:
             await work
-        except (Refused, Problem):  # the lock stays, and whoever looks finds it
+        except (Refused, Problem):  # The lock stays held, and still shows up in the list of locks.
             return
 
     task = asyncio.ensure_future(do())
@@ -184,11 +188,11 @@ def _in_background(work: Awaitable[None]) -> None:
     task.add_done_callback(_background.discard)
 
 
-# ---- what is given, and what is said
+# ---- parsing requests and formatting responses
 
 
 def _id(asked: Asked, before: str) -> int:
-    """Raises Problem: what is no number is the id of nothing."""
+    """Returns the numeric ID at the end of the path. Raises a 404 Problem if it is not a number."""
     text = asked.rest_of_path(before)
     if not (text.isascii() and text.isdecimal() and len(text) <= ID_DIGITS_MAX):
         raise Problem(HTTPStatus.NOT_FOUND, f"{text[:100]!r} is no id")
@@ -196,7 +200,7 @@ def _id(asked: Asked, before: str) -> int:
 
 
 def _unicode(wanted: dict[str, Any], name: str) -> object:
-    """A text that a message can hold, or anything that is no text."""
+    """Returns a field of the body, after checking that it is valid Unicode if it is a string."""
     found = wanted.get(name)
     return checked(name, found) if isinstance(found, str) else found
 

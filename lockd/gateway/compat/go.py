@@ -1,7 +1,7 @@
-"""The Go lockd's REST, in both of its forms: locks by name alone.
+"""Implements both versions of the Go lockd's REST API, in which a lock is identified by its name alone.
 
-A lock that is taken here has no time limit. It is freed here, or by the Go lockd's gRPC calls. A hold that was taken
-otherwise is not freed here. Who sends a request again makes another one.
+Locks taken here never expire. They are released here or through the Go lockd's gRPC API, and locks taken in any other
+way cannot be released here. Requests have no IDs, so a retry counts as a new request.
 """
 
 from http import HTTPStatus

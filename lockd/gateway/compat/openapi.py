@@ -1,4 +1,4 @@
-"""The older forms in the API's description (OpenAPI)."""
+"""Describes the compatibility APIs for the OpenAPI document."""
 
 from lockd.gateway.openapi.schemas import OLDER, Part, answer, content, errors, older_operation, parameter, schema
 
@@ -17,7 +17,7 @@ TAGS = [
 _TEXT = {"type": "string"}
 _ID = {"type": "integer", "minimum": 0}
 _PLAIN = {"type": "string", "pattern": r"^[^\u0000-\u001F\u007F-\u009F]*$"}
-"""Without control characters."""
+"""The schema of a string without control characters."""
 
 _NAME = {**_PLAIN, "minLength": 1, "maxLength": 512}
 

@@ -1,6 +1,6 @@
-"""Locks of Terraform's and OpenTofu's state, for their `http` backend: lock_address and unlock_address.
+"""Implements state locking for the `http` backend of Terraform and OpenTofu (lock_address and unlock_address).
 
-Such a lock has no time limit, and its id is Terraform's own. The state itself is kept elsewhere.
+These locks never expire, and Terraform chooses their IDs. lockd does not store the state itself.
 """
 
 import base64
@@ -22,19 +22,19 @@ from lockd_client.proto import lockd_pb2 as pb
 
 PATH = "/terraform"
 INFO = "terraform"
-"""In a hold's metadata: what Terraform says of the lock, in JSON."""
+"""The metadata key under which a hold stores Terraform's lock info, as JSON."""
 
 _WORDS = ("ID", "Operation", "Info", "Who", "Version", "Created", "Path")
 
 
 def routes(edge: Edge) -> list[BaseRoute]:
-    """POST and DELETE are for those whose way to the node lets no LOCK and UNLOCK through."""
+    """Returns the Terraform route. POST and DELETE are alternatives for proxies that block the LOCK and UNLOCK methods."""
     form = Form(edge, LOCK=_lock, UNLOCK=_unlock, POST=_lock, DELETE=_unlock)
     return [Route(f"{PATH}/{{name:{REST}}}", _WithPassword(form), methods=form.methods)]
 
 
 async def _lock(asked: Asked) -> Response:
-    """200 also for who has the lock already: Terraform asks again where an answer was lost."""
+    """Acquires the lock. This also succeeds if the same ID already holds it, because Terraform retries lost requests."""
     name, info = asked.rest_of_path(PATH), _info(asked)
     found = await asked.ask(
         "LockService",
@@ -54,9 +54,10 @@ async def _lock(asked: Asked) -> Response:
 
 
 async def _unlock(asked: Asked) -> Response:
-    """200 also where nobody has the lock: it may have been freed by a request whose answer was lost.
+    """Releases the lock. This also succeeds if the lock is free, because the request may be a retry.
 
-    `terraform force-unlock` sends the id alone or, as Terraform 1.11 does, nothing: then it means whoever has the lock.
+    `terraform force-unlock` sends only the ID or, in Terraform 1.11, no body at all. An empty body releases whichever
+    Terraform run holds the lock.
     """
     name, id = asked.rest_of_path(PATH), _info(asked)["ID"] if asked.body else ""
     holders = (await asked.ask("LockService", "Get", pb.GetRequest(name=name))).holders
@@ -69,14 +70,16 @@ async def _unlock(asked: Asked) -> Response:
 
 
 async def _free(asked: Asked, name: str, token: int) -> None:
-    """Another identity's lock is broken, which an admin may do: that is what `terraform force-unlock` is for."""
+    """Releases a hold. If another identity owns it, the hold is broken for `terraform force-unlock`, which requires an
+    admin.
+    """
     found = await asked.ask("LockService", "Unlock", pb.UnlockRequest(token=token, name=name))
     if any(holder.token == token for holder in found.holders):
         await asked.ask("LockService", "Unlock", pb.UnlockRequest(token=token, force=True, reason="force-unlock"))
 
 
 def _info(asked: Asked) -> dict[str, str]:
-    """Raises Refused."""
+    """Returns Terraform's lock info from the request body. Raises Refused if it is malformed or has no ID."""
     given = asked.json()
     for word in _WORDS:
         if not isinstance(given.get(word, ""), str):
@@ -88,22 +91,24 @@ def _info(asked: Asked) -> dict[str, str]:
 
 
 def _info_of(holder: pb.Holder) -> dict[str, str]:
-    """Empty where the lock was taken in another way."""
+    """Returns the Terraform lock info stored with a hold. It is empty if the lock was not taken through this API."""
     try:
         found = json.loads(holder.metadata[INFO]) if INFO in holder.metadata else None
-    except ValueError:  # anybody may write there
+    except ValueError:  # Any client can write anything into the metadata.
         return {}
     return found if isinstance(found, dict) and isinstance(found.get("ID"), str) else {}
 
 
 def _shown(holder: pb.Holder) -> dict[str, str]:
-    """For people: Terraform shows them the ID, whatever it is."""
+    """Returns lock info to report a conflict. Terraform prints the ID, so for other holders the ID explains who they
+    are.
+    """
     who = holder.owner or "somebody"
     return _info_of(holder) or {"ID": f"none, it is held by {who} with token {holder.token}", "Who": holder.owner}
 
 
 class _WithPassword:
-    """An ASGI application. Terraform sends a user and a password, and the password is the caller's token."""
+    """An ASGI wrapper that turns the password of HTTP basic authentication, which Terraform sends, into a bearer token."""
 
     def __init__(self, app: Form) -> None:
         self._app = app

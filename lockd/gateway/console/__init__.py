@@ -1,10 +1,10 @@
-"""The pages for people, at /ui/.
+"""Serves the web console at /ui/.
 
-The server makes each page without anybody's data, and so without a token. The page's module (files/) then asks the
-API for what it shows, as any other caller of HTTP does.
+The server renders pages that contain no user data, so they require no access token. Each page's JavaScript module in
+files/ then fetches its data from the HTTP API, like any other client.
 
 Every URL in the pages, scripts and redirects is relative, so that the console works under a proxy's path prefix. All
-pages lie directly in /ui/: a link is `cluster` or `files/look.css`, and the API is at `../v1/`.
+pages are directly under /ui/: a link is `cluster` or `files/look.css`, and the API is at `../v1/`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -34,13 +34,13 @@ POLICY = "; ".join(
         "trusted-types 'none'",
     )
 )
-"""Nothing from elsewhere, nothing inline, and no text that becomes markup."""
+"""The console's Content-Security-Policy. It forbids other origins, inline code, and turning strings into markup."""
 
 _HERE = Path(__file__).parent
 
 
 class Page(NamedTuple):
-    """module: of files/, and the name of the template."""
+    """Describes one page of the console. `module` is the base name of both its script and its template."""
 
     path: str
     title: str
@@ -49,14 +49,14 @@ class Page(NamedTuple):
 
 
 class Console(NamedTuple):
-    """name: of what the pages show. instead: commands that show the same. own: a folder with further templates/ and
-    files/, which come before those of the same name here.
-    """
+    """Describes the console of one service, such as lockd itself or a workflow service."""
 
     name: str
     instead: tuple[str, ...]
+    """The commands that show the same information. They are suggested to users without JavaScript."""
     pages: tuple[Page, ...]
     own: Path | None = None
+    """A directory with more templates/ and files/, which override the shared ones of the same name."""
 
 
 LOCKD = Console(
@@ -87,12 +87,12 @@ def routes(console: Console) -> list[BaseRoute]:
 
 
 async def landing(_request: Request) -> Response:
-    """Redirect a browser from `/` or `/ui` to the console's first page."""
+    """Redirects a browser from `/` or `/ui` to the console's first page."""
     return RedirectResponse(HOME.removeprefix("/"))
 
 
 def _made(console: Console, folders: Sequence[Path]) -> Mapping[str, str]:
-    """Each page by its path."""
+    """Renders every page once, and returns the HTML by URL path."""
     templates = jinja2.Environment(
         loader=jinja2.FileSystemLoader(folders),
         autoescape=True,
@@ -110,7 +110,7 @@ def _made(console: Console, folders: Sequence[Path]) -> Mapping[str, str]:
 
 
 class _Files(StaticFiles):
-    """A browser keeps them, and asks each time whether they have changed: a node may have been upgraded."""
+    """Serves the console's static files. Browsers must revalidate cached copies, since the node may have been upgraded."""
 
     def __init__(self, folders: Sequence[Path]) -> None:
         super().__init__(directory=folders[0])

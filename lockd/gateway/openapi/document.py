@@ -1,7 +1,6 @@
-"""The description of everything that HTTP offers to programs, as OpenAPI 3.1.
+"""Generates the OpenAPI 3.1 document of an HTTP API.
 
-A protocol is described by its own descriptors and the comments in its .proto file. So the description cannot lag
-behind.
+The document is built from the protobuf descriptors and the comments in the .proto file, so it cannot fall out of date.
 """
 
 import json
@@ -30,12 +29,12 @@ from lockd.gateway.openapi.schemas import (
 from lockd.gateway.routes import Route
 
 _COMMENTS: dict[str, str] = json.loads(Path(__file__).with_name("comments.json").read_text())
-"""Written by scripts/generate_proto."""
+"""The comments of the .proto files, by the full name of what they describe. scripts/generate_proto writes the file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Older:
-    """Further paths, in forms of their own."""
+    """Holds the OpenAPI tags, paths and schemas of the compatibility APIs, which have no protobuf definition."""
 
     tags: Sequence[Part]
     paths: Part
@@ -44,7 +43,7 @@ class Older:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Api:
-    """A protocol as HTTP offers it. introduction: in Markdown."""
+    """Describes an HTTP API, with everything that its OpenAPI document needs. `introduction` is Markdown."""
 
     title: str
     introduction: str
@@ -142,17 +141,23 @@ def _answer(method: MethodDescriptor, schemas: "_Schemas") -> Part:
 
 
 class _Schemas:
-    """Of messages, once they were referred to. found: by name."""
+    """Builds JSON schemas for protobuf types on demand, and collects them by name in `by_name`."""
 
     def __init__(self) -> None:
         self.found: Part = {}
 
     def asked(self, kind: Descriptor) -> Part:
-        """No field has to be there, and there are no others."""
+        """Returns a reference to the schema of a request, in which every field is optional and unknown fields are
+        errors.
+        """
         return self._message(kind, {"additionalProperties": False})
 
     def told(self, kind: Descriptor) -> Part:
-        """Fields that are 0, false or empty are there, too, but for messages. There may be more in later versions."""
+        """Returns a reference to the schema of a response.
+
+        Every field except a nested message is always present, even with its default value. Later versions may add
+        fields.
+        """
         always = [field.json_name for field in kind.fields if field.is_repeated or field.message_type is None]
         return self._message(kind, {"required": always} if always else {})
 
@@ -163,7 +168,7 @@ class _Schemas:
         return {"type": "array", "items": one} if field.is_repeated else one
 
     def number(self, name: str) -> Part:
-        """Of 64 bits."""
+        """Returns a reference to the schema of a 64-bit integer. `name` is "int64" or "uint64"."""
         lowest, highest = _NUMBERS[next(type for type, each in _LONG.items() if each == name)]
         self.found[name] = {
             "type": ["string", "integer"],
@@ -176,7 +181,7 @@ class _Schemas:
 
     def _message(self, kind: Descriptor, more: Part) -> Part:
         if kind.name not in self.found:
-            self.found[kind.name] = {}  # it may refer to itself
+            self.found[kind.name] = {}  # A placeholder, because a message may refer to itself.
             fields = {field.json_name: _with_comment(self.of(field), field.full_name) for field in kind.fields}
             self.found[kind.name] = _with_comment({"type": "object", "properties": fields, **more}, kind.full_name)
         return schema(kind.name)

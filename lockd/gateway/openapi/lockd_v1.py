@@ -1,4 +1,4 @@
-"""What HTTP says of lockd.v1."""
+"""Defines the title, introduction and routes of the OpenAPI document for lockd.v1."""
 
 from lockd.gateway.compat import openapi
 from lockd.gateway.openapi.document import Api, Older

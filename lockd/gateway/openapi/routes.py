@@ -1,4 +1,4 @@
-"""The API's own description: OpenAPI, and Swagger UI to read and try it."""
+"""Serves the OpenAPI document at /openapi.json, and Swagger UI at /apidocs."""
 
 import gzip
 import json
@@ -23,7 +23,7 @@ POLICY = "; ".join(
         "frame-ancestors 'none'",
     )
 )
-"""Nothing from elsewhere. Swagger UI has its icons in itself."""
+"""The Content-Security-Policy of Swagger UI. It allows only this node's files and the icons embedded as data URLs."""
 
 _FOLDER = Path(__file__).with_name("apidocs")
 _FILES = {"page.js": "text/javascript", "swagger-ui-bundle.js": "text/javascript", "swagger-ui.css": "text/css"}
@@ -51,7 +51,9 @@ async def _page(_request: Request) -> Response:
 
 
 async def _file(request: Request) -> Response:
-    """Those that are compressed go out as they are to whoever takes that."""
+    """Serves a file of Swagger UI. A gzipped file is sent as it is if the client accepts gzip, and decompressed
+    otherwise.
+    """
     name = request.url.path.rpartition("/")[2]
     headers = {"cache-control": f"max-age={_KEPT_S}"}
     path = _FOLDER / f"{name}.gz"

@@ -1,4 +1,4 @@
-"""Parts of the API's description (OpenAPI 3.1) that all of its forms have in common."""
+"""Provides the OpenAPI 3.1 building blocks that the main API and the compatibility APIs share."""
 
 from collections.abc import Iterable
 from http import HTTPStatus
@@ -17,10 +17,10 @@ _BY_HTTP = {
     415: "the body is no JSON",
     421: "the request names a host that this node is not known by",
 }
-"""What HTTP itself has against a request, beside the reasons that gRPC's errors have."""
+"""The descriptions of errors that only HTTP has, by status. They are listed beside the reasons shared with gRPC."""
 
 ALWAYS = (400, 401, 403, 408, 413, 421, 429, 500, 503, 504)
-"""Any request may be answered so."""
+"""The error statuses that any request can get."""
 
 
 def schema(name: str) -> Part:
@@ -43,18 +43,18 @@ def body(kind: Part, *, is_required: bool = True, example: Part | None = None) -
 
 
 def parameter(name: str, where: str, kind: Part, description: str = "", *, is_required: bool = False) -> Part:
-    """where: path, query or header."""
+    """Returns an OpenAPI parameter object. `location` is "path", "query" or "header"."""
     found: Part = {"name": name, "in": where, "required": is_required or where == "path", "schema": kind}
     return {**found, "description": description} if description else found
 
 
 def errors(statuses: Iterable[int], prefix: str = "") -> Part:
-    """prefix: of the names of the responses that these are."""
+    """Returns references to the shared error responses for these statuses. `prefix` selects the compatibility variants."""
     return {str(status): {"$ref": f"#/components/responses/{prefix}{status}"} for status in sorted(statuses)}
 
 
 def error_responses() -> Part:
-    """One for each status, with all reasons for it; and the same as the older forms say them."""
+    """Returns the shared error responses. Each status has one that lists its reasons, and a compatibility variant."""
     found: Part = {}
     for status in sorted({*problems.STATUS.values(), *_BY_HTTP}):
         said = "\n".join(f"- {line}" for line in _reasons(status))
@@ -65,11 +65,15 @@ def error_responses() -> Part:
 
 
 OLDER = "older-"
-"""The prefix of the older forms' errors."""
+"""The name prefix of the error responses that the compatibility APIs use."""
 
 
 def older_operation(tag: str, summary: str, responses: Part, *parameters: Part, asks: Part | None = None) -> Part:
-    """responses: besides errors that any request may be answered with. asks: what the body is."""
+    """Returns an OpenAPI operation of a compatibility API.
+
+    The errors that any request can get are added to `responses`. `asks` is the schema of the request body, if there is
+    one.
+    """
     common = errors({*ALWAYS, 415} if asks else ALWAYS, OLDER)
     found: Part = {"tags": [tag], "summary": summary, "responses": {**common, **responses}}
     if parameters:
