@@ -14,7 +14,7 @@ __all__ = ["LockdClient", "__version__"]
 _CLIENTS = ("LockdClient",)
 
 
-def _bring_the_client(package: str) -> None:
+def _prefer_bundled_client(package: str) -> None:
     """Makes this process import the lockd_client that is bundled with lockd (docs/adr/0024).
 
     lockd.pth puts the bundled client at the end of sys.path, so a separately installed lockd-client of any version
@@ -39,8 +39,8 @@ def check_client() -> None:
     from importlib.metadata import PackageNotFoundError, version
 
     loaded = os.path.dirname(str(getattr(sys.modules.get("lockd_client"), "__file__", "")))
-    apart = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lockd_client")
-    if loaded != apart:
+    standalone = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lockd_client")
+    if loaded != standalone:
         return  # No client is loaded, or it is the bundled one, or the user put it on the path.
     try:
         found = version("lockd-client")
@@ -53,7 +53,7 @@ def check_client() -> None:
         )
 
 
-_bring_the_client(os.path.dirname(os.path.abspath(__file__)))
+_prefer_bundled_client(os.path.dirname(os.path.abspath(__file__)))
 
 
 def __getattr__(name: str) -> object:

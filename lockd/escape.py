@@ -8,10 +8,10 @@ def escaped(text: str, *, keep: str = "") -> str:
     """
     if text.isprintable() and "\\" not in text:
         return text
-    return "".join(character if character in keep else _one(character) for character in text)
+    return "".join(character if character in keep else _escape_character(character) for character in text)
 
 
-def _one(character: str) -> str:
+def _escape_character(character: str) -> str:
     if character.isprintable() and character != "\\":
         return character
     return character.encode("unicode_escape", "surrogatepass").decode("ascii")

@@ -20,7 +20,7 @@ Level = Literal["debug", "info", "warning", "error"]
 FORMATS: tuple[Format, ...] = get_args(Format)
 LEVELS: tuple[Level, ...] = get_args(Level)
 
-_GRPC = "grpc._cython.cygrpc"
+GRPC_LOGGER = "grpc._cython.cygrpc"
 
 _QUIETER = {"asyncio": logging.INFO, "grpc": logging.INFO, "httpx": logging.WARNING, "pysyncobj": logging.INFO}
 """The minimum levels of the library loggers that would flood the log at level debug."""
@@ -62,9 +62,9 @@ def configure(
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())
-    for name, least in _QUIETER.items():
-        logging.getLogger(name).setLevel(max(least, root.level))
-    logging.getLogger(_GRPC).filters[:] = [_is_no_departure]
+    for name, minimum in _QUIETER.items():
+        logging.getLogger(name).setLevel(max(minimum, root.level))
+    logging.getLogger(GRPC_LOGGER).filters[:] = [drop_disconnect_errors]
     logging.captureWarnings(True)
     structlog.configure(
         processors=[
@@ -78,7 +78,7 @@ def configure(
     )
 
 
-def _is_no_departure(record: logging.LogRecord) -> bool:
+def drop_disconnect_errors(record: logging.LogRecord) -> bool:
     """Filters out the error and traceback that gRPC logs whenever a client disconnects before it gets its response."""
     return not record.getMessage().startswith("ExecuteBatchError raised in core")
 
@@ -91,7 +91,7 @@ def escape_values(_logger: WrappedLogger, _method: str, event: EventDict) -> Eve
     }
 
 
-def lead_with_the_event(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
+def order_fields(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
     """Moves the fields that every log line has to the front: timestamp, level, logger and event."""
     return {key: event[key] for key in ("timestamp", "level", "logger", "event") if key in event} | dict(event)
 
@@ -99,7 +99,7 @@ def lead_with_the_event(_logger: WrappedLogger, _method: str, event: EventDict) 
 def _rendering(format: Format, stream: TextIO) -> list[Processor]:
     is_terminal = stream.isatty()
     if format == "json" or (format == "auto" and not is_terminal):
-        return [structlog.processors.format_exc_info, lead_with_the_event, structlog.processors.JSONRenderer()]
+        return [structlog.processors.format_exc_info, order_fields, structlog.processors.JSONRenderer()]
     colors = is_terminal and not os.environ.get("NO_COLOR")
     plain: Callable[..., None] = structlog.dev.plain_traceback
     return [

@@ -45,27 +45,27 @@ def write_new(*files: NewFile) -> None:
 
     If two processes race, the first wins. Missing directories are created, the innermost with mode 0700.
     """
-    made: list[Path] = []
-    with _written_aside(files) as aside:
+    created: list[Path] = []
+    with _temporary_copies(files) as temporary:
         try:
-            for (path, _, _), name in zip(files, aside, strict=True):
+            for (path, _, _), name in zip(files, temporary, strict=True):
                 os.link(name, path)
-                made.append(path)
+                created.append(path)
         except OSError as error:
-            for each in made:
-                each.unlink()
+            for created_path in created:
+                created_path.unlink()
             raise OSError(error.errno, error.strerror, str(path)) from error  # without the temporary file's name
 
 
 def replace(*files: NewFile) -> None:
     """Writes the files atomically, one at a time and in order, replacing any that exist."""
-    with _written_aside(files) as aside:
-        for (path, _, _), name in zip(files, aside, strict=True):
+    with _temporary_copies(files) as temporary:
+        for (path, _, _), name in zip(files, temporary, strict=True):
             os.replace(name, path)
 
 
 @contextmanager
-def _written_aside(files: Sequence[NewFile]) -> Iterator[list[str]]:
+def _temporary_copies(files: Sequence[NewFile]) -> Iterator[list[str]]:
     """Writes each file's content to a temporary file in the same directory, and yields the temporary names."""
     names: list[str] = []
     try:

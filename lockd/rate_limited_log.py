@@ -14,19 +14,19 @@ class Complaints:
 
     def __init__(self, log: structlog.stdlib.BoundLogger) -> None:
         self._log = log
-        self._said: dict[tuple[object, ...], float] = {}  # oldest first
+        self._logged_at: dict[tuple[object, ...], float] = {}  # oldest first
 
-    def say(self, event: str, *, detail: str = "", **who_and_why: object) -> None:
+    def say(self, event: str, *, detail: str = "", **fields: object) -> None:
         """Logs a warning unless one with the same event and fields was logged recently. `detail` is not compared."""
         now = time.monotonic()
-        key = (event, *who_and_why.items())
-        if now - self._said.get(key, -self.INTERVAL_S) < self.INTERVAL_S:
+        key = (event, *fields.items())
+        if now - self._logged_at.get(key, -self.INTERVAL_S) < self.INTERVAL_S:
             return
-        self._said.pop(key, None)
-        if len(self._said) >= self.KINDS_MAX:
-            oldest = next(iter(self._said))
-            if now - self._said[oldest] < self.INTERVAL_S:
+        self._logged_at.pop(key, None)
+        if len(self._logged_at) >= self.KINDS_MAX:
+            oldest = next(iter(self._logged_at))
+            if now - self._logged_at[oldest] < self.INTERVAL_S:
                 return
-            del self._said[oldest]
-        self._said[key] = now
-        self._log.warning(event, **who_and_why, **({"detail": detail} if detail else {}))
+            del self._logged_at[oldest]
+        self._logged_at[key] = now
+        self._log.warning(event, **fields, **({"detail": detail} if detail else {}))

@@ -149,7 +149,7 @@ class _Reader(Reader):
         compaction = self.numbers(top, _COMPACTION_FIELDS)
         return ClusterFile(
             source=self.source,
-            nodes=tuple(self.node(entry, place) for place, entry in enumerate(entries)),
+            nodes=tuple(self.node(entry, index) for index, entry in enumerate(entries)),
             data_dir=self.path(top, "data_dir"),
             peer_secret_file=self.path(top, "peer_secret_file"),
             peer_secret=self.text(top, "peer_secret", "a secret"),
@@ -162,8 +162,8 @@ class _Reader(Reader):
             auth=auth_section(self, top["auth"]) if "auth" in top else None,
         )
 
-    def node(self, entry: object, place: int) -> NodeAddress:
-        prefix = f"nodes[{place}]"
+    def node(self, entry: object, index: int) -> NodeAddress:
+        prefix = f"nodes[{index}]"
         node = self.mapping(entry, prefix, _NODE_FIELDS)
         numbers = self.numbers(node, ("id", "port", "http_port", "peer_port"), f"{prefix}.")
         if "id" not in numbers:
@@ -181,11 +181,11 @@ class _Reader(Reader):
             port=port,
             http_port=numbers.get("http_port", 0),
             peer_port=peer_port,
-            listen=self.place(node, "listen", port, prefix),
-            peer_listen=self.place(node, "peer_listen", peer_port, prefix),
+            listen=self.bind_address(node, "listen", port, prefix),
+            peer_listen=self.bind_address(node, "peer_listen", peer_port, prefix),
         )
 
-    def place(self, node: Mapping[str, object], name: str, port: int, prefix: str) -> tuple[str, int] | None:
+    def bind_address(self, node: Mapping[str, object], name: str, port: int, prefix: str) -> tuple[str, int] | None:
         """Reads a bind address, which is HOST:PORT or HOST alone. The port defaults to the advertised `port`."""
         given = self.text(node, name, "HOST or HOST:PORT", f"{prefix}.")
         if given is None:

@@ -30,7 +30,7 @@ class Reader:
 
     def numbers(self, content: Mapping[str, object], names: Iterable[str], prefix: str = "") -> dict[str, int]:
         """Returns the integer values of those named fields that are present."""
-        found: dict[str, int] = {}
+        values: dict[str, int] = {}
         for name in names:
             value = content.get(name)
             if value is None:
@@ -38,18 +38,18 @@ class Reader:
             number = whole(value)
             if number is None:
                 raise self.error(f"{prefix}{name}", f"is {native(value)!r}; it is a whole number in plain decimals")
-            found[name] = number
-        return found
+            values[name] = number
+        return values
 
     def truth(self, content: Mapping[str, object], name: str) -> bool:
         """Returns a boolean field, which defaults to False."""
         value = content.get(name)
-        found = False if value is None else truth(value)
-        if found is None:
+        result = False if value is None else truth(value)
+        if result is None:
             raise self.error(name, f"is {native(value)!r}; it is true or false")
-        return found
+        return result
 
-    def text(self, content: Mapping[str, object], name: str, what: str, prefix: str = "") -> str | None:
+    def text(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> str | None:
         """Returns a string field exactly as it is written, even without quotes, so that 0777 keeps its four digits.
 
         `expected` describes a valid value for the error message. A missing field gives None.
@@ -57,17 +57,17 @@ class Reader:
         value = content.get(name)
         if value is not None and not isinstance(value, str):
             raise self.error(
-                f"{prefix}{name}", f"is no text; it is {what}"
+                f"{prefix}{name}", f"is no text; it is {expected}"
             )  # The value is omitted: it may be a secret.
         return None if value is None else str(value)
 
-    def texts(self, content: Mapping[str, object], name: str, what: str) -> tuple[str, ...]:
+    def texts(self, content: Mapping[str, object], name: str, expected: str) -> tuple[str, ...]:
         """Returns a field that is a list of strings, or an empty tuple if it is missing."""
         value = content.get(name)
         if value is None:
             return ()
-        if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-            raise self.error(name, f"is no list of texts; it is {what}")
+        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+            raise self.error(name, f"is no list of texts; it is {expected}")
         return tuple(map(str, value))
 
     def path(self, content: Mapping[str, object], name: str, prefix: str = "") -> str | None:

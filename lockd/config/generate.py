@@ -45,12 +45,12 @@ class ClusterCertificates:
         """Returns the paths of the cluster's CA. Raises ConfigError unless all nodes share one, and may raise
         CannotIssue.
         """
-        found = {config.tls.ca for config in self._configs.values() if config.tls is not None}
-        if not found:
+        ca_files = {config.tls.ca for config in self._configs.values() if config.tls is not None}
+        if not ca_files:
             raise ConfigError("tls", "is missing: it names the files of certificates", self._source)
-        if len(found) > 1:
+        if len(ca_files) > 1:
             raise ConfigError("tls.ca", "is another file for every node; they have one authority", self._source)
-        return Place.of_authority(found.pop())
+        return Place.of_authority(ca_files.pop())
 
     def node(self, id: int) -> tuple[Place, tuple[str, ...]]:
         """Returns the paths of a node's certificate and key, and the host names that the certificate must include.
@@ -77,7 +77,7 @@ class ClusterCertificates:
             raise ConfigError(
                 "tls", "is missing, and so are peer_secret_file and auth: there is nothing to make", self._source
             )
-        self._refuse_twins(peer_secret)
+        self._check_distinct_files(peer_secret)
         if first.tls is not None:
             yield from self._certificates()
         if peer_secret is not None:
@@ -87,7 +87,7 @@ class ClusterCertificates:
 
     def wrong(self) -> list[str]:
         """Returns the errors that `lockd serve` would report for the files, which may be a mix of old and new ones."""
-        found: list[str] = []
+        errors: list[str] = []
         checks: list[Callable[[], object]] = [
             partial(check_certificates, config, self._source) for config in self._configs.values()
         ]
@@ -101,50 +101,50 @@ class ClusterCertificates:
             try:
                 check()
             except ConfigError as error:
-                found.append(str(error))
-        return found
+                errors.append(str(error))
+        return errors
 
     def _certificates(self) -> Iterator[Written]:
-        authority = self.authority()
+        ca = self.authority()
         nodes = {id: self.node(id) for id in self._configs}
-        missing = [id for id, (place, _) in nodes.items() if not place.exists()]
-        if authority.cert.exists() and not authority.key.exists() and not missing:
-            yield Written(authority.cert, "left alone")  # its key is kept elsewhere, and not needed
-        elif authority.cert.exists() and not authority.key.exists():
+        missing = [id for id, (paths, _) in nodes.items() if not paths.exists()]
+        if ca.cert.exists() and not ca.key.exists() and not missing:
+            yield Written(ca.cert, "left alone")  # its key is kept elsewhere, and not needed
+        elif ca.cert.exists() and not ca.key.exists():
             ids = ", ".join(map(str, missing))
             raise ConfigError(
                 "tls.ca",
-                f"{authority.cert} is there and {authority.key} is not: certificates of the nodes {ids} are issued "
+                f"{ca.cert} is there and {ca.key} is not: certificates of the nodes {ids} are issued "
                 "where that key is. To begin anew, move the certificate away",
                 self._source,
             )
         else:
-            yield from make_authority(authority)
-        for id, (place, hosts) in nodes.items():
+            yield from make_authority(ca)
+        for id, (paths, hosts) in nodes.items():
             if id in missing:
-                yield from issue_node(authority, place, id, hosts, days=NODE_DAYS)
+                yield from issue_node(ca, paths, id, hosts, days=NODE_DAYS)
             else:
-                yield from left_alone(place)
+                yield from left_alone(paths)
 
     def _peer_secret_file(self) -> Path | None:
         named = self._cluster.peer_secret_file
         return None if named is None else beside(self._cluster, named, "peer_secret_file")
 
-    def _refuse_twins(self, peer_secret: Path | None) -> None:
+    def _check_distinct_files(self, peer_secret: Path | None) -> None:
         """Raises ConfigError if two settings name the same file."""
         uses: list[tuple[str, Path]] = []
         first = next(iter(self._configs.values()))
         if first.tls is not None:
-            authority = self.authority()
-            uses += [("tls.ca", authority.cert), ("the key of tls.ca", authority.key)]
+            ca = self.authority()
+            uses += [("tls.ca", ca.cert), ("the key of tls.ca", ca.key)]
         for id, config in self._configs.items():
             if config.tls is not None:
                 uses += [(f"tls.cert of node {id}", config.tls.cert), (f"tls.key of node {id}", config.tls.key)]
         if peer_secret is not None:
             uses.append(("peer_secret_file", peer_secret))
-        for place, token in enumerate(first.auth.tokens if first.auth else ()):
+        for index, token in enumerate(first.auth.tokens if first.auth else ()):
             if token.file is not None:
-                uses.append((f"auth.tokens[{place}].file", token.file))
+                uses.append((f"auth.tokens[{index}].file", token.file))
         seen: dict[Path, str] = {}
         for use, path in uses:
             other = seen.setdefault(Path(os.path.abspath(path)), use)

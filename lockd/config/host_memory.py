@@ -28,6 +28,6 @@ def _limits(root: Path) -> Iterator[int]:
             continue
         folder, file = PurePosixPath("sys/fs/cgroup", _FILES[name]).parent, PurePosixPath(_FILES[name]).name
         inside = PurePosixPath(group.lstrip("/"))
-        for place in (inside, *inside.parents):
+        for ancestor in (inside, *inside.parents):
             with suppress(OSError, ValueError):  # The file is missing, or contains "max".
-                yield int((root / folder / place / file).read_text())
+                yield int((root / folder / ancestor / file).read_text())

@@ -21,7 +21,7 @@ from lockd.pki.checks import CertificateError
 DEFAULT_HOST = "127.0.0.1"
 HTTP_OFF = "off"
 
-STATE_PART = 4
+STATE_MEMORY_DIVISOR = 4
 """By default the replicated state may use the available memory divided by this number. A node that fetches a snapshot
 holds up to four copies of the state.
 """
@@ -42,7 +42,7 @@ def load(flags: Flags, environ: Mapping[str, str] | None = None, hosts: HostLook
         if not any(map(hosts.is_local, names)):
             hosts.require(names, "nodes", cluster.source)
     config = _with_files(cluster, resolve(cluster, flags, environ, hosts.is_local), environ)
-    return replace(config, warnings=config.warnings + _heard_by_nobody(config, hosts))
+    return replace(config, warnings=config.warnings + _loopback_warnings(config, hosts))
 
 
 def load_to_serve(flags: Flags) -> Config:
@@ -73,7 +73,7 @@ def load_again(flags: Flags, running: Config) -> Config:
 
 
 def _cluster(flags: Flags) -> ClusterFile:
-    return _alone(flags) if flags.cluster is None else parse(read_cluster(flags.cluster), str(flags.cluster))
+    return _single_node(flags) if flags.cluster is None else parse(read_cluster(flags.cluster), str(flags.cluster))
 
 
 def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]) -> Config:
@@ -82,11 +82,11 @@ def _with_files(cluster: ClusterFile, config: Config, environ: Mapping[str, str]
     warnings += check_certificates(config, cluster.source)
     auth = config.auth
     if auth is not None:
-        auth, said = read_tokens(auth, cluster.source)
-        warnings += said
+        auth, token_warnings = read_tokens(auth, cluster.source)
+        warnings += token_warnings
     limits = config.limits
     if not limits.state_bytes_max:
-        limits = replace(limits, state_bytes_max=memory_bytes() // STATE_PART)
+        limits = replace(limits, state_bytes_max=memory_bytes() // STATE_MEMORY_DIVISOR)
     return replace(config, auth=auth, limits=limits, peer_secret=secret, warnings=config.warnings + warnings)
 
 
@@ -101,7 +101,7 @@ def examined(
     cluster = parse(read_cluster(flags.cluster), str(flags.cluster))
     hosts = hosts or HostLookups()
     config = resolve(cluster, flags, os.environ if environ is None else environ, hosts.is_local)
-    warnings = config.warnings + _heard_by_nobody(config, hosts) + check_certificates(config, cluster.source)
+    warnings = config.warnings + _loopback_warnings(config, hosts) + check_certificates(config, cluster.source)
     if cluster.peer_secret_file is not None:
         warnings += read_secret(beside(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)[1]
     if config.auth is not None:
@@ -115,8 +115,8 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
     `is_local` returns whether a host is an address of this machine. Raises ConfigError for invalid settings.
     """
     me = _choose_me(cluster, flags, environ, is_local)
-    here = me.listen or (me.host, me.port)
-    listen_host, listen_port = split_address(flags.listen, "--listen") if flags.listen else here
+    default = me.listen or (me.host, me.port)
+    listen_host, listen_port = split_address(flags.listen, "--listen") if flags.listen else default
     config = Config(
         me=me,
         nodes=cluster.nodes,
@@ -143,19 +143,19 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
     return replace(config, warnings=_warnings(cluster, flags, config))
 
 
-def _heard_by_nobody(config: Config, hosts: HostLookups) -> tuple[str, ...]:
+def _loopback_warnings(config: Config, hosts: HostLookups) -> tuple[str, ...]:
     """Returns a warning if the node would listen on a host name that resolves to loopback on this machine.
 
     Debian's /etc/hosts maps the machine's own name to 127.0.1.1, which other hosts cannot reach.
     """
-    places = {"listen": config.listen_host}
+    bind_hosts = {"listen": config.listen_host}
     if len(config.nodes) > 1:
-        places["peer_listen"] = config.peer_place[0]
-    found = {field: place for field, host in places.items() if (place := _loopback_of(host, hosts))}
-    if not found:
+        bind_hosts["peer_listen"] = config.peer_place[0]
+    phrases = {field: phrase for field, host in bind_hosts.items() if (phrase := _loopback_of(host, hosts))}
+    if not phrases:
         return ()
-    where = next(iter(found.values()))
-    fields = " and ".join(f"{field}: 0.0.0.0" for field in found)
+    where = next(iter(phrases.values()))
+    fields = " and ".join(f"{field}: 0.0.0.0" for field in phrases)
     warning = f"nodes: {where}: other hosts will not reach this node. Say where it binds, beside its host: {fields}"
     return (warning,)
 
@@ -164,12 +164,12 @@ def _loopback_of(host: str, hosts: HostLookups) -> str:
     """Returns a phrase for the warning if `host` is a name that resolves only to loopback, and otherwise ""."""
     if is_loopback(host) or is_ip(host):
         return ""
-    found = hosts.addresses(host)
-    is_loopback_alone = bool(found) and all(map(is_loopback, found))
-    return f"{host} is {found[0]} on this machine, a loopback address (/etc/hosts?)" if is_loopback_alone else ""
+    resolved = hosts.addresses(host)
+    is_loopback_alone = bool(resolved) and all(map(is_loopback, resolved))
+    return f"{host} is {resolved[0]} on this machine, a loopback address (/etc/hosts?)" if is_loopback_alone else ""
 
 
-def _alone(flags: Flags) -> ClusterFile:
+def _single_node(flags: Flags) -> ClusterFile:
     """Returns the ClusterFile of a single node that runs without --cluster."""
     if flags.id is not None:
         raise ConfigError("--id", "chooses a node of --cluster, which is not given")
@@ -198,26 +198,26 @@ def _choose_me(
         if not (text.isascii() and text.isdecimal()):
             raise ConfigError("LOCKD_ID", f"{text!r} is not a number; the nodes are {listed}")
         return _by_id(cluster, int(text), "LOCKD_ID", listed)
-    here = [node for node in cluster.nodes if is_local(node.host)]
-    if not here:
+    local = [node for node in cluster.nodes if is_local(node.host)]
+    if not local:
         raise ConfigError(
             "nodes", f"none has an address of this machine: {listed}; say which one this is with --id", cluster.source
         )
-    if len(here) > 1:
-        several = ", ".join(f"{node.id} ({node.host})" for node in here)
+    if len(local) > 1:
+        several = ", ".join(f"{node.id} ({node.host})" for node in local)
         raise ConfigError(
             "nodes",
             f"several have an address of this machine: {several}; say which one this is with --id",
             cluster.source,
         )
-    return here[0]
+    return local[0]
 
 
 def _by_id(cluster: ClusterFile, id: int, name: str, listed: str) -> NodeAddress:
-    found = next((node for node in cluster.nodes if node.id == id), None)
-    if found is None:
+    me = next((node for node in cluster.nodes if node.id == id), None)
+    if me is None:
         raise ConfigError(name, f"{id} is not among the nodes, which are {listed}", cluster.source)
-    return found
+    return me
 
 
 def _data_dir(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], me: NodeAddress) -> Path | None:
@@ -244,11 +244,11 @@ def _tls(cluster: ClusterFile, me: NodeAddress) -> Tls | None:
     if cluster.tls is None:
         return None
 
-    def place(path: Path, field: str) -> Path:
+    def resolved(path: Path, field: str) -> Path:
         return beside(cluster, str(path).replace("{id}", str(me.id)), f"tls.{field}")
 
     tls = cluster.tls
-    return replace(tls, ca=place(tls.ca, "ca"), cert=place(tls.cert, "cert"), key=place(tls.key, "key"))
+    return replace(tls, ca=resolved(tls.ca, "ca"), cert=resolved(tls.cert, "cert"), key=resolved(tls.key, "key"))
 
 
 def _auth(cluster: ClusterFile) -> Auth | None:
@@ -256,8 +256,8 @@ def _auth(cluster: ClusterFile) -> Auth | None:
     if cluster.auth is None:
         return None
     tokens = [
-        token if token.file is None else replace(token, file=beside(cluster, str(token.file), f"auth.tokens[{place}]"))
-        for place, token in enumerate(cluster.auth.tokens)
+        token if token.file is None else replace(token, file=beside(cluster, str(token.file), f"auth.tokens[{index}]"))
+        for index, token in enumerate(cluster.auth.tokens)
     ]
     return replace(cluster.auth, tokens=tuple(tokens))
 
@@ -273,46 +273,48 @@ def _user_dir(environ: Mapping[str, str], variable: str, below_home: str, instea
 
 
 def _warnings(cluster: ClusterFile, flags: Flags, config: Config) -> tuple[str, ...]:
-    found = []
-    if beyond := exposed(config):
-        found.append(_insecure(config, ", ".join(beyond)))
+    warnings = []
+    if addresses := exposed(config):
+        warnings.append(_insecure(config, ", ".join(addresses)))
     if config.auth is not None and "admin" not in _roles(config.auth):
-        found.append("auth: nothing there has the role admin: only a token that the cluster keeps can make more")
-    for place, prefix in _prefixes(config.auth):
+        warnings.append("auth: nothing there has the role admin: only a token that the cluster keeps can make more")
+    for field, prefix in _prefixes(config.auth):
         if prefix.endswith("*"):
-            found.append(
-                f"{place}: {prefix!r} is taken letter by letter: it means names that have a * there. "
+            warnings.append(
+                f"{field}: {prefix!r} is taken letter by letter: it means names that have a * there. "
                 f"Names that begin with {prefix[:-1]!r} are meant by that alone"
             )
     if len(config.nodes) % 2 == 0:
         count = len(config.nodes)
-        found.append(f"nodes: {count} survive the loss of no more nodes than {count - 1} would; use an odd number")
+        warnings.append(f"nodes: {count} survive the loss of no more nodes than {count - 1} would; use an odd number")
     if cluster.peer_secret is not None:
-        found.append(f"peer_secret: whoever reads {cluster.source} has it; peer_secret_file keeps it apart")
+        warnings.append(f"peer_secret: whoever reads {cluster.source} has it; peer_secret_file keeps it apart")
     if config.persistence == "memory":
-        found.append("--persistence memory: every lock is forgotten when this node stops")
+        warnings.append("--persistence memory: every lock is forgotten when this node stops")
         if flags.data_dir is not None:
-            found.append("--data-dir: is not used with --persistence memory")
-    return tuple(found)
+            warnings.append("--data-dir: is not used with --persistence memory")
+    return tuple(warnings)
 
 
 def _prefixes(auth: Auth | None) -> Iterator[tuple[str, str]]:
     """Yields (field name, prefix) for every lock name prefix in the auth settings."""
     for kind in ("tokens", "certificates") if auth is not None else ():
-        for place, grant in enumerate(getattr(auth, kind)):
-            yield from ((f"auth.{kind}[{place}].prefixes", prefix) for prefix in grant.prefixes)
+        for index, grant in enumerate(getattr(auth, kind)):
+            yield from ((f"auth.{kind}[{index}].prefixes", prefix) for prefix in grant.prefixes)
 
 
 def _roles(auth: Auth) -> set[RoleName]:
     return {token.role for token in auth.tokens} | {grant.role for grant in auth.certificates}
 
 
-def _insecure(config: Config, beyond: str) -> str:
+def _insecure(config: Config, addresses: str) -> str:
     if config.tls is not None:
-        return f"insecure: no tokens and no certificates on {beyond}: anybody who reaches it can take and release locks"
+        return (
+            f"insecure: no tokens and no certificates on {addresses}: anybody who reaches it can take and release locks"
+        )
     if config.auth is not None:
-        return f"insecure: no TLS on {beyond}: tokens travel in the clear, and whoever sees one can use it"
-    return f"insecure: no TLS on {beyond}: anybody who reaches it can take and release locks"
+        return f"insecure: no TLS on {addresses}: tokens travel in the clear, and whoever sees one can use it"
+    return f"insecure: no TLS on {addresses}: anybody who reaches it can take and release locks"
 
 
 def check_certificates(config: Config, source: str) -> tuple[str, ...]:

@@ -48,7 +48,10 @@ def read_file(path: Path, field: str, source: str) -> tuple[bytes, tuple[str, ..
 
 
 def read_secret(path: Path, source: str) -> tuple[bytes, tuple[str, ...]]:
-    """Returns the peer secret in a file, and any warnings. Raises ConfigError if it is unreadable, public or too short."""
+    """Returns the peer secret in a file, and any warnings.
+
+    Raises ConfigError if it is unreadable, public or too short.
+    """
     text, warnings = read_file(path, FIELD, source)
     return checked_secret(text, FIELD, source), warnings
 

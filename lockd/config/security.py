@@ -64,80 +64,80 @@ def auth_section(reader: Reader, content: object) -> Auth:
     tokens = _entries(reader, section, "tokens")
     certificates = _entries(reader, section, "certificates")
     auth = Auth(
-        tokens=tuple(_token(reader, entry, f"auth.tokens[{place}]") for place, entry in enumerate(tokens)),
+        tokens=tuple(_token(reader, entry, f"auth.tokens[{index}]") for index, entry in enumerate(tokens)),
         certificates=tuple(
-            CertificateGrant(**_grant(reader, entry, f"auth.certificates[{place}]", _GRANT_FIELDS))
-            for place, entry in enumerate(certificates)
+            CertificateGrant(**_grant(reader, entry, f"auth.certificates[{index}]", _GRANT_FIELDS))
+            for index, entry in enumerate(certificates)
         ),
     )
-    names = [each.name for each in auth.certificates]
-    for place, name in enumerate(names):
-        if name in names[:place]:
-            raise reader.error(f"auth.certificates[{place}].name", f"{name} is that of another entry, too")
+    names = [grant.name for grant in auth.certificates]
+    for index, name in enumerate(names):
+        if name in names[:index]:
+            raise reader.error(f"auth.certificates[{index}].name", f"{name} is that of another entry, too")
     return auth
 
 
 def _entries(reader: Reader, section: Mapping[str, object], name: str) -> list[object]:
-    found = section.get(name, [])
-    if not isinstance(found, list):
+    entries = section.get(name, [])
+    if not isinstance(entries, list):
         raise reader.error(f"auth.{name}", "is a list; each entry has a name and a role")
-    if len(found) > DECLARED_MAX:
-        raise reader.error(f"auth.{name}", f"has {len(found)} entries; the most is {DECLARED_MAX}")
-    return found
+    if len(entries) > DECLARED_MAX:
+        raise reader.error(f"auth.{name}", f"has {len(entries)} entries; the most is {DECLARED_MAX}")
+    return entries
 
 
-def _token(reader: Reader, entry: object, place: str) -> DeclaredToken:
-    grant = _grant(reader, entry, place, _TOKEN_FIELDS)
+def _token(reader: Reader, entry: object, field: str) -> DeclaredToken:
+    grant = _grant(reader, entry, field, _TOKEN_FIELDS)
     token = cast(Mapping[str, object], entry)
-    file, hash = reader.path(token, "file", f"{place}."), token.get("sha256")
+    file, hash = reader.path(token, "file", f"{field}."), token.get("sha256")
     if (file is None) == (hash is None):
         both = "stands beside sha256; keep one of them" if file else "is missing, and so is sha256; give one of them"
-        raise reader.error(f"{place}.file", both)
+        raise reader.error(f"{field}.file", both)
     if file is not None:
         return DeclaredToken(**grant, sha256=_UNREAD, file=Path(file))
     digits = _HASH.fullmatch(hash) if isinstance(hash, str) else None
     if digits is None:  # The value might be the secret itself, so the message omits it.
         raise reader.error(
-            f"{place}.sha256", "is not 64 hexadecimal digits; make them with: printf %s SECRET | sha256sum"
+            f"{field}.sha256", "is not 64 hexadecimal digits; make them with: printf %s SECRET | sha256sum"
         )
     return DeclaredToken(**grant, sha256=bytes.fromhex(digits[1]))
 
 
-def _grant(reader: Reader, entry: object, place: str, known: tuple[str, ...]) -> dict[str, Any]:
-    grant = reader.mapping(entry, place, known)
-    name = reader.text(grant, "name", NAME_IS, f"{place}.")
+def _grant(reader: Reader, entry: object, field: str, known: tuple[str, ...]) -> dict[str, Any]:
+    grant = reader.mapping(entry, field, known)
+    name = reader.text(grant, "name", NAME_IS, f"{field}.")
     if name is None:
-        raise reader.error(f"{place}.name", f"is missing; it is {NAME_IS}")
+        raise reader.error(f"{field}.name", f"is missing; it is {NAME_IS}")
     if not NAME.fullmatch(name):
-        raise reader.error(f"{place}.name", f"is {name!r}; it is {NAME_IS}")
-    role = _choice(reader, grant, "role", get_args(RoleName), f"{place}.")
-    return {"name": name, "role": role, "prefixes": _prefixes(reader, grant, f"{place}.prefixes")}
+        raise reader.error(f"{field}.name", f"is {name!r}; it is {NAME_IS}")
+    role = _choice(reader, grant, "role", get_args(RoleName), f"{field}.")
+    return {"name": name, "role": role, "prefixes": _prefixes(reader, grant, f"{field}.prefixes")}
 
 
-def _prefixes(reader: Reader, grant: Mapping[str, object], place: str) -> tuple[str, ...]:
+def _prefixes(reader: Reader, grant: Mapping[str, object], field: str) -> tuple[str, ...]:
     if "prefixes" not in grant:
         return ()
-    found = grant["prefixes"]
-    if not isinstance(found, list) or not found:  # An empty list could be read as either no names or all.
-        raise reader.error(place, "is a list of prefixes of lock names; without the field it is all names")
-    if len(found) > PREFIXES_MAX:
-        raise reader.error(place, f"has {len(found)} prefixes; the most is {PREFIXES_MAX}")
-    for number, prefix in enumerate(found):
-        _check_prefix(reader, prefix, f"{place}[{number}]")
-    return tuple(map(str, found))
+    prefixes = grant["prefixes"]
+    if not isinstance(prefixes, list) or not prefixes:  # An empty list could be read as either no names or all.
+        raise reader.error(field, "is a list of prefixes of lock names; without the field it is all names")
+    if len(prefixes) > PREFIXES_MAX:
+        raise reader.error(field, f"has {len(prefixes)} prefixes; the most is {PREFIXES_MAX}")
+    for number, prefix in enumerate(prefixes):
+        _check_prefix(reader, prefix, f"{field}[{number}]")
+    return tuple(map(str, prefixes))
 
 
-def _check_prefix(reader: Reader, prefix: object, place: str) -> None:
+def _check_prefix(reader: Reader, prefix: object, field: str) -> None:
     if not isinstance(prefix, str):
-        raise reader.error(place, f"is {prefix!r}; it is text that names of locks begin with")
+        raise reader.error(field, f"is {prefix!r}; it is text that names of locks begin with")
     try:
         size = len(prefix.encode())
     except UnicodeEncodeError as error:
-        raise reader.error(place, f"is {prefix!r}, which is not UTF-8") from error
+        raise reader.error(field, f"is {prefix!r}, which is not UTF-8") from error
     if not 1 <= size <= PREFIX_BYTES_MAX:
-        raise reader.error(place, f"has {size} bytes; it takes 1 to {PREFIX_BYTES_MAX}")
+        raise reader.error(field, f"has {size} bytes; it takes 1 to {PREFIX_BYTES_MAX}")
     if any(unicodedata.category(character) == "Cc" for character in prefix):
-        raise reader.error(place, f"is {prefix!r}; names of locks have no control characters")
+        raise reader.error(field, f"is {prefix!r}; names of locks have no control characters")
 
 
 def _choice(
@@ -169,17 +169,17 @@ def read_tokens(auth: Auth, source: str) -> tuple[Auth, tuple[str, ...]]:
     """Works like reread_tokens(), but also returns warnings about the permissions of the files."""
     tokens: list[DeclaredToken] = []
     warnings: tuple[str, ...] = ()
-    place_of: dict[bytes, int] = {}
-    for place, token in enumerate(auth.tokens):
+    index_by_hash: dict[bytes, int] = {}
+    for index, token in enumerate(auth.tokens):
         if token.file is not None:
-            field = f"auth.tokens[{place}].file"
-            content, said = read_file(token.file, field, source)
+            field = f"auth.tokens[{index}].file"
+            content, file_warnings = read_file(token.file, field, source)
             token = replace(token, sha256=_hash_of(content, token.file, field, source))
-            warnings += said
-        first = place_of.setdefault(token.sha256, place)
-        if first != place:
+            warnings += file_warnings
+        first = index_by_hash.setdefault(token.sha256, index)
+        if first != index:
             raise ConfigError(
-                f"auth.tokens[{place}]",
+                f"auth.tokens[{index}]",
                 f"{token.name} has the secret of auth.tokens[{first}], {tokens[first].name}; each has one of its own",
                 source,
             )

@@ -69,16 +69,16 @@ def is_loopback(host: str) -> bool:
 
 def exposed(config: Config) -> tuple[str, ...]:
     """Returns the non-loopback addresses at which this node or its peers listen without TLS or authentication."""
-    found = []
+    addresses = []
     if not is_loopback(config.listen_host) and (config.tls is None or is_open(config)):
-        found.append(address(config.listen_host, config.listen_port))
+        addresses.append(address(config.listen_host, config.listen_port))
     elif config.http and not is_loopback(config.http[0]) and (config.tls is None or is_open(config)):
-        found.append(address(*config.http))
+        addresses.append(address(*config.http))
     if len(config.nodes) > 1 and config.tls is None:
-        found += [node.peer_endpoint for node in config.nodes if not is_loopback(node.host)]
+        addresses += [node.peer_endpoint for node in config.nodes if not is_loopback(node.host)]
         if is_loopback(config.me.host) and not is_loopback(config.peer_place[0]):
-            found.append(address(*config.peer_place))
-    return tuple(found)
+            addresses.append(address(*config.peer_place))
+    return tuple(addresses)
 
 
 def _check_nodes(config: Config, source: str) -> None:
@@ -88,12 +88,12 @@ def _check_nodes(config: Config, source: str) -> None:
     if (config.listen_host, config.listen_port) != (me.listen or (me.host, me.port)) or not source:
         _check_listen(config)
     if config.peer_listen is not None and config.peer_listen != me.peer_listen:
-        _check_place("--peer-listen", config.peer_listen, "")
+        _check_address("--peer-listen", config.peer_listen, "")
     for node in config.nodes:
         _check_node(node, source, alone=len(config.nodes) == 1)
-    _refuse_twins(config, source)
+    _check_unique(config, source)
     if config.http is not None:
-        _check_place("--http", config.http, "")
+        _check_address("--http", config.http, "")
     for origin in config.http_origins:
         if not ORIGIN.fullmatch(origin):
             raise ConfigError("http_origins", f"{origin!r} is no origin, as https://console.example.org is", source)
@@ -106,16 +106,16 @@ def _check_nodes(config: Config, source: str) -> None:
 
 
 def _check_listen(config: Config) -> None:
-    _check_place("--listen", (config.listen_host, config.listen_port), "")
+    _check_address("--listen", (config.listen_host, config.listen_port), "")
     me = config.me
     for kind, port in (("http_port", me.http_port), ("peer_port", config.peer_place[1])):
         if port == config.listen_port:
             raise ConfigError("--listen", f"{port} is the {kind} of node {me.id} already")
 
 
-def _check_place(name: str, place: tuple[str, int], source: str) -> None:
-    check_host(name, place[0], source)
-    _check_port(name, place[1], source, lowest=1)
+def _check_address(name: str, host_port: tuple[str, int], source: str) -> None:
+    check_host(name, host_port[0], source)
+    _check_port(name, host_port[1], source, lowest=1)
 
 
 def _check_node(node: NodeAddress, source: str, *, alone: bool) -> None:
@@ -133,9 +133,9 @@ def _check_node(node: NodeAddress, source: str, *, alone: bool) -> None:
     _check_port(f"{name}: port", node.port, source, lowest=1)
     _check_port(f"{name}: peer_port", node.peer_port, source, lowest=1)
     _check_port(f"{name}: http_port", node.http_port, source, lowest=0)
-    for field, place in (("listen", node.listen), ("peer_listen", node.peer_listen)):
-        if place is not None:
-            _check_place(f"{name}: {field}", place, source)
+    for field, host_port in (("listen", node.listen), ("peer_listen", node.peer_listen)):
+        if host_port is not None:
+            _check_address(f"{name}: {field}", host_port, source)
 
 
 def check_host(name: str, host: str, source: str) -> None:
@@ -149,7 +149,7 @@ def _check_port(name: str, port: int, source: str, *, lowest: int) -> None:
         raise ConfigError(name, f"{port} is not in {lowest} to {PORT_MAX}", source)
 
 
-def _refuse_twins(config: Config, source: str) -> None:
+def _check_unique(config: Config, source: str) -> None:
     ids: set[int] = set()
     taken: dict[tuple[str, int], str] = {}
     for node in config.nodes:
@@ -157,10 +157,10 @@ def _refuse_twins(config: Config, source: str) -> None:
             raise ConfigError("nodes", f"two have the id {node.id}", source)
         ids.add(node.id)
         for kind, port in (("port", node.port), ("http_port", node.http_port), ("peer_port", node.peer_port)):
-            place, user = (node.host.lower(), port), f"{kind} of node {node.id}"
-            if port and place in taken:
-                raise ConfigError("nodes", f"{address(*place)} is both {taken[place]} and {user}", source)
-            taken[place] = user
+            host_port, user = (node.host.lower(), port), f"{kind} of node {node.id}"
+            if port and host_port in taken:
+                raise ConfigError("nodes", f"{address(*host_port)} is both {taken[host_port]} and {user}", source)
+            taken[host_port] = user
 
 
 def _check_ranges(config: Config, source: str) -> None:
@@ -235,25 +235,25 @@ def is_open(config: Config) -> bool:
 
 
 def _check_exposure(config: Config, source: str, has_secret: bool) -> None:
-    beyond = exposed(config)
-    if beyond and not config.insecure:
+    addresses = exposed(config)
+    if addresses and not config.insecure:
         raise ConfigError(
             "insecure" if config.tls is None else "auth",
-            f"{', '.join(beyond)} is beyond loopback, and {_lack(config)}. Say --insecure, or insecure: true, if the "
+            f"{', '.join(addresses)} is beyond loopback, and {_missing_protection(config)}. Say --insecure, or insecure: true, if the "
             "network is trusted",
             source,
         )
-    far = [node for node in config.nodes if not is_loopback(node.host)]
-    if len(config.nodes) > 1 and far and not has_secret:
+    remote = [node for node in config.nodes if not is_loopback(node.host)]
+    if len(config.nodes) > 1 and remote and not has_secret:
         raise ConfigError(
             "peer_secret_file",
-            f"is missing; nodes beyond loopback need a secret that all of them know (node {far[0].id} is at "
-            f"{far[0].host}). Make one with: openssl rand -hex 32 > FILE; chmod 600 FILE",
+            f"is missing; nodes beyond loopback need a secret that all of them know (node {remote[0].id} is at "
+            f"{remote[0].host}). Make one with: openssl rand -hex 32 > FILE; chmod 600 FILE",
             source,
         )
 
 
-def _lack(config: Config) -> str:
+def _missing_protection(config: Config) -> str:
     if config.tls is not None:
         return (
             "there is neither auth nor client_certificates: required: anybody who reaches it could take and release "

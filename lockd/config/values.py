@@ -56,7 +56,10 @@ class NodeAddress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """Holds the Raft timeouts. They must satisfy 3 * heartbeat_ms < election_timeout_min_ms < election_timeout_max_ms."""
+    """Holds the Raft timeouts.
+
+    They must satisfy 3 * heartbeat_ms < election_timeout_min_ms < election_timeout_max_ms.
+    """
 
     election_timeout_min_ms: int = 400
     election_timeout_max_ms: int = 1000

@@ -50,14 +50,14 @@ log = structlog.get_logger("lockd")
 DRAIN_S = 3.0
 """A stopping node waits at most this many seconds for its calls to finish, its clients to leave and a new leader."""
 
-WATCH_S = 0.1
+HEALTH_INTERVAL_S = 0.1
 """The interval, in seconds, at which the gRPC health status is updated from the replica."""
 
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 """The interval, in seconds, of slower checks, such as for changed certificate and token files and for free disk space.
 """
 
-MOVED_AT_ONCE = 20
+RECONNECT_BATCH = 20
 """After certificates change, this many streams and watches are asked to reconnect every HEALTH_INTERVAL_S."""
 
 JOIN_REMINDER_S = 10.0
@@ -107,9 +107,9 @@ async def _serve(config: Config, reload: Callable[[], Config]) -> None:
     """Runs the node. If its store turns out to be rolled back, sets it aside and starts again with an empty one."""
     while True:
         try:
-            with _storage(config) as (store, shelf), ThreadPoolExecutor(1, "lockd-worker") as worker:
+            with _storage(config) as (store, snapshots), ThreadPoolExecutor(1, "lockd-worker") as worker:
                 gc.disable()
-                node = Node(config, store, shelf, worker, reload)
+                node = Node(config, store, snapshots, worker, reload)
                 gc.freeze()  # The collector need never visit the state that was loaded from disk.
                 gc.set_threshold(*COLLECTOR_THRESHOLDS)
                 gc.enable()
@@ -138,7 +138,7 @@ class Node:
         self,
         config: Config,
         store: LevelStore | MemoryStore,
-        shelf: DirectoryShelf | MemoryShelf,
+        snapshots: DirectoryShelf | MemoryShelf,
         worker: ThreadPoolExecutor,
         reload: Callable[[], Config],
         *,
@@ -151,14 +151,14 @@ class Node:
         """
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
-        self._renewal = Renewal(config, self._renew_certificates, self._declare)
-        self._authority = Authority(config.auth, lambda: self.replica.state)
+        self._reloader = Renewal(config, self._renew_certificates, self._apply_auth)
+        self._policy = Authority(config.auth, lambda: self.replica.state)
         rng = random.Random()
         self._link = TcpLink(
             config.me.id,
             {node.id: (node.host, node.peer_port) for node in config.nodes},
             config.peer_secret or b"a node without peers",
-            security=self._security(self._renewal.material),
+            security=self._security(self._reloader.material),
             listen=config.peer_listen,
         )
 
@@ -169,24 +169,24 @@ class Node:
             config.me.id,
             frozenset(node.id for node in config.nodes),
             store=store,
-            shelf=shelf,
+            shelf=snapshots,
             link=self._link,
             clock=clock or SystemClock(),
             rng=rng,
             offload=offload,
             settings=_settings(config),
-            judge=self._authority.judge,
+            judge=self._policy.judge,
         )
-        self._tls = _server_tls(config, self._renewal.material)
+        self._tls = _server_tls(config, self._reloader.material)
         guests = self._tls.guests if self._tls else None
-        self.services = Services(config, self.replica, self._authority, self._is_node, self._renewal.expires, guests)
-        self._supervisor = Supervisor(os.environ, self.services.health.live, self.services.health.ready)
-        self._moving: asyncio.Task[None] | None = None
+        self.services = Services(config, self.replica, self._policy, self._is_node, self._reloader.expires, guests)
+        self._systemd = Supervisor(os.environ, self.services.health.live, self.services.health.ready)
+        self._reconnecting: asyncio.Task[None] | None = None
         connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
         http = Door(
             self.services.web,
             config.http,
-            self._renewal.material,
+            self._reloader.material,
             connections_max=connections.http,
             asks_clients=config.tls is not None and config.tls.client_certificates == "required",
             is_optional=config.http_is_default,
@@ -224,7 +224,7 @@ class Node:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self.stop)
-        loop.add_signal_handler(signal.SIGHUP, self._read_again)
+        loop.add_signal_handler(signal.SIGHUP, self._reload_config)
 
     def stop(self) -> None:
         """Begins a graceful shutdown, after which run() returns."""
@@ -234,19 +234,19 @@ class Node:
         """Serves until stop() is called or the replica fails."""
         await self._listen()
         replica = asyncio.ensure_future(self.replica.run())
-        watch = asyncio.ensure_future(self._watch())
+        monitor = asyncio.ensure_future(self._monitor())
         stop = asyncio.ensure_future(self._stop.wait())
         try:
-            await asyncio.wait([replica, stop, watch], return_when=asyncio.FIRST_COMPLETED)
-            if watch.done():
-                watch.result()  # This raises. Running on without the task would let revoked tokens keep streams.
+            await asyncio.wait([replica, stop, monitor], return_when=asyncio.FIRST_COMPLETED)
+            if monitor.done():
+                monitor.result()  # This raises. Running on without the task would let revoked tokens keep streams.
             if not replica.done():
                 await self._drain()
         finally:
-            watch.cancel()
+            monitor.cancel()
             stop.cancel()
-            if self._moving:
-                self._moving.cancel()
+            if self._reconnecting:
+                self._reconnecting.cancel()
             await self.listeners.stop(grace=None if replica.done() else 1.0)
             self.replica.stop()
             try:
@@ -305,7 +305,7 @@ class Node:
 
     # -- while running
 
-    def _read_again(self) -> None:
+    def _reload_config(self) -> None:
         """Reloads cluster.yml after SIGHUP. If the file is invalid, the current configuration stays in effect."""
         try:
             config = self._reload()
@@ -313,12 +313,12 @@ class Node:
             log.error("cluster.yml is not taken", reason=str(error))
             return
         self.services.allow_origins(config)
-        self._renewal.reload(config)
+        self._reloader.reload(config)
         if self._has_peers and config.nodes != self._nodes:
-            self._meet(config.nodes)
+            self._update_nodes(config.nodes)
         log.info("cluster.yml reloaded", http_origins=list(config.http_origins))
 
-    def _meet(self, nodes: tuple[NodeAddress, ...]) -> None:
+    def _update_nodes(self, nodes: tuple[NodeAddress, ...]) -> None:
         """Applies a changed list of nodes, or changed addresses, from cluster.yml."""
         self._nodes = nodes
         self._link.meet({node.id: (node.host, node.peer_port) for node in nodes})
@@ -326,8 +326,8 @@ class Node:
         self.replica.members.read(frozenset(node.id for node in nodes))
         log.info("nodes read again", nodes=[node.id for node in nodes])
 
-    def _declare(self, auth: Auth) -> None:
-        self._authority.declare(auth)
+    def _apply_auth(self, auth: Auth) -> None:
+        self._policy.declare(auth)
         self.services.end_unknown()
 
     def _renew_certificates(self, material: Material) -> None:
@@ -336,43 +336,45 @@ class Node:
         assert security is not None
         self.listeners.renew(material)
         self._link.renew(security)
-        if self._moving:
-            self._moving.cancel()
-        self._moving = asyncio.ensure_future(self._go_over())
+        if self._reconnecting:
+            self._reconnecting.cancel()
+        self._reconnecting = asyncio.ensure_future(self._reconnect_clients())
 
-    async def _go_over(self) -> None:
+    async def _reconnect_clients(self) -> None:
         """Asks streams and watches to reconnect, a few at a time, so that they use the new certificates."""
-        told = itertools.count(1)
+        reconnected = itertools.count(1)
 
         async def pace() -> None:
-            await asyncio.sleep(WATCH_S if next(told) % MOVED_AT_ONCE == 0 else 0)
+            await asyncio.sleep(HEALTH_INTERVAL_S if next(reconnected) % RECONNECT_BATCH == 0 else 0)
 
         await self.services.move(pace)
 
-    async def _watch(self) -> None:
-        """Runs the node's periodic tasks: it updates the health status, reloads changed files and logs leader changes."""
+    async def _monitor(self) -> None:
+        """Runs the node's periodic tasks: it updates the health status, reloads changed files and logs leader
+        changes.
+        """
         loop = asyncio.get_running_loop()
-        told: int | None = None
+        logged_leader: int | None = None
         serving = False
-        remind_at = look_at = loop.time() + LOOK_S
+        remind_at = poll_at = loop.time() + POLL_INTERVAL_S
         leaderless = Leaderless(self.replica, self._config.timing.election_timeout_max_ms, loop.time())
         while True:
             replica = self.replica
             if serving != replica.reaches_leader:
                 serving = not serving
                 self.listeners.health.tell(serving=serving)
-            self._end_unknown_callers()
-            self._supervisor.look(loop.time())
-            if loop.time() >= look_at:
-                look_at = loop.time() + LOOK_S
-                self._renewal.look()
+            self._end_revoked_streams()
+            self._systemd.look(loop.time())
+            if loop.time() >= poll_at:
+                poll_at = loop.time() + POLL_INTERVAL_S
+                self._reloader.look()
                 self.services.disk.look()
                 leaderless.look(loop.time(), votes=replica.has_joined)
                 if self._tls:
                     self._tls.guests.look()
             leader = replica.engine.leader if serving else None
-            if leader != told:
-                told = leader
+            if leader != logged_leader:
+                logged_leader = leader
                 log.info("leader", node=leader, term=replica.engine.term)
             if not replica.has_joined and loop.time() >= remind_at:
                 remind_at = loop.time() + JOIN_REMINDER_S
@@ -391,9 +393,9 @@ class Node:
                         f"joining: this node's store {store}, every other member is asked",
                         missing=replica.entering.missing,
                     )
-            await asyncio.sleep(WATCH_S)
+            await asyncio.sleep(HEALTH_INTERVAL_S)
 
-    def _end_unknown_callers(self) -> None:
+    def _end_revoked_streams(self) -> None:
         """Ends the streams and watches of access tokens that were revoked since the last check."""
         state = self.replica.state
         revoked = state.scalars.last_credential - len(state.credentials)
@@ -405,7 +407,7 @@ class Node:
 
     async def _drain(self) -> None:
         log.info("stopping")
-        self._supervisor.stopping()
+        self._systemd.stopping()
         self.services.end()
         self.listeners.health.tell(serving=False)
         deadline = asyncio.get_running_loop().time() + DRAIN_S
@@ -413,8 +415,8 @@ class Node:
             self.replica.hand_over()
             self.replica.calls.send_away()
             self.replica.calls.withdrawals.flush()
-            leads = self.replica.is_leader and self.replica.connected
-            if not leads and not self.replica.calls.in_work and self.services.admission.unrepeatable.is_quiet:
+            is_leading = self.replica.is_leader and self.replica.connected
+            if not is_leading and not self.replica.calls.in_work and self.services.admission.unrepeatable.is_quiet:
                 return
             await asyncio.sleep(0.01)
 

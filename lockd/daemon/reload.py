@@ -38,8 +38,8 @@ class Renewal:
     def __init__(
         self,
         config: Config,
-        new_certificates: Callable[[Material], None],
-        declare: Callable[[Auth], None],
+        apply_certificates: Callable[[Material], None],
+        apply_auth: Callable[[Auth], None],
         now: Callable[[], datetime] = _now,
     ):
         """`apply_certificates` must change nothing if it raises CertificateError. `apply_auth` receives the `auth`
@@ -49,15 +49,15 @@ class Renewal:
         """
         self._now = now
         self._reminded = now()  # The first warning is logged at start-up, with the configuration's other warnings.
-        self._new_certificates, self._declare = new_certificates, declare
+        self._apply_certificates, self._apply_auth = apply_certificates, apply_auth
         self._started = config
-        self._take(config)
+        self._watch_files(config)
         self.material = _material(config)
 
-    def _take(self, config: Config) -> None:
+    def _watch_files(self, config: Config) -> None:
         self._config = config
-        self._certificates = _Files(_certificate_files(config))
-        self._tokens = _Files([token.file for token in config.auth.tokens if token.file] if config.auth else [])
+        self._certificates = _FileGroup(_certificate_files(config))
+        self._tokens = _FileGroup([token.file for token in config.auth.tokens if token.file] if config.auth else [])
 
     def expires(self) -> datetime | None:
         """Returns when the certificate in use expires, or None without TLS."""
@@ -79,7 +79,9 @@ class Renewal:
                 log.warning(reminder)
 
     def reload(self, config: Config) -> None:
-        """Applies the certificates and tokens of a reloaded cluster.yml, and logs the changes that require a restart."""
+        """Applies the certificates and tokens of a reloaded cluster.yml, and logs the changes that require a
+        restart.
+        """
         started = self._started
         if ignored := needs_restart(started, config):
             log.warning("changes of cluster.yml that need a new start", fields=ignored)
@@ -89,10 +91,10 @@ class Renewal:
             config = replace(config, tls=self._config.tls)
         if "auth" in ignored:
             config = replace(config, auth=self._config.auth)
-        self._take(config)
+        self._watch_files(config)
         self._renew_certificates()
         if config.auth is not None:
-            self._declare(config.auth)
+            self._apply_auth(config.auth)
             log.info("tokens read again", tokens=len(config.auth.tokens), certificates=len(config.auth.certificates))
 
     def _renew_certificates(self) -> None:
@@ -100,11 +102,11 @@ class Renewal:
             material = _material(self._config)
             is_new = material is not None and material != self.material
             if material is not None and is_new:
-                self._new_certificates(material)
+                self._apply_certificates(material)
         except CertificateError as error:
-            self._certificates.complain("certificates stay as they are", error)
+            self._certificates.failed("certificates stay as they are", error)
             return
-        self._certificates.fit()
+        self._certificates.succeeded()
         if material is None or not is_new:
             return
         self.material = material
@@ -117,37 +119,37 @@ class Renewal:
         try:
             auth = reread_tokens(self._config.auth)
         except ConfigError as error:
-            self._tokens.complain("declared tokens stay as they are", error)
+            self._tokens.failed("declared tokens stay as they are", error)
             return
-        self._tokens.fit()
+        self._tokens.succeeded()
         if auth != self._config.auth:
             self._config = replace(self._config, auth=auth)
-            self._declare(auth)
+            self._apply_auth(auth)
             log.info("tokens read again", tokens=len(auth.tokens), certificates=len(auth.certificates))
 
 
-class _Files:
+class _FileGroup:
     """Watches a group of files that are replaced one at a time. The group counts as changed for as long as it is
     invalid.
     """
 
     def __init__(self, paths: Sequence[Path]) -> None:
-        self._watched = Watched(paths)
-        self._watched.changed()
-        self._misfits = 0
+        self._watcher = Watched(paths)
+        self._watcher.changed()
+        self._failures = 0
 
     def have_changed(self) -> bool:
-        return self._watched.changed() or self._misfits > 0
+        return self._watcher.changed() or self._failures > 0
 
-    def fit(self) -> None:
-        self._misfits = 0
+    def succeeded(self) -> None:
+        self._failures = 0
 
-    def complain(self, event: str, error: Exception) -> None:
+    def failed(self, event: str, error: Exception) -> None:
         """Logs an error once, on the second failure in a row. A group is briefly invalid while its files are being
         replaced.
         """
-        self._misfits += 1
-        if self._misfits == 2:
+        self._failures += 1
+        if self._failures == 2:
             log.error(event, reason=str(error))
 
 

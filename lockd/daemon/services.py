@@ -21,7 +21,7 @@ from lockd.machine.outcomes import Event
 from lockd.metrics import spans
 from lockd.metrics.calls import Calls
 from lockd.metrics.disk import Disk
-from lockd.metrics.health import Health as Checkup
+from lockd.metrics.health import Health
 from lockd.metrics.locks import Locks
 from lockd.metrics.prometheus import Monitor, Sources
 from lockd.metrics.writes import Writes
@@ -49,7 +49,9 @@ _LOCKAPI = lockapi_pb2.DESCRIPTOR.services_by_name
 
 
 class Services:
-    """Holds the gRPC service implementations of one node, and `web`, the ASGI application that serves them over HTTP."""
+    """Holds the gRPC service implementations of one node, and `web`, the ASGI application that serves them over
+    HTTP.
+    """
 
     def __init__(
         self,
@@ -58,7 +60,7 @@ class Services:
         authority: Authority,
         is_node: Callable[[frozenset[str]], bool],
         expires: Callable[[], datetime | None],
-        guests: Guests | None,
+        client_certs: Guests | None,
     ) -> None:
         """`is_node` checks whether a certificate's names belong to a member, and `expires` returns when this node's
         certificate expires. `client_certs` is None without TLS.
@@ -68,7 +70,7 @@ class Services:
         self.feed = Feed(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
         calls = self._calls = Calls(spans.wanted())
         self._locks, self._writes = Locks(), Writes()
-        replica.news.publish, replica.news.count = self._publish, self._count
+        replica.news.publish, replica.news.count = self._publish, self._record_writes
         refusals, room = Refusals(), Room(Unsent(limits.unsent_bytes_max))
         self._addresses: dict[int, str] = {}
         self._web_addresses: dict[int, str] = {}
@@ -108,7 +110,7 @@ class Services:
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }
         authentication = Authentication(authority, Freshness(replica.calls.pass_barrier).catch_up, is_node)
-        self.health = Checkup(self.admission, expires)
+        self.health = Health(self.admission, expires)
         monitor = Monitor(
             Sources(
                 replica=replica,
@@ -129,7 +131,7 @@ class Services:
             self.http_context, _host_names(config), config.http_origins, asks_for_tokens=config.auth is not None
         )
         self.grpc_context = Edge(
-            Callers(authentication, guests),
+            Callers(authentication, client_certs),
             refusals,
             lambda: cluster.leader_address,
             limits.message_bytes,
@@ -143,7 +145,7 @@ class Services:
         self.feed.publish(events, revision)
         self._locks.note(events)
 
-    def _count(self, writes: Sequence[Write]) -> None:
+    def _record_writes(self, writes: Sequence[Write]) -> None:
         self._writes.note(writes)
         self._calls.work_in()
 

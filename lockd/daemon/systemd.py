@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 
 from lockd.metrics.health import Checks, all_hold
 
-BEATS = 3
+PINGS_PER_TIMEOUT = 3
 """The number of keep-alive pings that are sent within one watchdog timeout."""
 
 
@@ -19,11 +19,11 @@ class Supervisor:
     """Sends systemd notifications based on the node's liveness and readiness checks."""
 
     def __init__(self, environment: Mapping[str, str], live: Callable[[], Checks], ready: Callable[[], Checks]) -> None:
-        self._place = environment.get("NOTIFY_SOCKET", "")
+        self._socket_path = environment.get("NOTIFY_SOCKET", "")
         self._live, self._ready = live, ready
         is_for_us = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        self._pause_s = int(environment.get("WATCHDOG_USEC", 0)) / 1e6 / BEATS if is_for_us else 0.0
-        self._beat_at = float("-inf")
+        self._ping_interval_s = int(environment.get("WATCHDOG_USEC", 0)) / 1e6 / PINGS_PER_TIMEOUT if is_for_us else 0.0
+        self._pinged_at = float("-inf")
         self._status, self._is_ready = "", False
 
     def look(self, now: float) -> None:
@@ -31,27 +31,27 @@ class Supervisor:
 
         Call this regularly from the event loop, so that the watchdog fires if the loop hangs.
         """
-        if not self._place:
+        if not self._socket_path:
             return
-        if self._pause_s and now - self._beat_at >= self._pause_s and all_hold(self._live()):
-            self._beat_at = now
-            self._tell("WATCHDOG=1")
-        wrong = [f"{name}: {what}" for name, what in self._ready().items() if what]
-        if not wrong and not self._is_ready:
+        if self._ping_interval_s and now - self._pinged_at >= self._ping_interval_s and all_hold(self._live()):
+            self._pinged_at = now
+            self._notify("WATCHDOG=1")
+        failures = [f"{name}: {message}" for name, message in self._ready().items() if message]
+        if not failures and not self._is_ready:
             self._is_ready = True
-            self._tell("READY=1")
-        status = "; ".join(wrong) or "serving"
+            self._notify("READY=1")
+        status = "; ".join(failures) or "serving"
         if status != self._status:
             self._status = status
-            self._tell(f"STATUS={status}")
+            self._notify(f"STATUS={status}")
 
     def stopping(self) -> None:
-        if self._place:
-            self._tell("STOPPING=1")
+        if self._socket_path:
+            self._notify("STOPPING=1")
 
-    def _tell(self, what: str) -> None:
+    def _notify(self, message: str) -> None:
         """Sends one notification. Errors are ignored, because the node works even if systemd does not listen."""
-        place = "\0" + self._place[1:] if self._place.startswith("@") else self._place
+        path = "\0" + self._socket_path[1:] if self._socket_path.startswith("@") else self._socket_path
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             manager.setblocking(False)
-            manager.sendto(what.encode(), place)
+            manager.sendto(message.encode(), path)

@@ -30,14 +30,14 @@ class Acceptor:
         self,
         listener: socket.socket,
         create_protocol: ProtocolFactory,
-        make_room: Callable[[], bool],
+        evict_idle: Callable[[], bool],
         *,
         limit: int,
         tls: ssl.SSLContext | None,
         handshake_s: float,
     ) -> None:
         """At the limit, `evict_idle` is called to close an idle connection. It returns whether there was one."""
-        self._listener, self._create_protocol, self._make_room = listener, create_protocol, make_room
+        self._listener, self._create_protocol, self._evict_idle = listener, create_protocol, evict_idle
         self._limit, self._tls, self._handshake_s = limit, tls, handshake_s
         self._open: set[socket.socket] = set()
         self._handshakes: set[asyncio.Task[None]] = set()
@@ -74,17 +74,17 @@ class Acceptor:
                 self._retry = loop.call_later(RETRY_S, self._resume)
                 return
             is_full = len(self._open) >= self._limit
-            if is_full and not self._make_room():
+            if is_full and not self._evict_idle():
                 connection.close()
                 continue
             self._open.add(connection)
-            handshake = loop.create_task(self._hand_over(connection))
+            handshake = loop.create_task(self._establish(connection))
             self._handshakes.add(handshake)
             handshake.add_done_callback(self._handshakes.discard)
             if is_full:
                 return  # The idle connection gives up its descriptor in the next iteration.
 
-    async def _hand_over(self, connection: socket.socket) -> None:
+    async def _establish(self, connection: socket.socket) -> None:
         release = partial(self._open.discard, connection)
         try:
             await asyncio.get_running_loop().connect_accepted_socket(

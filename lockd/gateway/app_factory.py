@@ -13,7 +13,7 @@ from lockd.gateway.browser_guard import Guard
 from lockd.gateway.calls import Call, Edge
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
-from lockd.gateway.routes import Route as Offered
+from lockd.gateway.routes import Route as ApiRoute
 from lockd.gateway.sse import Watch
 
 
@@ -26,17 +26,17 @@ def site(
     return Guard(app, hosts, origins, asks_for_tokens=asks_for_tokens, origins_in=origins_in)
 
 
-def calls(offered: Iterable[Offered], edge: Edge) -> list[BaseRoute]:
+def calls(table: Iterable[ApiRoute], context: Edge) -> list[BaseRoute]:
     """Returns a Starlette route for each entry of a table of API routes."""
-    found: list[BaseRoute] = []
-    for route in offered:
+    routes: list[BaseRoute] = []
+    for route in table:
         # Only a name may contain slashes. Other fields match one segment, so that a path may go on after them.
         rest = f"{{rest:{REST}}}" if route.field == "name" else "/".join(f"{{{field}}}" for field in route.fields)
         path = f"{route.path}/{rest}{route.then}" if route.field else route.path
-        method, _ = edge.method(route.service, route.call)
-        endpoint = Watch(route, edge) if method.server_streaming else Call(route, edge)
-        found.append(Route(path, endpoint, methods=[route.verb]))
-    return found
+        method, _ = context.method(route.service, route.call)
+        endpoint = Watch(route, context) if method.server_streaming else Call(route, context)
+        routes.append(Route(path, endpoint, methods=[route.verb]))
+    return routes
 
 
 def _not_routed(request: Request, error: Exception) -> Response:

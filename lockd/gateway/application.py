@@ -7,17 +7,17 @@ from lockd.gateway.app_factory import calls, site
 from lockd.gateway.browser_guard import Guard
 from lockd.gateway.calls import Edge
 from lockd.gateway.openapi import lockd_v1
-from lockd.gateway.openapi import routes as description
+from lockd.gateway.openapi import routes as openapi
 from lockd.gateway.routes import ROUTES
 
 
-def application(edge: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> Guard:
+def application(context: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> Guard:
     """Returns the node's HTTP application. See BrowserGuard for the arguments after `context`."""
     routes = [
-        *calls(ROUTES, edge),
+        *calls(ROUTES, context),
         *console.routes(console.LOCKD),
-        *compat.routes(edge),
-        *description.routes(lockd_v1.API),
-        *monitoring.routes(edge),
+        *compat.routes(context),
+        *openapi.routes(lockd_v1.API),
+        *monitoring.routes(context),
     ]
     return site(routes, hosts, origins, asks_for_tokens=asks_for_tokens, origins_in="http_origins in cluster.yml")

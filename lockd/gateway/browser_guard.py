@@ -59,7 +59,11 @@ class Guard:
         """Replaces the accepted host names and origins for all later requests."""
         self._origins = frozenset(origin.lower().rstrip("/") for origin in origins)
         self._hosts = frozenset(
-            {"localhost", *(host.lower() for host in hosts), *(urlsplit(each).hostname or "" for each in self._origins)}
+            {
+                "localhost",
+                *(host.lower() for host in hosts),
+                *(urlsplit(origin_url).hostname or "" for origin_url in self._origins),
+            }
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -69,29 +73,29 @@ class Guard:
         origin = headers.get("origin", "").lower()
         is_listed = origin in self._origins
 
-        async def answer(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                found = MutableHeaders(raw=message.setdefault("headers", []))
+                response_headers = MutableHeaders(raw=message.setdefault("headers", []))
                 for name, value in SECURITY_HEADERS.items():
-                    found.setdefault(name, value)
-                found.setdefault("content-security-policy", POLICY)
-                found.setdefault("cache-control", "no-store")
+                    response_headers.setdefault(name, value)
+                response_headers.setdefault("content-security-policy", POLICY)
+                response_headers.setdefault("cache-control", "no-store")
                 if is_listed:
-                    found["access-control-allow-origin"] = origin
-                    found["cross-origin-resource-policy"] = "cross-origin"
-                    found.add_vary_header("Origin")
+                    response_headers["access-control-allow-origin"] = origin
+                    response_headers["cross-origin-resource-policy"] = "cross-origin"
+                    response_headers.add_vary_header("Origin")
             await send(message)
 
         if is_listed and scope["method"] == "OPTIONS" and "access-control-request-method" in headers:
-            await _preflight(answer)
+            await _preflight(send_with_headers)
             return
         try:
             if scope["path"] not in PROBES:
                 self._check(scope, headers, origin, is_listed=is_listed)
         except Problem as problem:
-            await problems.of(problem)(scope, receive, answer)
+            await problems.of(problem)(scope, receive, send_with_headers)
             return
-        await self._app(scope, receive, answer)
+        await self._app(scope, receive, send_with_headers)
 
     def _check(self, scope: Scope, headers: Headers, origin: str, *, is_listed: bool) -> None:
         """Raises Problem if the request names an unknown host or comes from another site's page."""

@@ -80,11 +80,13 @@ class Edge:
 
     def method(self, service: str, call: str) -> tuple[MethodDescriptor, Any]:
         """Returns the descriptor of an RPC and the function that implements it."""
-        descriptor, implementation = self._found(service, call)
+        descriptor, implementation = self._look_up(service, call)
         return descriptor.methods_by_name[call], implementation
 
-    def _found(self, service: str, call: str) -> tuple[ServiceDescriptor, Any]:
-        descriptor, parts = next((each, parts) for each, parts in self.services.items() if each.name == service)
+    def _look_up(self, service: str, call: str) -> tuple[ServiceDescriptor, Any]:
+        descriptor, parts = next(
+            (candidate, parts) for candidate, parts in self.services.items() if candidate.name == service
+        )
         return descriptor, next(getattr(part, call) for part in parts if hasattr(part, call))
 
     async def caller(self, scope: Scope) -> Caller:
@@ -96,7 +98,7 @@ class Edge:
 
     async def ask(self, service: str, call: str, message: Message, caller: Caller) -> Any:
         """Calls a unary RPC within the caller's limits and returns the response message. May raise Refused."""
-        descriptor, implementation = self._found(service, call)
+        descriptor, implementation = self._look_up(service, call)
         with self.calls.one(label(descriptor, call)) as counted:
             self.room.unsent.check(caller.key)
             await self.room.turns.take(caller.key)
@@ -114,11 +116,11 @@ class Edge:
 
     async def serve(
         self,
-        answer: Callable[[Caller], Awaitable[Response]],
+        handler: Callable[[Caller], Awaitable[Response]],
         scope: Scope,
         receive: Receive,
         send: Send,
-        shown: Shown = problems.of,
+        render_error: Shown = problems.of,
     ) -> None:
         """Authenticates a request, runs `handler`, and sends its response or an error.
 
@@ -128,18 +130,18 @@ class Edge:
             try:
                 with self.calls.refusals(HTTP):
                     caller = await self.caller(scope)
-                found = await answer(caller)
+                response = await handler(caller)
             except (Refused, Problem) as error:
-                await self.refuse(error, scope, receive, send, shown)
+                await self.refuse(error, scope, receive, send, render_error)
             except CallerGone:
                 raise
             except Exception as error:  # noqa: BLE001  # It is logged, and the caller gets a 500.
-                await self.refuse(_fault(error, scope["path"]), scope, receive, send, shown)
+                await self.refuse(_internal_error(error, scope["path"]), scope, receive, send, render_error)
             else:
-                await self.answer(found, caller, scope, receive, send)
+                await self.answer(response, caller, scope, receive, send)
 
     async def refuse(
-        self, error: Refused | Problem, scope: Scope, receive: Receive, send: Send, shown: Shown = problems.of
+        self, error: Refused | Problem, scope: Scope, receive: Receive, send: Send, render_error: Shown = problems.of
     ) -> None:
         """Sends an error response, and records a refusal in the audit log."""
         if isinstance(error, Refused):
@@ -147,10 +149,10 @@ class Edge:
             self.refusals.note(error, f"http:{host}:{port}")
             if error.reason in FULL:
                 await asyncio.sleep(LIMIT_PAUSE_S)
-        await shown(error)(scope, receive, send)
+        await render_error(error)(scope, receive, send)
 
 
-def _fault(error: Exception, path: str) -> Refused:
+def _internal_error(error: Exception, path: str) -> Refused:
     """Logs an unexpected exception, and returns an INTERNAL error that reveals no details to the caller."""
     log.error("a request over HTTP failed", path=path, exc_info=error)
     return Refused(Reason.INTERNAL)
@@ -159,27 +161,27 @@ def _fault(error: Exception, path: str) -> Refused:
 class Call:
     """An ASGI application that serves one unary RPC as JSON."""
 
-    def __init__(self, route: Route, edge: Edge) -> None:
-        self._route, self._edge = route, edge
-        self._method, _ = edge.method(route.service, route.call)
+    def __init__(self, route: Route, context: Edge) -> None:
+        self._route, self._context = route, context
+        self._method, _ = context.method(route.service, route.call)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        edge, route = self._edge, self._route
+        context, route = self._context, self._route
 
-        async def answer(caller: Caller) -> Response:
-            with edge.calls.refusals(route.call):
+        async def handler(caller: Caller) -> Response:
+            with context.calls.refusals(route.call):
                 message = await self._message(scope, receive)
-            found = await requests.while_there(edge.ask(route.service, route.call, message, caller), receive)
-            return Response(messages.to_json(found), media_type="application/json")
+            reply = await requests.while_there(context.ask(route.service, route.call, message, caller), receive)
+            return Response(messages.to_json(reply), media_type="application/json")
 
-        await edge.serve(answer, scope, receive, send)
+        await context.serve(handler, scope, receive, send)
 
     async def _message(self, scope: Scope, receive: Receive) -> Message:
         """Builds the request message from the path and the body or query. Raises Refused or Problem for bad input."""
         route, kind = self._route, self._method.input_type
         fields = fields_of_path(scope, route)
         if route.verb == "POST":
-            body = await requests.json_body(scope, receive, self._edge.message_bytes)
+            body = await requests.json_body(scope, receive, self._context.message_bytes)
             return messages.from_json(kind, body, fields)
         await requests.body(receive, 0)
         return messages.from_query(kind, query(scope), fields)

@@ -30,19 +30,19 @@ class Certificates:
     def __init__(self, material: Pem, *, asks_clients: bool) -> None:
         """If `asks_clients` is true, clients must present a certificate from one of the trusted CAs."""
         self._asks_clients = asks_clients
-        self._present = self._made(material)
-        self.context = self._made(material)
-        self.context.sni_callback = self._hand_over
+        self._current = self._create_context(material)
+        self.context = self._create_context(material)
+        self.context.sni_callback = self._select_context
 
     def renew(self, material: Pem) -> None:
         """Uses these certificates for new connections. Existing connections are not affected."""
-        self._present = self._made(material)
+        self._current = self._create_context(material)
 
-    def _hand_over(self, connection: Any, _name: str | None, _context: ssl.SSLContext) -> None:
+    def _select_context(self, connection: Any, _name: str | None, _context: ssl.SSLContext) -> None:
         """Gives a new connection the current context. OpenSSL calls this in every handshake, even without SNI."""
-        connection.context = self._present
+        connection.context = self._current
 
-    def _made(self, material: Pem) -> ssl.SSLContext:
+    def _create_context(self, material: Pem) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["http/1.1"])
@@ -59,7 +59,7 @@ class Door:
     def __init__(
         self,
         app: ASGIApp,
-        place: tuple[str, int] | None,
+        address: tuple[str, int] | None,
         material: Pem | None,
         *,
         connections_max: int,
@@ -71,59 +71,59 @@ class Door:
         `is_optional` marks a default port that the user did not choose. If that port is in use, the process logs a
         warning and runs without HTTP.
         """
-        self._app, self.address, self._is_optional = app, place, is_optional
+        self._app, self.address, self._is_optional = app, address, is_optional
         self._connections_max = connections_max
         self._certificates = Certificates(material, asks_clients=asks_clients) if material else None
         self._ca = material.ca if material else b""
-        self._listener: Listener | None = None
+        self._server: Listener | None = None
         self.port = 0
         """The port in use, or 0 while the listener is not open."""
 
     def open(self) -> None:
         """Starts serving. Raises OSError if the port cannot be bound, unless it is optional."""
-        place = self.address
-        if place is None:
+        address = self.address
+        if address is None:
             return
         try:
-            sock = _bind(*place)
+            sock = _bind(*address)
         except OSError as error:
             if not self._is_optional:
                 raise
             log.warning(
                 "no HTTP: its port is taken; choose another with http_port or --http",
-                port=place[1],
+                port=address[1],
                 reason=error.strerror or str(error),
             )
             return
         tls = self._certificates.context if self._certificates else None
-        self._listener = Listener(self._app, sock, tls, self._connections_max)
-        self._listener.start()
+        self._server = Listener(self._app, sock, tls, self._connections_max)
+        self._server.start()
         self.port = sock.getsockname()[1]
 
     def renew(self, material: Pem) -> None:
         """Switches to new certificates. If SSLContext rejects them, its error is raised and nothing changes."""
         if self._certificates:
             self._certificates.renew(material)
-            if self._listener and material.ca != self._ca:
-                self._listener.renew()
+            if self._server and material.ca != self._ca:
+                self._server.renew()
             self._ca = material.ca
 
     async def close(self) -> None:
-        if self._listener:
-            await self._listener.stop()
+        if self._server:
+            await self._server.stop()
 
 
 def _bind(host: str, port: int) -> socket.socket:
     """Returns a non-blocking socket bound to the first address that `host` resolves to. Raises OSError on failure."""
-    family, _, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
-    found = socket.socket(family, socket.SOCK_STREAM)
+    family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+    sock = socket.socket(family, socket.SOCK_STREAM)
     try:
-        found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6 and host == "::":
-            found.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        found.bind(place)
-        found.setblocking(False)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        sock.bind(address)
+        sock.setblocking(False)
     except OSError:
-        found.close()
+        sock.close()
         raise
-    return found
+    return sock

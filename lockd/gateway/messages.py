@@ -18,7 +18,10 @@ def to_json(message: Message) -> str:
 
 
 def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Message:
-    """Parses a JSON body into a message and adds `fields`, which come from the URL path. Raises Refused for bad input."""
+    """Parses a JSON body into a message and adds `fields`, which come from the URL path.
+
+    Raises Refused for bad input.
+    """
     message = message_factory.GetMessageClass(kind)()
     try:
         text = body.decode().strip() or "{}"
@@ -29,7 +32,7 @@ def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Messa
         raise _invalid("the body is not UTF-8") from None
     except (json_format.ParseError, ValueError, RecursionError) as error:
         raise _invalid(f"the body is no {kind.name} in JSON: {error}") from None
-    return _filled(message, fields.items())
+    return _set_fields(message, fields.items())
 
 
 def from_query(kind: Descriptor, query: Iterable[tuple[str, str]], fields: Mapping[str, str]) -> Message:
@@ -37,26 +40,26 @@ def from_query(kind: Descriptor, query: Iterable[tuple[str, str]], fields: Mappi
 
     Only a repeated field may appear more than once.
     """
-    return _filled(message_factory.GetMessageClass(kind)(), [*query, *fields.items()])
+    return _set_fields(message_factory.GetMessageClass(kind)(), [*query, *fields.items()])
 
 
-def _filled(message: Message, fields: Iterable[tuple[str, str]]) -> Message:
+def _set_fields(message: Message, fields: Iterable[tuple[str, str]]) -> Message:
     kind = message.DESCRIPTOR
     known = {name: field for field in kind.fields for name in (field.name, field.json_name)}
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name, text in fields:
         field = known.get(name)
         if field is None or field.message_type is not None:
             raise _invalid(f"{name!r} is no field that a query of {kind.name} has")
         value = _value(field, text)
         if field.is_repeated:
-            found.setdefault(field.json_name, []).append(value)
-        elif field.json_name in found:
+            values.setdefault(field.json_name, []).append(value)
+        elif field.json_name in values:
             raise _invalid(f"{name} is given twice")
         else:
-            found[field.json_name] = value
+            values[field.json_name] = value
     try:
-        json_format.ParseDict(found, message)
+        json_format.ParseDict(values, message)
     except (json_format.ParseError, ValueError) as error:
         raise _invalid(f"the query is no {kind.name}: {error}") from None
     return message
@@ -74,5 +77,5 @@ def _value(field: Any, text: str) -> Any:
         raise _invalid(f"{field.name} is true or false, not {text!r}") from None
 
 
-def _invalid(what: str) -> Refused:
-    return Refused(Reason.INVALID_ARGUMENT, what)
+def _invalid(detail: str) -> Refused:
+    return Refused(Reason.INVALID_ARGUMENT, detail)

@@ -13,19 +13,19 @@ from lockd.gateway.browser_guard import PROBES
 from lockd.gateway.calls import Edge
 from lockd.metrics.health import Checks, all_hold
 
-Text = Callable[[str, str], tuple[bytes, str]]
+RenderMetrics = Callable[[str, str], tuple[bytes, str]]
 """A function that takes an Accept header and a credential, and returns the metrics and their media type. It may raise
 Refused.
 """
 
 
-def routes(edge: Edge) -> list[BaseRoute]:
-    monitor = edge.monitor
+def routes(context: Edge) -> list[BaseRoute]:
+    monitor = context.monitor
     if monitor is None:
         return []
     probes = dict(zip(PROBES, (monitor.health.live, monitor.health.ready), strict=True))
     return [
-        Route("/metrics", Metrics(edge, monitor.text), methods=["GET"]),
+        Route("/metrics", Metrics(context, monitor.text), methods=["GET"]),
         *(Route(path, Probe(check), methods=["GET"]) for path, check in probes.items()),
     ]
 
@@ -33,19 +33,19 @@ def routes(edge: Edge) -> list[BaseRoute]:
 class Metrics:
     """An ASGI application that serves the Prometheus metrics to an authenticated caller."""
 
-    def __init__(self, edge: Edge, text: Text) -> None:
-        self._edge, self._text = edge, text
+    def __init__(self, context: Edge, render: RenderMetrics) -> None:
+        self._context, self._render = context, render
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        edge = self._edge
+        context = self._context
 
-        async def answer(caller: Caller) -> Response:
-            await edge.room.turns.take(caller.key)
-            body, media_type = self._text(Headers(scope=scope).get("accept", ""), caller.credential)
-            edge.room.turns.use_up()
+        async def handler(caller: Caller) -> Response:
+            await context.room.turns.take(caller.key)
+            body, media_type = self._render(Headers(scope=scope).get("accept", ""), caller.credential)
+            context.room.turns.use_up()
             return Response(body, headers={"content-type": media_type})
 
-        await edge.serve(answer, scope, receive, send)
+        await context.serve(handler, scope, receive, send)
 
 
 class Probe:
@@ -56,10 +56,12 @@ class Probe:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         checks = self._checks()
-        is_fine = all_hold(checks)
-        said = {
-            "status": "ok" if is_fine else "failed",
-            "checks": {name: wrong or "ok" for name, wrong in checks.items()},
+        is_healthy = all_hold(checks)
+        report = {
+            "status": "ok" if is_healthy else "failed",
+            "checks": {name: failure or "ok" for name, failure in checks.items()},
         }
-        response = Response(json.dumps(said, indent=2) + "\n", 200 if is_fine else 503, media_type="application/json")
+        response = Response(
+            json.dumps(report, indent=2) + "\n", 200 if is_healthy else 503, media_type="application/json"
+        )
         await response(scope, receive, send)

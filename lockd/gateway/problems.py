@@ -65,12 +65,12 @@ def _response(
     status: int, title: str, detail: str, reason: str = "", headers: dict[str, str] | None = None
 ) -> Response:
     """Builds a problem+json response. Without a reason its type is about:blank, as RFC 9457 specifies."""
-    found = {
+    problem = {
         "type": f"urn:lockd:reason:{reason}" if reason else "about:blank",
         "title": title,
         "status": status,
         "detail": detail[:DETAIL_CHARACTERS_MAX],
         "reason": reason,
     }
-    body = json.dumps({key: value for key, value in found.items() if value}, ensure_ascii=True)
+    body = json.dumps({key: value for key, value in problem.items() if value}, ensure_ascii=True)
     return Response(body, status, headers, MEDIA_TYPE)

@@ -65,17 +65,17 @@ async def json_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
     A web page of another site cannot send this content type without a CORS preflight. Windows tools save JSON with a
     byte-order mark, often as UTF-16; such a body is converted to UTF-8.
     """
-    found = await body(receive, bytes_max)
+    data = await body(receive, bytes_max)
     kind = Headers(scope=scope).get("content-type", "").partition(";")[0].strip().lower()
-    if found and not (kind == "application/json" or kind.endswith("+json")):
-        said = f"this one says {kind!r}" if kind else "this one says none"
-        raise Problem(415, "the body is no JSON", f"It needs the header Content-Type: application/json; {said}.")
-    if found.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+    if data and not (kind == "application/json" or kind.endswith("+json")):
+        actual = f"this one says {kind!r}" if kind else "this one says none"
+        raise Problem(415, "the body is no JSON", f"It needs the header Content-Type: application/json; {actual}.")
+    if data.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         try:
-            return files.text(found).encode()
+            return files.text(data).encode()
         except files.BadFile as error:
             raise Refused(Reason.INVALID_ARGUMENT, f"the body {error}") from None
-    return found
+    return data
 
 
 def rest_of_path(scope: Scope, before: str, after: str = "") -> str:
@@ -91,8 +91,8 @@ def parts_of_path(scope: Scope, before: str, after: str, count: int) -> list[str
     raw: bytes = scope["raw_path"]
     head, tail = before.encode() + b"/", after.encode()
     parts = raw[len(head) : len(raw) - len(tail)].split(b"/", count - 1)
-    is_whole = raw.startswith(head) and raw.endswith(tail) and len(raw) >= len(head) + len(tail)
-    if not is_whole or len(parts) < count:
+    matches = raw.startswith(head) and raw.endswith(tail) and len(raw) >= len(head) + len(tail)
+    if not matches or len(parts) < count:
         raise Problem(404, "there is nothing at this path")
     try:
         return [unquote_to_bytes(part).decode() for part in parts]
@@ -106,18 +106,18 @@ async def while_there(work: Awaitable[T], receive: Receive) -> T:
     Call this only after the body has been read.
     """
     task = asyncio.ensure_future(work)
-    gone = asyncio.ensure_future(_gone(receive))
+    disconnect = asyncio.ensure_future(_wait_for_disconnect(receive))
     try:
-        await asyncio.wait((task, gone), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((task, disconnect), return_when=asyncio.FIRST_COMPLETED)
         if task.done():
             return task.result()
         raise CallerGone
     finally:
-        for each in (task, gone):
-            each.cancel()
-        await asyncio.gather(task, gone, return_exceptions=True)
+        for future in (task, disconnect):
+            future.cancel()
+        await asyncio.gather(task, disconnect, return_exceptions=True)
 
 
-async def _gone(receive: Receive) -> None:
+async def _wait_for_disconnect(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass

@@ -23,11 +23,11 @@ from lockd.gateway.requests import CallerGone
 from lockd.gateway.routes import Route
 from lockd.metrics.calls import label
 
-BEAT_S = 15.0
+KEEPALIVE_S = 15.0
 """A comment is sent at this interval, in seconds, to keep proxies from closing the stream and to detect dead clients.
 """
 
-SLOW_S = 30.0
+SEND_TIMEOUT_S = 30.0
 """A client that reads nothing for this many seconds is disconnected."""
 
 _HEADERS = [
@@ -40,30 +40,30 @@ _HEADERS = [
 class Watch:
     """An ASGI application that serves one server-streaming RPC as server-sent events."""
 
-    def __init__(self, route: Route, edge: Edge) -> None:
-        self._route, self._edge = route, edge
-        self._method, self._watch = edge.method(route.service, route.call)
+    def __init__(self, route: Route, context: Edge) -> None:
+        self._route, self._context = route, context
+        self._method, self._implementation = context.method(route.service, route.call)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        events = _Events(send, self._method.output_type)
+        events = _EventStream(send, self._method.output_type)
         with suppress(CallerGone, TimeoutError):
             try:
-                caller = await self._edge.caller(scope)
+                caller = await self._context.caller(scope)
                 await requests.body(receive, 0)
                 message = self._message(scope)
-                beat = asyncio.ensure_future(events.beat())
+                keep_alive = asyncio.ensure_future(events.keep_alive())
                 name = label(self._method.containing_service, self._method.name)
                 try:
-                    with self._edge.calls.one(name, CallerGone, TimeoutError):
-                        await requests.while_there(self._watch(message, caller, events.tell), receive)
+                    with self._context.calls.one(name, CallerGone, TimeoutError):
+                        await requests.while_there(self._implementation(message, caller, events.send_message), receive)
                 finally:
-                    beat.cancel()
+                    keep_alive.cancel()
                 await events.close()
             except (Refused, Problem) as error:
-                if events.have_begun:
-                    await events.end(error)
+                if events.has_started:
+                    await events.fail(error)
                 else:
-                    await self._edge.refuse(error, scope, receive, send)
+                    await self._context.refuse(error, scope, receive, send)
 
     def _message(self, scope: Scope) -> Message:
         """Builds the request message from the query, the path and Last-Event-ID. Raises Refused or Problem for bad
@@ -77,48 +77,48 @@ class Watch:
         return message  # type: ignore[no-any-return]  # its class is made from its descriptor
 
 
-class _Events:
+class _EventStream:
     """Writes one stream of server-sent events. The response headers are sent with the first event."""
 
     def __init__(self, send: Send, kind: Descriptor) -> None:
         self._send = send
         self._class = message_factory.GetMessageClass(kind)
         self._has_revision = "revision" in kind.fields_by_name
-        self.have_begun = False
+        self.has_started = False
 
-    async def tell(self, message: bytes) -> None:
+    async def send_message(self, message: bytes) -> None:
         """Sends a serialised protobuf message as one JSON event."""
-        await self._begin()
-        found: Any = self._class.FromString(message)
-        id = f"id: {found.revision}\n" if self._has_revision else ""
-        await self._write(f"{id}data: {messages.to_json(found)}\n\n")
+        await self._start()
+        decoded: Any = self._class.FromString(message)
+        id = f"id: {decoded.revision}\n" if self._has_revision else ""
+        await self._write(f"{id}data: {messages.to_json(decoded)}\n\n")
 
-    async def beat(self) -> None:
+    async def keep_alive(self) -> None:
         while True:
-            await asyncio.sleep(BEAT_S)
-            if self.have_begun:
+            await asyncio.sleep(KEEPALIVE_S)
+            if self.has_started:
                 await self._write(":\n\n")
 
-    async def end(self, error: Refused | Problem) -> None:
+    async def fail(self, error: Refused | Problem) -> None:
         """Ends the stream with a `problem` event. It has no ID, so a client that reconnects resumes after the last
         message.
         """
-        said = json.loads(bytes(problems.of(error).body))
-        await self._write(f"event: problem\ndata: {json.dumps(said)}\n\n")
+        problem = json.loads(bytes(problems.of(error).body))
+        await self._write(f"event: problem\ndata: {json.dumps(problem)}\n\n")
         await self.close()
 
     async def close(self) -> None:
         """Ends the stream normally."""
-        await self._begin()
+        await self._start()
         await self._send({"type": "http.response.body", "body": b"", "more_body": False})
 
-    async def _begin(self) -> None:
-        if not self.have_begun:
-            self.have_begun = True
+    async def _start(self) -> None:
+        if not self.has_started:
+            self.has_started = True
             await self._send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
 
     async def _write(self, text: str) -> None:
-        async with asyncio.timeout(SLOW_S):
+        async with asyncio.timeout(SEND_TIMEOUT_S):
             await self._send({"type": "http.response.body", "body": text.encode(), "more_body": True})
 
 

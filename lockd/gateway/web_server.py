@@ -41,11 +41,11 @@ DRAIN_S = 2
 class Listener:
     """Serves an ASGI application on a socket until stop() is called."""
 
-    def __init__(self, app: ASGIApp, place: socket.socket, tls: ssl.SSLContext | None, connections_max: int) -> None:
+    def __init__(self, app: ASGIApp, sock: socket.socket, tls: ssl.SSLContext | None, connections_max: int) -> None:
         """The `tls` context may be changed while the server runs. Changes apply to new connections."""
         # Connections inherit TCP_NODELAY. Without it, a response body waits 40 ms for the headers to be acknowledged.
         # asyncio sets it by itself only on sockets that were created with an explicit protocol.
-        place.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         # Malformed requests are reported to the client, and need not be logged.
         logging.getLogger("uvicorn.error").setLevel(logging.CRITICAL)
         config = uvicorn.Config(
@@ -61,11 +61,11 @@ class Listener:
             timeout_graceful_shutdown=DRAIN_S,
         )
         config.load()
-        self._server, self._place = _Embedded(config), place
+        self._server = _Embedded(config)
         self._idle: dict[_Protocol, float] = {}
         """The idle keep-alive connections and the times when they became idle, oldest first."""
         self._acceptor = Acceptor(
-            place, self._create_protocol, self._evict_idle, limit=connections_max, tls=tls, handshake_s=HEAD_S
+            sock, self._create_protocol, self._evict_idle, limit=connections_max, tls=tls, handshake_s=HEAD_S
         )
         self._task: asyncio.Task[None] | None = None
 
@@ -96,10 +96,10 @@ class Listener:
         Each connection is closed after its current response, or after CERTIFICATE_GRACE_S at the latest.
         """
         connections = self._server.server_state.connections
-        outdated = [each for each in connections if isinstance(each, _Protocol) and each.is_certified]
+        outdated = [peer for peer in connections if isinstance(peer, _Protocol) and peer.has_certificate]
         for connection in outdated:
             connection.shutdown()
-            connection.end_in(CERTIFICATE_GRACE_S)
+            connection.close_after(CERTIFICATE_GRACE_S)
 
     async def stop(self) -> None:
         """Stops the server, giving requests in progress DRAIN_S seconds to finish."""
@@ -126,15 +126,15 @@ class _Protocol(H11Protocol):
 
     on_lost: Callable[[], None]
     idle: "dict[_Protocol, float]"
-    _due: asyncio.TimerHandle | None = None
-    _end: asyncio.TimerHandle | None = None
+    _header_timer: asyncio.TimerHandle | None = None
+    _close_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # uvicorn's signature
         super().connection_made(transport)
-        if found := transport.get_extra_info("peercert"):
-            self.app_state = {**self.app_state, CERTIFICATE: _certificate(found)}
-            self.end_in(ssl.cert_time_to_seconds(found["notAfter"]) - time.time() + CERTIFICATE_GRACE_S)
-        self._expect()
+        if peer_cert := transport.get_extra_info("peercert"):
+            self.app_state = {**self.app_state, CERTIFICATE: _certificate(peer_cert)}
+            self.close_after(ssl.cert_time_to_seconds(peer_cert["notAfter"]) - time.time() + CERTIFICATE_GRACE_S)
+        self._start_header_timer()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
@@ -145,38 +145,40 @@ class _Protocol(H11Protocol):
         self.idle.pop(self, None)
         super().data_received(data)
         if self.conn.their_state is not h11.IDLE:
-            self._forget()
-        elif self._due is None and self.conn.trailing_data[0]:
-            self._expect()
+            self._cancel_header_timer()
+        elif self._header_timer is None and self.conn.trailing_data[0]:
+            self._start_header_timer()
 
     @property
-    def is_certified(self) -> bool:
+    def has_certificate(self) -> bool:
         return CERTIFICATE in self.app_state
 
-    def end_in(self, seconds: float) -> None:
+    def close_after(self, seconds: float) -> None:
         """Closes the connection after this many seconds, even if a request is in progress."""
-        if self._end:
-            self._end.cancel()
-        self._end = self.loop.call_later(seconds, self.transport.close)
+        if self._close_timer:
+            self._close_timer.cancel()
+        self._close_timer = self.loop.call_later(seconds, self.transport.close)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.on_lost()
         self.idle.pop(self, None)
-        self._forget()
-        if self._end:
-            self._end.cancel()
+        self._cancel_header_timer()
+        if self._close_timer:
+            self._close_timer.cancel()
         super().connection_lost(exc)
 
-    def _expect(self) -> None:
-        self._due = self.loop.call_later(HEAD_S, self.transport.close)
+    def _start_header_timer(self) -> None:
+        self._header_timer = self.loop.call_later(HEAD_S, self.transport.close)
 
-    def _forget(self) -> None:
-        if self._due:
-            self._due.cancel()
-            self._due = None
+    def _cancel_header_timer(self) -> None:
+        if self._header_timer:
+            self._header_timer.cancel()
+            self._header_timer = None
 
 
-def _certificate(found: dict[str, Any]) -> Certificate:
+def _certificate(peer_cert: dict[str, Any]) -> Certificate:
     """Extracts the common name and the alternative names from the result of SSLSocket.getpeercert()."""
-    common = [value for name in found.get("subject", ()) for key, value in name if key == "commonName"]
-    return Certificate(common[0] if common else "", frozenset(value for _, value in found.get("subjectAltName", ())))
+    common = [value for name in peer_cert.get("subject", ()) for key, value in name if key == "commonName"]
+    return Certificate(
+        common[0] if common else "", frozenset(value for _, value in peer_cert.get("subjectAltName", ()))
+    )

@@ -40,7 +40,7 @@ T = TypeVar("T")
 Answered = tuple[str, dict[str, Any], float]
 """Describes an answered call on a stream: its method, the fields of its response, and its monotonic start time."""
 
-_OF_NOBODY = nullcontext()
+_NO_TRACE = nullcontext()
 
 
 class Calls:
@@ -51,20 +51,23 @@ class Calls:
         self._counts: defaultdict[tuple[str, int | str], int] = defaultdict(int)
         self.durations: dict[str, Distribution] = {}
         """The durations of answered calls, by method. Calls that waited for a lock are left out."""
-        self._noted: list[tuple[float, Iterable[Answered]]] = []
-        self.note = self._count_answered if spans else self._noted.append
+        self._deferred: list[tuple[float, Iterable[Answered]]] = []
+        self.note = self._count_answered if spans else self._deferred.append
         """Records a batch of answered stream calls, given as (end time, calls).
 
         Counting is deferred until flush(), unless tracing is on, because a span must be emitted when its call ends.
         """
 
-    def one(self, method: str, *gone: type[BaseException]) -> "Call":
-        """Returns a context manager that measures one call. The exceptions in `disconnects` mean that the caller left."""
-        return Call(self, method, gone)
+    def one(self, method: str, *disconnects: type[BaseException]) -> "Call":
+        """Returns a context manager that measures one call.
+
+        The exceptions in `disconnects` mean that the caller left.
+        """
+        return Call(self, method, disconnects)
 
     def caused_by(self, headers: Callable[[], Iterable[tuple[str, Any]] | None]) -> AbstractContextManager[None]:
         """Returns a context in which spans join the trace that the request's headers name, if tracing is on."""
-        return self._spans.caused_by(dict(headers() or ())) if self._spans else _OF_NOBODY
+        return self._spans.caused_by(dict(headers() or ())) if self._spans else _NO_TRACE
 
     @contextmanager
     def refusals(self, method: str) -> Iterator[None]:
@@ -77,21 +80,21 @@ class Calls:
 
     def work_in(self) -> None:
         """Counts the stream calls whose counting was deferred."""
-        for answered in self._noted:
+        for answered in self._deferred:
             self._count_answered(answered)
-        self._noted.clear()
+        self._deferred.clear()
 
     def _count_answered(self, answered: tuple[float, Iterable[Answered]]) -> None:
         """Counts a batch of answered calls. Most calls in a batch are alike, so they are grouped first."""
         now, calls = answered
-        alike: dict[tuple[str, int, float, bool], int] = {}
-        for method, fields, begun in calls:
-            kind = method, fields.get("outcome", OK), begun, not fields.get("waited_ms")
-            alike[kind] = alike.get(kind, 0) + 1
-        for (method, outcome, begun, is_prompt), times in alike.items():
-            self.count(method, outcome, now - begun, times)
+        groups: dict[tuple[str, int, float, bool], int] = {}
+        for method, fields, started in calls:
+            kind = method, fields.get("outcome", OK), started, not fields.get("waited_ms")
+            groups[kind] = groups.get(kind, 0) + 1
+        for (method, outcome, started, is_prompt), times in groups.items():
+            self.count(method, outcome, now - started, times)
             if is_prompt and outcome != pb.TIMED_OUT:
-                self.time(method, now - begun, times)
+                self.time(method, now - started, times)
 
     def count(self, method: str, outcome: int | str, seconds: float = 0.0, times: int = 1) -> None:
         """Counts finished calls. `outcome` is a value of the API's Outcome enum, or a name such as a refusal reason."""
@@ -101,29 +104,29 @@ class Calls:
                 self._spans.add(method, _name(outcome), seconds)
 
     def time(self, method: str, seconds: float, times: int = 1) -> None:
-        found = self.durations.get(method)
-        if found is None:
-            found = self.durations[method] = Distribution(SECONDS)
-        found.put(seconds, times)
+        durations = self.durations.get(method)
+        if durations is None:
+            durations = self.durations[method] = Distribution(SECONDS)
+        durations.put(seconds, times)
 
     def counts(self) -> Counter[tuple[str, str]]:
         """Returns the number of calls for each method and outcome name."""
         self.work_in()
-        found: Counter[tuple[str, str]] = Counter()
+        totals: Counter[tuple[str, str]] = Counter()
         for (method, outcome), count in self._counts.items():
-            found[method, _name(outcome)] += count
-        return found
+            totals[method, _name(outcome)] += count
+        return totals
 
 
 class Call:
     """A context manager that records the outcome and the duration of one call when it exits."""
 
-    __slots__ = ("_begun", "_calls", "_gone", "_method", "_response")
+    __slots__ = ("_calls", "_disconnects", "_method", "_response", "_started")
 
-    def __init__(self, calls: Calls, method: str, gone: Sequence[type[BaseException]]) -> None:
+    def __init__(self, calls: Calls, method: str, disconnects: Sequence[type[BaseException]]) -> None:
         self._calls, self._method = calls, method
-        self._gone: tuple[type[BaseException], ...] = (asyncio.CancelledError, *gone)
-        self._begun = monotonic()
+        self._disconnects: tuple[type[BaseException], ...] = (asyncio.CancelledError, *disconnects)
+        self._started = monotonic()
         self._response: Any = None
 
     def answer(self, response: T) -> T:
@@ -137,17 +140,17 @@ class Call:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        seconds = monotonic() - self._begun
+        seconds = monotonic() - self._started
         if error is None:
-            self._note_answer(self._response, seconds)
+            self._count_response(self._response, seconds)
         elif isinstance(error, Refused):
             self._calls.count(self._method, error.reason.name, seconds)
-        elif isinstance(error, self._gone):
+        elif isinstance(error, self._disconnects):
             self._calls.count(self._method, LEFT, seconds)
         else:
             self._calls.count(self._method, Reason.INTERNAL.name, seconds)
 
-    def _note_answer(self, response: Any, seconds: float) -> None:
+    def _count_response(self, response: Any, seconds: float) -> None:
         outcome = getattr(response, "outcome", None)
         if outcome is None:
             self._calls.count(self._method, OK if getattr(response, "success", True) else NOT_DONE, seconds)

@@ -37,9 +37,9 @@ class Health:
             "certificate": f"it expired at {expires:%Y-%m-%d %H:%M} UTC" if expires and is_expired else "",
         }
 
-    def _disk(self, bound_s: float) -> str:
+    def _disk(self, limit_s: float) -> str:
         writing_s = self._admission.replica.writing_s
-        return f"a write has not ended for {writing_s:.0f} s" if writing_s > bound_s else ""
+        return f"a write has not ended for {writing_s:.0f} s" if writing_s > limit_s else ""
 
     def _leader(self) -> str:
         replica = self._admission.replica

@@ -26,35 +26,35 @@ _VARIABLE = re.compile(
 class Templates:
     """Maps lock names to a limited set of templates."""
 
-    def __init__(self, most: int = TEMPLATES_MAX) -> None:
-        self._most = most
+    def __init__(self, limit: int = TEMPLATES_MAX) -> None:
+        self._limit = limit
         self._all: set[str] = set()
         self.known: dict[str, str] = {}
         """A cache of the templates of recently seen lock names."""
 
     def of(self, name: str) -> str:
         """Returns the template of a lock name. For example, job/17 and job/18 both become job/*."""
-        found = self.known.get(name)
-        if found is None:
-            found = self._place(template(name))
+        pattern = self.known.get(name)
+        if pattern is None:
+            pattern = self._admit(template(name))
             if len(self.known) >= KNOWN_MAX:
                 self.known.clear()
-            self.known[name] = found
-        return found
+            self.known[name] = pattern
+        return pattern
 
-    def _place(self, found: str) -> str:
-        if found not in self._all:
-            if len(self._all) >= self._most:
+    def _admit(self, pattern: str) -> str:
+        if pattern not in self._all:
+            if len(self._all) >= self._limit:
                 return OTHER
-            self._all.add(found)
-        return found
+            self._all.add(pattern)
+        return pattern
 
 
 def template(name: str) -> str:
-    found = _VARIABLE.sub(VARIABLE, name)
-    return found if len(found) <= CHARACTERS_MAX else found[: CHARACTERS_MAX - 1] + VARIABLE
+    pattern = _VARIABLE.sub(VARIABLE, name)
+    return pattern if len(pattern) <= CHARACTERS_MAX else pattern[: CHARACTERS_MAX - 1] + VARIABLE
 
 
-def head(found: str) -> str:
+def head(pattern: str) -> str:
     """Returns the prefix that all lock names with this template share."""
-    return "" if found == OTHER else found.partition(VARIABLE)[0]
+    return "" if pattern == OTHER else pattern.partition(VARIABLE)[0]

@@ -31,7 +31,7 @@ class Leaderless:
 
     def __init__(self, member: Member, election_max_ms: int, now: float) -> None:
         self._member, self._election_max_ms = member, election_max_ms
-        self._tell_at = now + FIRST_S
+        self._warn_at = now + FIRST_S
 
     def look(self, now: float, *, votes: bool = True) -> None:
         """Logs the warning if it is due. Call this about once a second.
@@ -39,12 +39,12 @@ class Leaderless:
         `votes` is false while the node is joining the cluster, which logs its own messages.
         """
         if self._member.reaches_leader or not votes:
-            self._tell_at = now + FIRST_S
-        elif now >= self._tell_at:
-            self._tell_at = now + REMIND_S
-            log.warning(f"no leader, so no lock is granted or released: {self._why()}")
+            self._warn_at = now + FIRST_S
+        elif now >= self._warn_at:
+            self._warn_at = now + REMIND_S
+            log.warning(f"no leader, so no lock is granted or released: {self._cause()}")
 
-    def _why(self) -> str:
+    def _cause(self) -> str:
         if ignored := ", ".join(map(str, sorted(self._member.ignored))):
             return f"this node ignores node {ignored}, because one of them has the wrong data directory"
         reached, members = len(self._member.connected) + 1, len(self._member.others) + 1

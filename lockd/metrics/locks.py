@@ -30,14 +30,14 @@ class Locks:
     def note(self, events: Sequence[Event]) -> None:
         """Records the events of one log entry. Most of them are alike, so they are grouped first."""
         known = self._templates.known
-        alike: dict[tuple[What, str, int], int] = {}
+        groups: dict[tuple[What, str, int], int] = {}
         for event in events:
             self._events[event.what] += 1
             if event.token:
                 for name, _ in event.wants:
                     kind = event.what, known.get(name) or self._templates.of(name), event.clock_ms - event.since_ms
-                    alike[kind] = alike.get(kind, 0) + 1
-        for (what, template, took_ms), count in alike.items():
+                    groups[kind] = groups.get(kind, 0) + 1
+        for (what, template, took_ms), count in groups.items():
             times = self.waits if what is What.GRANTED else self.holds
             if template not in times:
                 times[template] = Distribution(SECONDS)

@@ -100,13 +100,13 @@ class Families(Collector):
         It sees no totals, because they would reveal the activity of others.
         """
         self._sources, self._credential = sources, credential
-        self._is_bound = sources.authority.is_bound(credential)
-        self._sees = sources.authority.sight(credential)
+        self._is_restricted = sources.authority.is_bound(credential)
+        self._can_see = sources.authority.sight(credential)
 
     def collect(self) -> Iterator[Metric]:
         self._sources.replica.news.hand_on()
         yield from self._node()
-        if not self._is_bound:
+        if not self._is_restricted:
             yield from self._calls()
             yield from self._totals()
         yield from self._quotas()
@@ -170,8 +170,8 @@ class Families(Collector):
     def _totals(self) -> Iterator[Metric]:
         for name, help, value in _LOCKS:
             yield Gauge(f"lockd_{name}", help, value(self._sources.replica.state))
-        if most := self._sources.state_bytes_max:
-            yield Gauge("lockd_state_size_max_bytes", "From there on nodes take in nothing new.", most)
+        if limit := self._sources.state_bytes_max:
+            yield Gauge("lockd_state_size_max_bytes", "From there on nodes take in nothing new.", limit)
         yield counter(
             "lockd_lock_events",
             "What happened to locks in the cluster since this node began. Every node counts all of it.",
@@ -181,26 +181,26 @@ class Families(Collector):
 
     def _quotas(self) -> Iterator[Metric]:
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""
-        bounds = self._sources.authority.quotas(self._credential)
+        quotas = self._sources.authority.quotas(self._credential)
         labels = ["prefix", "identity", "counted"]
         used = Gauge(
             "lockd_quota_used", "What a quota counts in the cluster: holds, waiters or sessions.", labels=labels
         )
-        most = Gauge("lockd_quota_max", "How many there may be.", labels=labels)
-        for bound in bounds:
-            values = [bound.prefix, bound.identity, bound.counts.name.lower()]
-            used.add_metric(values, bound.used)
-            most.add_metric(values, bound.most)
-        if bounds:
-            yield from (used, most)
+        limit = Gauge("lockd_quota_max", "How many there may be.", labels=labels)
+        for quota in quotas:
+            values = [quota.prefix, quota.identity, quota.counts.name.lower()]
+            used.add_metric(values, quota.used)
+            limit.add_metric(values, quota.most)
+        if quotas:
+            yield from (used, limit)
 
     def _times(self) -> Iterator[Metric]:
         for name, help, times in (
             ("wait", "From a request to its grant, by the lock's name without its numbers.", self._sources.locks.waits),
             ("hold", "From a grant to its end, by the lock's name without its numbers.", self._sources.locks.holds),
         ):
-            seen = {template: found for template, found in times.items() if self._sees(head(template))}
-            yield histogram(f"lockd_lock_{name}_seconds", help, "name", seen)
+            visible = {template: durations for template, durations in times.items() if self._can_see(head(template))}
+            yield histogram(f"lockd_lock_{name}_seconds", help, "name", visible)
 
     def _raft(self) -> Iterator[Metric]:
         replica, writes = self._sources.replica, self._sources.writes
@@ -231,14 +231,14 @@ class Families(Collector):
 
 
 def counter(name: str, help: str, labels: tuple[str, ...], counts: Iterable[tuple[tuple[str, ...], int]]) -> Counter:
-    found = Counter(name, help, labels=labels)
+    family = Counter(name, help, labels=labels)
     for values, count in counts:
-        found.add_metric(values, count)
-    return found
+        family.add_metric(values, count)
+    return family
 
 
 def histogram(name: str, help: str, label: str, distributions: Mapping[str, Distribution]) -> Histogram:
-    found = Histogram(name, help, labels=[label] if label else [])
+    family = Histogram(name, help, labels=[label] if label else [])
     for value, distribution in distributions.items():
-        found.add_metric([value] if label else [], distribution.buckets(), distribution.sum)
-    return found
+        family.add_metric([value] if label else [], distribution.buckets(), distribution.sum)
+    return family

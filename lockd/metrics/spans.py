@@ -41,8 +41,10 @@ class Spans:
 
         ended = time_ns()
         attributes = {"rpc.system": "lockd", "rpc.method": method, "lockd.outcome": outcome}
-        begun = ended - int(seconds * 1e9)
-        span = self._tracer.start_span(f"lockd {method}", kind=SpanKind.SERVER, attributes=attributes, start_time=begun)
+        started = ended - int(seconds * 1e9)
+        span = self._tracer.start_span(
+            f"lockd {method}", kind=SpanKind.SERVER, attributes=attributes, start_time=started
+        )
         if outcome in FAULTS:
             span.set_status(StatusCode.ERROR, outcome)
         span.end(ended)

@@ -31,7 +31,7 @@ class CertificateError(Exception):
 def chain(
     own: x509.Certificate,
     others: Sequence[x509.Certificate],
-    authorities: Sequence[x509.Certificate],
+    cas: Sequence[x509.Certificate],
     *,
     cert: str,
     ca: str,
@@ -41,24 +41,26 @@ def chain(
     If several CAs match, the one that expires last is chosen, because the old CA stays in the file after a rotation.
     `cert` and `ca` are file names for messages. Raises CertificateError if there is no chain.
     """
-    found = [own]
-    while len(found) < CHAIN_MAX:
-        by_authority = [each for each in authorities if has_issued(each, found[-1])]
-        if by_authority:
-            return [*found, max(by_authority, key=lambda each: each.not_valid_after_utc)]
-        between = next((each for each in others if each not in found and has_issued(each, found[-1])), None)
-        if between is None:
+    path = [own]
+    while len(path) < CHAIN_MAX:
+        issuers = [candidate for candidate in cas if has_issued(candidate, path[-1])]
+        if issuers:
+            return [*path, max(issuers, key=lambda candidate: candidate.not_valid_after_utc)]
+        intermediate = next(
+            (candidate for candidate in others if candidate not in path and has_issued(candidate, path[-1])), None
+        )
+        if intermediate is None:
             break
-        found.append(between)
-    last = found[-1]
+        path.append(intermediate)
+    last = path[-1]
     what = f"{cert} " if last == own else f"{cert}: the intermediate certificate {_name(last.subject)} "
-    if any(each.subject == last.issuer for each in authorities):
+    if any(candidate.subject == last.issuer for candidate in cas):
         why = (
             "the one of that name has another key, may not issue certificates, or signs in a way that is not supported"
         )
     else:
-        more = len(authorities) - NAMES_MAX
-        why = f"there are {', '.join(_name(each.subject) for each in authorities[:NAMES_MAX])}"
+        more = len(cas) - NAMES_MAX
+        why = f"there are {', '.join(_name(candidate.subject) for candidate in cas[:NAMES_MAX])}"
         why += f" and {more} more" if more > 0 else ""
     raise CertificateError(
         "tls.cert",
@@ -81,7 +83,7 @@ class Ending(NamedTuple):
     """Identifies the certificate in a chain that expires first."""
 
     at: datetime
-    place: int
+    position: int
     """The certificate's position in the chain, where 0 is the node's own certificate."""
     field: str
     what: str
@@ -92,24 +94,24 @@ def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: st
 
     Raises CertificateError if a certificate has expired or is not valid yet.
     """
-    endings = []
-    for place, each in enumerate(chain):
+    expiries = []
+    for position, certificate in enumerate(chain):
         field, what = "tls.cert", cert
-        if place == len(chain) - 1:
-            field, what = "tls.ca", f"{ca}: the authority {_name(each.subject)}"
-        elif place:
-            what = f"{cert}: the intermediate certificate {_name(each.subject)}"
-        if each.not_valid_after_utc <= now:
-            renew = "; renew it" if place else "; renew it, with `lockd certs node --renew` where lockd made it"
-            raise CertificateError(field, f"{what} expired at {each.not_valid_after_utc.strftime(_TIME)}{renew}")
-        if each.not_valid_before_utc > now:
+        if position == len(chain) - 1:
+            field, what = "tls.ca", f"{ca}: the authority {_name(certificate.subject)}"
+        elif position:
+            what = f"{cert}: the intermediate certificate {_name(certificate.subject)}"
+        if certificate.not_valid_after_utc <= now:
+            renew = "; renew it" if position else "; renew it, with `lockd certs node --renew` where lockd made it"
+            raise CertificateError(field, f"{what} expired at {certificate.not_valid_after_utc.strftime(_TIME)}{renew}")
+        if certificate.not_valid_before_utc > now:
             raise CertificateError(
                 field,
-                f"{what} is valid only from {each.not_valid_before_utc.strftime(_TIME)}, and here it is "
+                f"{what} is valid only from {certificate.not_valid_before_utc.strftime(_TIME)}, and here it is "
                 f"{now.strftime(_TIME)}; is the clock of this host right?",
             )
-        endings.append(Ending(each.not_valid_after_utc, place, field, what))
-    return min(reversed(endings), key=lambda ending: ending.at)
+        expiries.append(Ending(certificate.not_valid_after_utc, position, field, what))
+    return min(reversed(expiries), key=lambda expiry: expiry.at)
 
 
 def check_uses(own: x509.Certificate, cert: str) -> None:
@@ -134,19 +136,21 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
     Clients never connect to 0.0.0.0 or ::, so for those hosts any name in the certificate is accepted.
     """
     uris, names, addresses = subject_names(own)
-    here = plain(host)
-    if here in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
-        here = min(names | addresses, default=host)
+    expected_host = plain(host)
+    if expected_host in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
+        expected_host = min(names | addresses, default=host)
     listed = ", ".join(sorted(uris | names | addresses)) or "none"
-    if not names_node(id, here, uris, names | addresses):
+    if not names_node(id, expected_host, uris, names | addresses):
         ours = any(uri.startswith((NODE, CLIENT)) for uri in uris)
         needs = node_uri(id) if ours else f"{node_uri(id)} or {host}"
         raise CertificateError(
             "tls.cert", f"{cert} is not that of node {id}: its names are {listed}; it needs {needs} among them"
         )
-    wildcard = f"*.{here.partition('.')[2]}"
-    if here not in (addresses if _is_address(here) else names) and (_is_address(here) or wildcard not in names):
-        kind = "IP address" if _is_address(here) else "DNS name"
+    wildcard = f"*.{expected_host.partition('.')[2]}"
+    if expected_host not in (addresses if _is_address(expected_host) else names) and (
+        _is_address(expected_host) or wildcard not in names
+    ):
+        kind = "IP address" if _is_address(expected_host) else "DNS name"
         raise CertificateError(
             "tls.cert",
             f"{cert} has not the {kind} {host} among its names, by which clients reach node {id}; they are {listed}",
@@ -155,13 +159,13 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
 
 def subject_names(certificate: x509.Certificate) -> tuple[frozenset[str], frozenset[str], frozenset[str]]:
     """Returns the subject alternative names as three sets: URIs, lower-case DNS names and IP addresses."""
-    found = _extension(certificate, x509.SubjectAlternativeName)
-    if found is None:
+    names = _extension(certificate, x509.SubjectAlternativeName)
+    if names is None:
         return frozenset(), frozenset(), frozenset()
     return (
-        frozenset(found.get_values_for_type(x509.UniformResourceIdentifier)),
-        frozenset(name.lower() for name in found.get_values_for_type(x509.DNSName)),
-        frozenset(str(address) for address in found.get_values_for_type(x509.IPAddress)),
+        frozenset(names.get_values_for_type(x509.UniformResourceIdentifier)),
+        frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName)),
+        frozenset(str(address) for address in names.get_values_for_type(x509.IPAddress)),
     )
 
 

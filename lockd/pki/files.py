@@ -35,7 +35,7 @@ _UNREADABLE = (
     x509.UnsupportedGeneralNameType,
 )
 
-_TURNS = 4
+_HANDSHAKE_STEPS = 4
 """The self-test lets each side advance its handshake this many times. Two would be enough."""
 
 
@@ -76,20 +76,20 @@ def read(
     """
     now = datetime.now(UTC) if now is None else now
     pem_ca, pem_cert, (pem_key, warnings) = _content(ca, CA), _content(cert, CERT), _private_content(key)
-    authorities, certificates = _certificates(pem_ca, ca, CA), _certificates(pem_cert, cert, CERT)
+    cas, certificates = _certificates(pem_ca, ca, CA), _certificates(pem_cert, cert, CERT)
     own = certificates[0]
-    _check_fit(own, cert, pem_key, key)
-    chain = checks.chain(own, certificates[1:], authorities, cert=str(cert), ca=str(ca))
-    ending = checks.check_validity(chain, now, cert=str(cert), ca=str(ca))
+    _check_key_matches(own, cert, pem_key, key)
+    chain = checks.chain(own, certificates[1:], cas, cert=str(cert), ca=str(ca))
+    expiry = checks.check_validity(chain, now, cert=str(cert), ca=str(ca))
     checks.check_uses(own, str(cert))
     checks.check_names(own, id, host, str(cert))
-    _shake_hands_alone(pem_ca, pem_cert, pem_key, cert)
+    _test_handshake(pem_ca, pem_cert, pem_key, cert)
     material = Material(
         ca=pem_ca,
         cert=pem_cert,
         key=pem_key,
-        expires=ending.at,
-        ending=(f"{ending.field}: {ending.what}", _how_to_replace(ending, id, cluster)),
+        expires=expiry.at,
+        ending=(f"{expiry.field}: {expiry.what}", _how_to_replace(expiry, id, cluster)),
         fingerprint=own.fingerprint(hashes.SHA256()).hex(),
         warnings=warnings,
     )
@@ -97,13 +97,13 @@ def read(
     return replace(material, warnings=(*warnings, reminder)) if reminder else material
 
 
-def _how_to_replace(ending: checks.Ending, id: int, cluster: str) -> str:
-    if ending.field == CA:
+def _how_to_replace(expiry: checks.Ending, id: int, cluster: str) -> str:
+    if expiry.field == CA:
         return (
             "All certificates that it issued end with it. To make the next one: lockd certs init next. "
             'docs/security.md says under "Renewing" how nodes and clients go over to it'
         )
-    if ending.place:
+    if expiry.position:
         return "Whoever issued it has to issue another"
     return f"To replace it while the node runs: lockd certs node --cluster {shlex.quote(cluster)} --id {id} --renew"
 
@@ -137,18 +137,18 @@ class Watched:
 
         Read the files after this call, so that a change made while they are being read is detected next time.
         """
-        found = tuple(map(_state, self._paths))
-        changed, self._seen = found != self._seen, found
+        signatures = tuple(map(_file_signature, self._paths))
+        changed, self._seen = signatures != self._seen, signatures
         return changed
 
 
-def _state(path: Path) -> object:
+def _file_signature(path: Path) -> object:
     """Returns a value that changes whenever the file's content or permissions do, or the errno if stat() fails."""
     try:
-        found = path.stat()
+        stats = path.stat()
     except OSError as error:
         return error.errno
-    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+    return stats.st_dev, stats.st_ino, stats.st_size, stats.st_mtime_ns, stats.st_ctime_ns
 
 
 # ---- reading one file
@@ -180,27 +180,27 @@ def _pem(content: bytes, kind: str, path: Path, field: str) -> bytes:
 
 def _certificates(pem: bytes, path: Path, field: str) -> list[x509.Certificate]:
     try:
-        found = x509.load_pem_x509_certificates(pem)
+        certificates = x509.load_pem_x509_certificates(pem)
         # These fields are parsed lazily, so access them now to detect damage.
-        _ = [(each.subject, each.issuer, each.extensions) for each in found], found[0].public_key()
+        _ = [(each.subject, each.issuer, each.extensions) for each in certificates], certificates[0].public_key()
     except _UNREADABLE as error:
         what = "a certificate that is damaged" if b"-----BEGIN CERTIFICATE-----" in pem else "no certificate in PEM"
         raise CertificateError(field, f"{path} holds {what}") from error
-    return found
+    return certificates
 
 
-def _check_fit(own: x509.Certificate, cert: Path, pem_key: bytes, key: Path) -> None:
+def _check_key_matches(own: x509.Certificate, cert: Path, pem_key: bytes, key: Path) -> None:
     try:
-        found = load_pem_private_key(pem_key, None)
+        private_key = load_pem_private_key(pem_key, None)
     except TypeError as error:
         raise CertificateError(
             KEY, f"{key} is encrypted; a node needs it without a passphrase: openssl pkey -in {key} -out FILE"
         ) from error
     except (ValueError, UnsupportedAlgorithm) as error:
         raise CertificateError(KEY, f"{key} holds no private key in PEM") from error
-    if not isinstance(found, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+    if not isinstance(private_key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise CertificateError(KEY, f"{key} is neither an EC nor an RSA key, and gRPC takes no other")
-    if own.public_key() != found.public_key():
+    if own.public_key() != private_key.public_key():
         raise CertificateError(
             KEY, f"{key} does not fit the certificate in {cert}; the node's own certificate is the first one there"
         )
@@ -209,14 +209,16 @@ def _check_fit(own: x509.Certificate, cert: Path, pem_key: bytes, key: Path) -> 
 # ---- the self-test with OpenSSL
 
 
-def _shake_hands_alone(pem_ca: bytes, pem_cert: bytes, pem_key: bytes, cert: Path) -> None:
+def _test_handshake(pem_ca: bytes, pem_cert: bytes, pem_key: bytes, cert: Path) -> None:
     """Runs a mutual TLS handshake of the node with itself, in memory. Raises CertificateError if it fails."""
     try:
-        ends = [_end(side, pem_ca, pem_cert, pem_key) for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)]
+        contexts = [
+            _context(side, pem_ca, pem_cert, pem_key) for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)
+        ]
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-        server = ends[0].wrap_bio(to_server, to_client, server_side=True)
-        client = ends[1].wrap_bio(to_client, to_server)
-        for end in (client, server) * _TURNS:
+        server = contexts[0].wrap_bio(to_server, to_client, server_side=True)
+        client = contexts[1].wrap_bio(to_client, to_server)
+        for end in (client, server) * _HANDSHAKE_STEPS:
             with suppress(ssl.SSLWantReadError):
                 end.do_handshake()
     except ssl.SSLCertVerificationError as error:
@@ -227,7 +229,7 @@ def _shake_hands_alone(pem_ca: bytes, pem_cert: bytes, pem_key: bytes, cert: Pat
         raise CertificateError(CERT, f"{cert} cannot be used: {error}") from error
 
 
-def _end(side: int, ca: bytes, cert: bytes, key: bytes) -> ssl.SSLContext:
+def _context(side: int, ca: bytes, cert: bytes, key: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.check_hostname = False  # check_names() does this, with better messages.
     context.verify_mode = ssl.CERT_REQUIRED

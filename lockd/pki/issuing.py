@@ -38,13 +38,13 @@ class Place:
 
     def exists(self) -> bool:
         """Returns whether both files exist. Raises CannotIssue if only one of them does."""
-        there = [path for path in (self.cert, self.key) if path.exists()]
-        if len(there) == 1:
-            missing = self.key if there == [self.cert] else self.cert
+        existing = [path for path in (self.cert, self.key) if path.exists()]
+        if len(existing) == 1:
+            missing = self.key if existing == [self.cert] else self.cert
             raise CannotIssue(
-                f"{there[0]} is there and {missing} is not; the two are made together. Move it away first"
+                f"{existing[0]} is there and {missing} is not; the two are made together. Move it away first"
             )
-        return bool(there)
+        return bool(existing)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,56 +56,56 @@ class Written:
     note: str = ""
 
 
-def left_alone(place: Place) -> list[Written]:
-    return [Written(place.cert, "left alone"), Written(place.key, "left alone")]
+def left_alone(paths: Place) -> list[Written]:
+    return [Written(paths.cert, "left alone"), Written(paths.key, "left alone")]
 
 
-def make_authority(place: Place) -> list[Written]:
+def make_authority(paths: Place) -> list[Written]:
     """Creates a CA at these paths unless one already exists. Raises CannotIssue or OSError on failure."""
-    if place.exists():
-        return left_alone(place)
-    return _write(place, make_ca(f"lockd CA {datetime.now(UTC):%Y-%m-%d %H:%M}"), renew=False)
+    if paths.exists():
+        return left_alone(paths)
+    return _write(paths, make_ca(f"lockd CA {datetime.now(UTC):%Y-%m-%d %H:%M}"), renew=False)
 
 
 def issue_node(
-    authority: Place, place: Place, id: int, hosts: Sequence[str], *, days: float, renew: bool = False
+    ca_paths: Place, paths: Place, id: int, hosts: Sequence[str], *, days: float, renew: bool = False
 ) -> list[Written]:
     """Issues a node certificate and key. Existing files are replaced only if `renew` is true.
 
     Raises CannotIssue if the CA is unusable, and OSError if the files exist or cannot be written.
     """
-    return _issue(authority, place, lambda ca: make_node(ca, id, hosts, days=days), renew)
+    return _issue(ca_paths, paths, lambda ca: make_node(ca, id, hosts, days=days), renew)
 
 
-def issue_client(authority: Place, place: Place, name: str, *, days: float, renew: bool = False) -> list[Written]:
+def issue_client(ca_paths: Place, paths: Place, name: str, *, days: float, renew: bool = False) -> list[Written]:
     """Issues a client certificate and key, with the same options and errors as issue_node()."""
-    return _issue(authority, place, lambda ca: make_client(ca, name, days=days), renew)
+    return _issue(ca_paths, paths, lambda ca: make_client(ca, name, days=days), renew)
 
 
-def _issue(authority: Place, place: Place, make: Callable[[Pair], Pair], renew: bool) -> list[Written]:
-    if place.exists() and not renew:
-        raise FileExistsError(f"{place.cert} is there already; --renew replaces it and its key")
-    if not authority.key.exists():
-        raise CannotIssue(f"{authority.key} is not there: certificates are issued where the key of the authority is")
+def _issue(ca_paths: Place, paths: Place, make: Callable[[Pair], Pair], renew: bool) -> list[Written]:
+    if paths.exists() and not renew:
+        raise FileExistsError(f"{paths.cert} is there already; --renew replaces it and its key")
+    if not ca_paths.key.exists():
+        raise CannotIssue(f"{ca_paths.key} is not there: certificates are issued where the key of the authority is")
     try:
         ca = Pair(
-            saved.pem(authority.cert.read_bytes(), "CERTIFICATE"), saved.pem(authority.key.read_bytes(), "PRIVATE KEY")
+            saved.pem(ca_paths.cert.read_bytes(), "CERTIFICATE"), saved.pem(ca_paths.key.read_bytes(), "PRIVATE KEY")
         )
         pair = make(ca)
     except saved.BadFile as error:
-        raise CannotIssue(f"a file of the authority {authority.cert} {error}") from error
+        raise CannotIssue(f"a file of the authority {ca_paths.cert} {error}") from error
     except CannotIssue as error:
-        raise CannotIssue(f"the authority {authority.cert} cannot issue: {error}") from error
-    return _write(place, pair, renew=renew)
+        raise CannotIssue(f"the authority {ca_paths.cert} cannot issue: {error}") from error
+    return _write(paths, pair, renew=renew)
 
 
-def _write(place: Place, pair: Pair, *, renew: bool) -> list[Written]:
+def _write(paths: Place, pair: Pair, *, renew: bool) -> list[Written]:
     """Writes the key and then the certificate. A node that reads them in between sees a mismatch and retries."""
-    files = NewFile(place.key, pair.key), NewFile(place.cert, pair.cert, _CERT_MODE)
-    done = "renewed" if renew and place.cert.exists() else "made"
+    files = NewFile(paths.key, pair.key), NewFile(paths.cert, pair.cert, _CERT_MODE)
+    done = "renewed" if renew and paths.cert.exists() else "made"
     if renew:
         replace(*files)
     else:
         write_new(*files)
     until = x509.load_pem_x509_certificate(pair.cert).not_valid_after_utc
-    return [Written(place.cert, done, f"valid until {until:%Y-%m-%d}"), Written(place.key, done)]
+    return [Written(paths.cert, done, f"valid until {until:%Y-%m-%d}"), Written(paths.key, done)]

@@ -23,7 +23,7 @@ def names_node(id: int, host: str, uris: frozenset[str], hosts: frozenset[str]) 
     lockd URIs identifies only the nodes that they name. Any other certificate identifies the nodes whose host it lists.
     """
     ours = [uri for uri in uris if uri.startswith((NODE, CLIENT))]
-    return node_uri(id) in ours if ours else plain(host) in {plain(each) for each in hosts}
+    return node_uri(id) in ours if ours else plain(host) in {plain(name) for name in hosts}
 
 
 def plain(host: str) -> str:

@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from lockd.pki.names import client_uri, node_uri
 
-CLOCKS_DIFFER = timedelta(minutes=5)
+CLOCK_SKEW = timedelta(minutes=5)
 """Certificates are backdated by this much, because another host's clock may be behind."""
 
 CA_DAYS, NODE_DAYS, CLIENT_DAYS = 3650, 825, 365
@@ -67,7 +67,7 @@ class CannotIssue(Exception):
 def _issue(
     ca: Pair, name: str, alternatives: Sequence[x509.GeneralName], uses: Sequence[x509.ObjectIdentifier], days: float
 ) -> Pair:
-    issuer, issuer_key = _authority(ca)
+    issuer, issuer_key = _load_ca(ca)
     key = ec.generate_private_key(ec.SECP256R1())
     builder = (
         _builder(_subject(name), issuer.subject, key.public_key(), days, no_later_than=issuer.not_valid_after_utc)
@@ -80,10 +80,13 @@ def _issue(
     return _pair(builder.sign(issuer_key, hashes.SHA256()), key)
 
 
-def _authority(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
-    """Loads a CA's key and the certificate in its file that matches the key. Raises CannotIssue if they are unusable."""
+def _load_ca(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]:
+    """Loads a CA's key and the certificate in its file that matches the key.
+
+    Raises CannotIssue if they are unusable.
+    """
     try:
-        found = x509.load_pem_x509_certificates(ca.cert)
+        certificates = x509.load_pem_x509_certificates(ca.cert)
         key = load_pem_private_key(ca.key, None)
     except TypeError as error:
         raise CannotIssue("its key is encrypted") from error
@@ -91,7 +94,7 @@ def _authority(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey |
         raise CannotIssue("it is no certificate and private key in PEM") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise CannotIssue("its key is neither an EC nor an RSA key")
-    issuer = next((each for each in found if each.public_key() == key.public_key()), None)
+    issuer = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
     if issuer is None:
         raise CannotIssue("its key does not fit its certificate")
     if issuer.not_valid_after_utc <= datetime.now(UTC):
@@ -129,7 +132,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(min(now, now + timedelta(days=days)) - CLOCKS_DIFFER)  # Negative days give an expired one.
+        .not_valid_before(min(now, now + timedelta(days=days)) - CLOCK_SKEW)  # Negative days give an expired one.
         .not_valid_after(min(now + timedelta(days=days), no_later_than))
     )
 

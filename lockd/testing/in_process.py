@@ -359,8 +359,8 @@ def _environment(**ours: str) -> Iterator[None]:
 @contextmanager
 def _logs_go_to_logging() -> Iterator[None]:
     """structlog prints where it was not configured; pytest and its users look into logging."""
-    grpc_log = logging.getLogger(logs._GRPC)
-    grpc_log.addFilter(logs._is_no_departure)
+    grpc_log = logging.getLogger(logs.GRPC_LOGGER)
+    grpc_log.addFilter(logs.drop_disconnect_errors)
     factory = structlog.stdlib.LoggerFactory()
     if not structlog.is_configured():
         structlog.configure(
@@ -375,6 +375,6 @@ def _logs_go_to_logging() -> Iterator[None]:
     try:
         yield
     finally:
-        grpc_log.removeFilter(logs._is_no_departure)
+        grpc_log.removeFilter(logs.drop_disconnect_errors)
         if structlog.get_config()["logger_factory"] is factory:
             structlog.reset_defaults()

@@ -11,17 +11,20 @@ from lockd.gateway.calls import Edge
 from lockd.gateway.compat import ensembl, go, terraform
 
 
-def routes(edge: Edge) -> list[BaseRoute]:
-    return [root(ensembl.info), *go.routes(edge), *ensembl.routes(edge), *terraform.routes(edge)]
+def routes(context: Edge) -> list[BaseRoute]:
+    return [root(ensembl.info), *go.routes(context), *ensembl.routes(context), *terraform.routes(context)]
 
 
 def root(info: Callable[[], Response]) -> BaseRoute:
-    """Returns the route for `/`. It redirects browsers to the console, and sends other clients the response of `info`."""
+    """Returns the route for `/`.
 
-    async def answer(request: Request) -> Response:
+    It redirects browsers to the console, and sends other clients the response of `info`.
+    """
+
+    async def endpoint(request: Request) -> Response:
         is_browser = "text/html" in request.headers.get("accept", "")
-        found = await console.landing(request) if is_browser else info()
-        found.headers["vary"] = "Accept"
-        return found
+        response = await console.landing(request) if is_browser else info()
+        response.headers["vary"] = "Accept"
+        return response
 
-    return Route("/", answer)
+    return Route("/", endpoint)

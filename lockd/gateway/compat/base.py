@@ -40,7 +40,7 @@ class Asked:
     def json(self) -> dict[str, Any]:
         """Parses the body as a JSON object. Raises Refused if it is anything else."""
         try:
-            found = json.loads(self.body.decode())
+            value = json.loads(self.body.decode())
         except UnicodeDecodeError:
             raise invalid("the body is not UTF-8") from None
         except json.JSONDecodeError as error:
@@ -48,66 +48,66 @@ class Asked:
             raise invalid(f"the body is no JSON: {error}{hint}") from None
         except (ValueError, RecursionError) as error:
             raise invalid(f"the body is no JSON: {error}") from None
-        if not isinstance(found, dict):
+        if not isinstance(value, dict):
             raise invalid("the body is no JSON object")
-        return found
+        return value
 
     def text(self, name: str) -> str:
         """Returns a string field of the JSON body. Raises Refused if it is missing or not a string."""
-        found = self.json().get(name)
-        if not isinstance(found, str):
-            raise invalid(f"{name} is missing" if found is None else f"{name} is no text")
-        return checked(name, found)
+        value = self.json().get(name)
+        if not isinstance(value, str):
+            raise invalid(f"{name} is missing" if value is None else f"{name} is no text")
+        return checked(name, value)
 
     def query(self, *known: str) -> dict[str, str]:
         """Returns the query parameters. Raises Refused if one is repeated or is not among `known`."""
-        found: dict[str, str] = {}
+        parameters: dict[str, str] = {}
         for name, value in query(self.scope):
             if name not in known:
                 raise invalid(f"{name[:100]!r} is no field of this query; it has {', '.join(known) or 'none'}")
-            if name in found:
+            if name in parameters:
                 raise invalid(f"{name} is given twice")
-            found[name] = value
-        return found
+            parameters[name] = value
+        return parameters
 
 
 class Form:
     """An ASGI application that serves one path of a compatibility API, with a handler for each HTTP method."""
 
-    def __init__(self, edge: Edge, **answers: Callable[[Asked], Awaitable[Response]]) -> None:
+    def __init__(self, context: Edge, **handlers: Callable[[Asked], Awaitable[Response]]) -> None:
         """Each keyword is an HTTP method, and its value is the handler, which may raise Refused or Problem."""
-        self._edge, self._answers = edge, answers
-        self.methods = list(answers)
+        self._context, self._handlers = context, handlers
+        self.methods = list(handlers)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         verb = "GET" if scope["method"] == "HEAD" else scope["method"]
-        bytes_max = 0 if verb == "GET" else self._edge.message_bytes
+        bytes_max = 0 if verb == "GET" else self._context.message_bytes
 
-        async def answer(caller: Caller) -> Response:
+        async def handler(caller: Caller) -> Response:
             body = await requests.json_body(scope, receive, bytes_max)
-            return await requests.while_there(self._answers[verb](Asked(self._edge, caller, scope, body)), receive)
+            return await requests.while_there(self._handlers[verb](Asked(self._context, caller, scope, body)), receive)
 
-        await self._edge.serve(answer, scope, receive, send, shown)
+        await self._context.serve(handler, scope, receive, send, shown)
 
 
 def shown(error: Refused | Problem) -> Response:
     """Renders an error as {"error": TEXT}, with the status and headers that lockd.v1 gives the same error."""
-    found = problems.of(error)
-    said = {"error": str(error)[: problems.DETAIL_CHARACTERS_MAX]}
+    problem = problems.of(error)
+    body = {"error": str(error)[: problems.DETAIL_CHARACTERS_MAX]}
     if isinstance(error, Refused):
-        said["reason"] = error.reason.name
-    headers = {key: value for key, value in found.headers.items() if key not in ("content-type", "content-length")}
-    return JSONResponse(said, found.status_code, headers)
+        body["reason"] = error.reason.name
+    headers = {key: value for key, value in problem.headers.items() if key not in ("content-type", "content-length")}
+    return JSONResponse(body, problem.status_code, headers)
 
 
-def checked(what: str, text: str) -> str:
+def checked(name: str, text: str) -> str:
     """Returns `text`, or raises Refused if it cannot be encoded as UTF-8. JSON strings can contain lone surrogates."""
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise invalid(f"{what} is not Unicode text") from None
+        raise invalid(f"{name} is not Unicode text") from None
     return text
 
 
-def invalid(what: str) -> Refused:
-    return Refused(Reason.INVALID_ARGUMENT, what)
+def invalid(detail: str) -> Refused:
+    return Refused(Reason.INVALID_ARGUMENT, detail)

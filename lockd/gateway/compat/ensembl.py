@@ -29,17 +29,17 @@ ID_DIGITS_MAX = 20
 T = TypeVar("T")
 
 
-def routes(edge: Edge) -> list[BaseRoute]:
-    forms = {
-        "/ping": Form(edge, GET=_ping),
-        "/locks": Form(edge, GET=_list_locks, POST=_lock),
-        "/locks/{id}": Form(edge, GET=_get_lock, DELETE=_unlock),
+def routes(context: Edge) -> list[BaseRoute]:
+    endpoints = {
+        "/ping": Form(context, GET=_ping),
+        "/locks": Form(context, GET=_list_locks, POST=_lock),
+        "/locks/{id}": Form(context, GET=_get_lock, DELETE=_unlock),
     }
     for path, kind, field in (("/clients", Kind.CLIENT, "client_name"), ("/resources", Kind.RESOURCE, "resource_uri")):
         entries = _Entries(path, kind, field)
-        forms[path] = Form(edge, GET=entries.list, POST=entries.make)
-        forms[f"{path}/{{id}}"] = Form(edge, GET=entries.get, DELETE=entries.delete)
-    return [Route(path, form, methods=form.methods) for path, form in forms.items()]
+        endpoints[path] = Form(context, GET=entries.list, POST=entries.create)
+        endpoints[f"{path}/{{id}}"] = Form(context, GET=entries.get, DELETE=entries.delete)
+    return [Route(path, endpoint, methods=endpoint.methods) for path, endpoint in endpoints.items()]
 
 
 def info() -> Response:
@@ -47,46 +47,46 @@ def info() -> Response:
     return JSONResponse({"title": TITLE})
 
 
-async def _ping(_asked: Asked) -> Response:
+async def _ping(_request: Asked) -> Response:
     return JSONResponse({"status": "ok"})
 
 
 # ---- locks
 
 
-async def _lock(asked: Asked) -> Response:
-    if not asked.body:
+async def _lock(request: Asked) -> Response:
+    if not request.body:
         raise Problem(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "the body is empty; it is a lock request in JSON")
-    wanted = asked.json()
-    client_name, resource_uri = (_unicode(wanted, name) for name in ("client_name", "resource_uri"))
-    given_back: list[int] = []
+    arguments = request.json()
+    client_name, resource_uri = (_unicode(arguments, name) for name in ("client_name", "resource_uri"))
+    abandoned: list[int] = []
     try:
-        found = await _run(
-            asked, resources.locking(client_name, resource_uri, wanted.get("lock_type"), given_back.append)
+        result = await _run(
+            request, resources.locking(client_name, resource_uri, arguments.get("lock_type"), abandoned.append)
         )
     finally:
-        for token in given_back:
-            _in_background(_run(asked, resources.unlocking(token)))
-    return JSONResponse(_shown(found))
+        for token in abandoned:
+            _in_background(_run(request, resources.unlocking(token)))
+    return JSONResponse(_to_json(result))
 
 
-async def _list_locks(asked: Asked) -> Response:
-    wanted = asked.query("client_name", "resource_uri", "lock_type")
-    flow = resources.locks_of(wanted.get("client_name"), wanted.get("resource_uri"), wanted.get("lock_type"))
-    return JSONResponse([_shown(each) for each in await _run(asked, flow)])
+async def _list_locks(request: Asked) -> Response:
+    arguments = request.query("client_name", "resource_uri", "lock_type")
+    flow = resources.locks_of(arguments.get("client_name"), arguments.get("resource_uri"), arguments.get("lock_type"))
+    return JSONResponse([_to_json(item) for item in await _run(request, flow)])
 
 
-async def _get_lock(asked: Asked) -> Response:
-    id = _id(asked, "/locks")
-    found = await _run(asked, resources.lock_of(id))
-    if found is None:
+async def _get_lock(request: Asked) -> Response:
+    id = _id(request, "/locks")
+    result = await _run(request, resources.lock_of(id))
+    if result is None:
         raise _no_such("lock", id)
-    return JSONResponse(_shown(found))
+    return JSONResponse(_to_json(result))
 
 
-async def _unlock(asked: Asked) -> Response:
-    id = _id(asked, "/locks")
-    await _run(asked, resources.unlocking(id))
+async def _unlock(request: Asked) -> Response:
+    id = _id(request, "/locks")
+    await _run(request, resources.unlocking(id))
     return JSONResponse({"id": id})
 
 
@@ -99,32 +99,32 @@ class _Entries:
     def __init__(self, path: str, kind: Kind, field: str) -> None:
         self._path, self._kind, self._field = path, kind, field
 
-    async def list(self, asked: Asked) -> Response:
-        found = await _run(asked, resources.entries(self._kind))
-        return JSONResponse([self._shown(each) for each in found])
+    async def list(self, request: Asked) -> Response:
+        result = await _run(request, resources.entries(self._kind))
+        return JSONResponse([self._to_json(item) for item in result])
 
-    async def make(self, asked: Asked) -> Response:
+    async def create(self, request: Asked) -> Response:
         check = resources.client_name_of if self._kind is Kind.CLIENT else resources.resource_uri_of
-        name = asked.query(self._field).get(self._field)
-        found = await _run(asked, resources.entry_of(self._kind, _valid(check, self._field, name)))
-        return JSONResponse(self._shown(found))
+        name = request.query(self._field).get(self._field)
+        result = await _run(request, resources.entry_of(self._kind, _valid(check, self._field, name)))
+        return JSONResponse(self._to_json(result))
 
-    async def get(self, asked: Asked) -> Response:
-        id = _id(asked, self._path)
-        found = await _run(asked, resources.entry_by_id(self._kind, id))
-        if found is None:
+    async def get(self, request: Asked) -> Response:
+        id = _id(request, self._path)
+        result = await _run(request, resources.entry_by_id(self._kind, id))
+        if result is None:
             raise _no_such(self._kind.lower(), id)
-        return JSONResponse(self._shown(found))
+        return JSONResponse(self._to_json(result))
 
-    async def delete(self, asked: Asked) -> Response:
+    async def delete(self, request: Asked) -> Response:
         """Deletes an entry. An entry that has locks is kept, and the status is 400 rather than the 424 of a lock
         conflict.
         """
-        id = _id(asked, self._path)
-        await _run(asked, resources.deleting(self._kind, id), HTTPStatus.BAD_REQUEST)
+        id = _id(request, self._path)
+        await _run(request, resources.deleting(self._kind, id), HTTPStatus.BAD_REQUEST)
         return JSONResponse({"id": id})
 
-    def _shown(self, entry: Entry) -> Any:
+    def _to_json(self, entry: Entry) -> Any:
         kind = Client if self._kind is Kind.CLIENT else Resource
         return kind(entry.id, entry.name).to_dict()
 
@@ -132,7 +132,7 @@ class _Entries:
 # ---- running the client library's flows
 
 
-async def _run(asked: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_DEPENDENCY) -> T:
+async def _run(request: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_DEPENDENCY) -> T:
     """Runs one of the client library's generator flows by making its calls in order on this node.
 
     `conflict` is the HTTP status for a LockException. Raises Refused or Problem if the flow fails.
@@ -141,7 +141,7 @@ async def _run(asked: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_
         call = next(flow)
         while True:
             try:
-                answer = await _answer(asked, call)
+                answer = await _call(request, call)
             except BaseException as error:  # noqa: BLE001  # The flow handles it or raises it again.
                 call = flow.throw(error)
             else:
@@ -157,18 +157,18 @@ async def _run(asked: Asked, flow: "Flow[T]", conflict: int = HTTPStatus.FAILED_
         raise Refused(Reason.INVALID_ARGUMENT, str(error)) from None
 
 
-async def _answer(asked: Asked, call: calls.Call[T]) -> T:
+async def _call(request: Asked, call: calls.Call[T]) -> T:
     """Makes one call of a flow. A bad argument raises InvalidArgument, as in the client, and other errors raise
     Refused.
     """
     _, service, method = call.method.path.split("/")
     try:
-        found = await asked.ask(service.rpartition(".")[2], method, call.message)
+        result = await request.ask(service.rpartition(".")[2], method, call.message)
     except Refused as refused:
         if refused.reason is Reason.INVALID_ARGUMENT:
             raise InvalidArgument(str(refused)) from None
         raise
-    return call.decode(found, 0.0)
+    return call.decode(result, 0.0)
 
 
 _background: set[asyncio.Task[None]] = set()
@@ -191,18 +191,18 @@ def _in_background(work: Awaitable[None]) -> None:
 # ---- parsing requests and formatting responses
 
 
-def _id(asked: Asked, before: str) -> int:
+def _id(request: Asked, before: str) -> int:
     """Returns the numeric ID at the end of the path. Raises a 404 Problem if it is not a number."""
-    text = asked.rest_of_path(before)
+    text = request.rest_of_path(before)
     if not (text.isascii() and text.isdecimal() and len(text) <= ID_DIGITS_MAX):
         raise Problem(HTTPStatus.NOT_FOUND, f"{text[:100]!r} is no id")
     return int(text)
 
 
-def _unicode(wanted: dict[str, Any], name: str) -> object:
+def _unicode(arguments: dict[str, Any], name: str) -> object:
     """Returns a field of the body, after checking that it is valid Unicode if it is a string."""
-    found = wanted.get(name)
-    return checked(name, found) if isinstance(found, str) else found
+    result = arguments.get(name)
+    return checked(name, result) if isinstance(result, str) else result
 
 
 def _valid(check: Callable[[str, object], str], what: str, value: object) -> str:
@@ -216,5 +216,5 @@ def _no_such(what: str, id: int) -> Problem:
     return Problem(HTTPStatus.NOT_FOUND, f"No {what} found for ID {id}")
 
 
-def _shown(lock: ResourceLock) -> Any:
+def _to_json(lock: ResourceLock) -> Any:
     return {**lock.to_dict(), "created": format_datetime(lock.created.replace(tzinfo=UTC), usegmt=True)}

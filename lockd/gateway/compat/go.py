@@ -22,74 +22,74 @@ CONFLICT = {"error": "Lock conflict"}
 NOT_LOCKED = {"error": "Not Found"}
 
 
-def routes(edge: Edge) -> list[BaseRoute]:
-    by_path = Form(edge, GET=_look, POST=_take, DELETE=_free)
-    taking, freeing = Form(edge, GET=_look_first, POST=_take_first), Form(edge, POST=_free_first)
+def routes(context: Edge) -> list[BaseRoute]:
+    by_path = Form(context, GET=_get_by_path, POST=_lock_by_path, DELETE=_unlock_by_path)
+    lock, unlock = Form(context, GET=_get_by_query, POST=_lock_by_body), Form(context, POST=_unlock_by_body)
     return [
         Route(f"{LOCK}/{{name:{REST}}}", by_path, methods=by_path.methods),
-        *(Route(path, taking, methods=taking.methods) for path in ("/api/lock", "/lock")),
-        *(Route(path, freeing, methods=freeing.methods) for path in ("/api/unlock", "/unlock")),
+        *(Route(path, lock, methods=lock.methods) for path in ("/api/lock", "/lock")),
+        *(Route(path, unlock, methods=unlock.methods) for path in ("/api/unlock", "/unlock")),
     ]
 
 
-async def _look(asked: Asked) -> Response:
-    return await _looked(asked, asked.rest_of_path(LOCK))
+async def _get_by_path(request: Asked) -> Response:
+    return await _get(request, request.rest_of_path(LOCK))
 
 
-async def _take(asked: Asked) -> Response:
-    return await _taken(asked, asked.rest_of_path(LOCK))
+async def _lock_by_path(request: Asked) -> Response:
+    return await _lock(request, request.rest_of_path(LOCK))
 
 
-async def _free(asked: Asked) -> Response:
-    found = await _freed(asked, asked.rest_of_path(LOCK))
-    if found.released:
-        return _answer({})
-    if not found.holders:
-        return _answer(NOT_LOCKED, HTTPStatus.NOT_FOUND)
-    return _answer({"error": _kept(found), "holders": _shown(found)}, HTTPStatus.CONFLICT)
+async def _unlock_by_path(request: Asked) -> Response:
+    result = await _unlock(request, request.rest_of_path(LOCK))
+    if result.released:
+        return _response({})
+    if not result.holders:
+        return _response(NOT_LOCKED, HTTPStatus.NOT_FOUND)
+    return _response({"error": _conflict_message(result), "holders": _holders(result)}, HTTPStatus.CONFLICT)
 
 
-async def _look_first(asked: Asked) -> Response:
-    name = asked.query("name").get("name")
+async def _get_by_query(request: Asked) -> Response:
+    name = request.query("name").get("name")
     if name is None:
         raise invalid("the query has no name")
-    return await _looked(asked, name)
+    return await _get(request, name)
 
 
-async def _take_first(asked: Asked) -> Response:
-    return await _taken(asked, asked.text("name"))
+async def _lock_by_body(request: Asked) -> Response:
+    return await _lock(request, request.text("name"))
 
 
-async def _free_first(asked: Asked) -> Response:
-    found = await _freed(asked, asked.text("name"))
-    if found.released:
-        return _answer({})
-    return _answer({"error": _kept(found) if found.holders else "Not locked"}, HTTPStatus.CONFLICT)
+async def _unlock_by_body(request: Asked) -> Response:
+    result = await _unlock(request, request.text("name"))
+    if result.released:
+        return _response({})
+    return _response({"error": _conflict_message(result) if result.holders else "Not locked"}, HTTPStatus.CONFLICT)
 
 
-async def _looked(asked: Asked, name: str) -> Response:
-    found = await asked.ask("Locking", "IsLocked", LockName(name=name))
-    return _answer({}) if found.is_locked else _answer(NOT_LOCKED, HTTPStatus.NOT_FOUND)
+async def _get(request: Asked, name: str) -> Response:
+    result = await request.ask("Locking", "IsLocked", LockName(name=name))
+    return _response({}) if result.is_locked else _response(NOT_LOCKED, HTTPStatus.NOT_FOUND)
 
 
-async def _taken(asked: Asked, name: str) -> Response:
-    found = await asked.ask("Locking", "Lock", LockName(name=name))
-    return _answer({}) if found.success else _answer(CONFLICT, HTTPStatus.CONFLICT)
+async def _lock(request: Asked, name: str) -> Response:
+    result = await request.ask("Locking", "Lock", LockName(name=name))
+    return _response({}) if result.success else _response(CONFLICT, HTTPStatus.CONFLICT)
 
 
-async def _freed(asked: Asked, name: str) -> UnlockResponse:
-    found: UnlockResponse = await asked.ask("Locking", "Free", LockName(name=name))
-    return found
+async def _unlock(request: Asked, name: str) -> UnlockResponse:
+    result: UnlockResponse = await request.ask("Locking", "Free", LockName(name=name))
+    return result
 
 
-def _kept(found: UnlockResponse) -> str:
-    holder = found.holders[0]
+def _conflict_message(result: UnlockResponse) -> str:
+    holder = result.holders[0]
     return f"Held by {holder.owner or 'somebody'} with token {holder.token}, who did not lock it by its name alone"
 
 
-def _shown(found: UnlockResponse) -> Any:
-    return json_format.MessageToDict(found, always_print_fields_with_no_presence=True)["holders"]
+def _holders(result: UnlockResponse) -> Any:
+    return json_format.MessageToDict(result, always_print_fields_with_no_presence=True)["holders"]
 
 
-def _answer(found: Any, status: int = HTTPStatus.OK) -> Response:
-    return JSONResponse(found, status)
+def _response(result: Any, status: int = HTTPStatus.OK) -> Response:
+    return JSONResponse(result, status)

@@ -91,63 +91,63 @@ def _error(description: str) -> Part:
 
 def _go() -> Part:
     name = parameter("name", "path", _NAME, "The lock's name. `/` may be written as it is.")
-    done = answer("It is done.", schema("Nothing"))
+    success = answer("It is done.", schema("Nothing"))
     locked, free = answer("It is locked.", schema("Nothing")), _error("It is not locked.")
-    taken, kept = _error("It is locked already."), _error("Nothing was unlocked.")
-    found = {
+    already_held, not_released = _error("It is locked already."), _error("Nothing was unlocked.")
+    paths = {
         "/lock/{name}": {
             "get": older_operation(GO, "Whether a lock is held", {"200": locked, "404": free}, name),
-            "post": older_operation(GO, "Take a lock", {"200": done, "409": taken}, name),
+            "post": older_operation(GO, "Take a lock", {"200": success, "409": already_held}, name),
             "delete": older_operation(
                 GO,
                 "Free a lock",
-                {"200": done, "404": free, "409": answer("It was taken in another way.", schema("KeptLock"))},
+                {"200": success, "404": free, "409": answer("It was taken in another way.", schema("KeptLock"))},
                 name,
             ),
         }
     }
     by_query = parameter("name", "query", _NAME, is_required=True)
     for base in ("/api", ""):
-        found[f"{base}/lock"] = {
+        paths[f"{base}/lock"] = {
             "get": older_operation(GO, "Whether a lock is held", {"200": locked, "404": free}, by_query),
-            "post": older_operation(GO, "Take a lock", {"200": done, "409": taken}, asks=schema("Name")),
+            "post": older_operation(GO, "Take a lock", {"200": success, "409": already_held}, asks=schema("Name")),
         }
-        found[f"{base}/unlock"] = {
-            "post": older_operation(GO, "Free a lock", {"200": done, "409": kept}, asks=schema("Name"))
+        paths[f"{base}/unlock"] = {
+            "post": older_operation(GO, "Free a lock", {"200": success, "409": not_released}, asks=schema("Name"))
         }
-    return found
+    return paths
 
 
 # ---- Ensembl's resource locks
 
 
 def _ensembl() -> Part:
-    lock, in_the_way = schema("ResourceLock"), _error("Somebody is in the way.")
+    lock, conflict = schema("ResourceLock"), _error("Somebody is in the way.")
     filters = [parameter(name, "query", _TEXT) for name in ("client_name", "resource_uri", "lock_type")]
-    found: Part = {
+    paths: Part = {
         "/": {
             "get": {
                 "tags": [ENSEMBL],
                 "summary": "What this is",
                 "description": "A browser, which asks for HTML, is sent to the console.",
                 "responses": {
-                    "200": _told({"title": _TEXT}),
+                    "200": _object({"title": _TEXT}),
                     "307": {"description": "To the console."},
                     **errors((403, 421), OLDER),
                 },
             }
         },
-        "/ping": {"get": older_operation(ENSEMBL, "Whether this node answers", {"200": _told({"status": _TEXT})})},
+        "/ping": {"get": older_operation(ENSEMBL, "Whether this node answers", {"200": _object({"status": _TEXT})})},
         "/locks": {
             "get": older_operation(ENSEMBL, "Locks that fit all of the query", {"200": _list(lock)}, *filters),
             "post": older_operation(
                 ENSEMBL,
                 "Lock a resource",
-                {"200": answer("It is locked.", lock), "424": in_the_way},
+                {"200": answer("It is locked.", lock), "424": conflict},
                 asks=schema("ResourceLockRequest"),
             ),
         },
-        "/locks/{id}": _one("lock", lock, {}),
+        "/locks/{id}": _by_id("lock", lock, {}),
     }
     in_use = {"400": _error("It has active locks.")}
     for path, field, kind in (
@@ -156,22 +156,22 @@ def _ensembl() -> Part:
     ):
         name = parameter(field, "query", {**_NAME, "maxLength": 64 if path == "/clients" else 512}, is_required=True)
         what = path[1:-1]
-        made = answer("The one of this name.", kind)
-        found[path] = {
+        created = answer("The one of this name.", kind)
+        paths[path] = {
             "get": older_operation(ENSEMBL, f"All {path[1:]}", {"200": _list(kind)}),
-            "post": older_operation(ENSEMBL, f"The {what} of a name, made if there is none", {"200": made}, name),
+            "post": older_operation(ENSEMBL, f"The {what} of a name, made if there is none", {"200": created}, name),
         }
-        found[f"{path}/{{id}}"] = _one(what, kind, in_use)
-    return found
+        paths[f"{path}/{{id}}"] = _by_id(what, kind, in_use)
+    return paths
 
 
-def _one(what: str, kind: Part, at_delete: Part) -> Part:
+def _by_id(what: str, kind: Part, delete_errors: Part) -> Part:
     id, none = parameter("id", "path", _ID), {"404": _error(f"There is no such {what}.")}
     verb = "Unlock by its id" if what == "lock" else f"Delete a {what}"
     return {
         "get": older_operation(ENSEMBL, f"One {what}", {"200": answer("There it is.", kind), **none}, id),
         "delete": older_operation(
-            ENSEMBL, verb, {"200": answer("It is done.", schema("Deleted")), **none, **at_delete}, id
+            ENSEMBL, verb, {"200": answer("It is done.", schema("Deleted")), **none, **delete_errors}, id
         ),
     }
 
@@ -180,7 +180,7 @@ def _list(kind: Part) -> Part:
     return answer("A list.", {"type": "array", "items": kind})
 
 
-def _told(fields: Part) -> Part:
+def _object(fields: Part) -> Part:
     return answer("It answers.", {"type": "object", "required": list(fields), "properties": fields})
 
 
@@ -189,11 +189,11 @@ def _told(fields: Part) -> Part:
 
 def _terraform() -> Part:
     name = parameter("name", "path", _NAME, "The lock's name. `/` may be written as it is.")
-    done, info = answer("It is done.", schema("Nothing")), schema("LockInfo")
+    success, info = answer("It is done.", schema("Nothing")), schema("LockInfo")
     held = {"description": "Others have it.", "content": content({"anyOf": [info, schema("Error")]})}
     return {
         "/terraform/{name}": {
-            "post": older_operation(TERRAFORM, "Lock a state", {"200": done, "423": held}, name, asks=info),
-            "delete": older_operation(TERRAFORM, "Unlock a state", {"200": done, "409": held}, name, asks=info),
+            "post": older_operation(TERRAFORM, "Lock a state", {"200": success, "423": held}, name, asks=info),
+            "delete": older_operation(TERRAFORM, "Unlock a state", {"200": success, "409": held}, name, asks=info),
         }
     }

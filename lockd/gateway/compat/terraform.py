@@ -24,19 +24,25 @@ PATH = "/terraform"
 INFO = "terraform"
 """The metadata key under which a hold stores Terraform's lock info, as JSON."""
 
-_WORDS = ("ID", "Operation", "Info", "Who", "Version", "Created", "Path")
+_INFO_FIELDS = ("ID", "Operation", "Info", "Who", "Version", "Created", "Path")
 
 
-def routes(edge: Edge) -> list[BaseRoute]:
-    """Returns the Terraform route. POST and DELETE are alternatives for proxies that block the LOCK and UNLOCK methods."""
-    form = Form(edge, LOCK=_lock, UNLOCK=_unlock, POST=_lock, DELETE=_unlock)
-    return [Route(f"{PATH}/{{name:{REST}}}", _WithPassword(form), methods=form.methods)]
+def routes(context: Edge) -> list[BaseRoute]:
+    """Returns the Terraform route.
+
+    POST and DELETE are alternatives for proxies that block the LOCK and UNLOCK methods.
+    """
+    endpoint = Form(context, LOCK=_lock, UNLOCK=_unlock, POST=_lock, DELETE=_unlock)
+    return [Route(f"{PATH}/{{name:{REST}}}", _BasicAuthAdapter(endpoint), methods=endpoint.methods)]
 
 
-async def _lock(asked: Asked) -> Response:
-    """Acquires the lock. This also succeeds if the same ID already holds it, because Terraform retries lost requests."""
-    name, info = asked.rest_of_path(PATH), _info(asked)
-    found = await asked.ask(
+async def _lock(request: Asked) -> Response:
+    """Acquires the lock.
+
+    This also succeeds if the same ID already holds it, because Terraform retries lost requests.
+    """
+    name, info = request.rest_of_path(PATH), _info(request)
+    result = await request.ask(
         "LockService",
         "Lock",
         pb.LockRequest(
@@ -46,45 +52,45 @@ async def _lock(asked: Asked) -> Response:
             metadata={INFO: json.dumps(info, ensure_ascii=False)},
         ),
     )
-    if found.acquired or any(_info_of(holder).get("ID") == info["ID"] for holder in found.holders):
+    if result.acquired or any(_info_of(holder).get("ID") == info["ID"] for holder in result.holders):
         return JSONResponse({})
-    if not found.holders:
+    if not result.holders:
         raise Problem(HTTPStatus.LOCKED, "the lock is free, and others wait for it or a lock delay goes on")
-    return JSONResponse(_shown(found.holders[0]), HTTPStatus.LOCKED)
+    return JSONResponse(_conflict_info(result.holders[0]), HTTPStatus.LOCKED)
 
 
-async def _unlock(asked: Asked) -> Response:
+async def _unlock(request: Asked) -> Response:
     """Releases the lock. This also succeeds if the lock is free, because the request may be a retry.
 
     `terraform force-unlock` sends only the ID or, in Terraform 1.11, no body at all. An empty body releases whichever
     Terraform run holds the lock.
     """
-    name, id = asked.rest_of_path(PATH), _info(asked)["ID"] if asked.body else ""
-    holders = (await asked.ask("LockService", "Get", pb.GetRequest(name=name))).holders
+    name, id = request.rest_of_path(PATH), _info(request)["ID"] if request.body else ""
+    holders = (await request.ask("LockService", "Get", pb.GetRequest(name=name))).holders
     for holder in holders:
         info = _info_of(holder)
         if info and id in ("", info["ID"]):
-            await _free(asked, name, holder.token)
+            await _release(request, name, holder.token)
             return JSONResponse({})
-    return JSONResponse(_shown(holders[0]), HTTPStatus.CONFLICT) if holders else JSONResponse({})
+    return JSONResponse(_conflict_info(holders[0]), HTTPStatus.CONFLICT) if holders else JSONResponse({})
 
 
-async def _free(asked: Asked, name: str, token: int) -> None:
+async def _release(request: Asked, name: str, token: int) -> None:
     """Releases a hold. If another identity owns it, the hold is broken for `terraform force-unlock`, which requires an
     admin.
     """
-    found = await asked.ask("LockService", "Unlock", pb.UnlockRequest(token=token, name=name))
-    if any(holder.token == token for holder in found.holders):
-        await asked.ask("LockService", "Unlock", pb.UnlockRequest(token=token, force=True, reason="force-unlock"))
+    result = await request.ask("LockService", "Unlock", pb.UnlockRequest(token=token, name=name))
+    if any(holder.token == token for holder in result.holders):
+        await request.ask("LockService", "Unlock", pb.UnlockRequest(token=token, force=True, reason="force-unlock"))
 
 
-def _info(asked: Asked) -> dict[str, str]:
+def _info(request: Asked) -> dict[str, str]:
     """Returns Terraform's lock info from the request body. Raises Refused if it is malformed or has no ID."""
-    given = asked.json()
-    for word in _WORDS:
-        if not isinstance(given.get(word, ""), str):
-            raise invalid(f"{word} is no text")
-    info = {word: checked(word, given[word]) for word in _WORDS if given.get(word)}
+    given = request.json()
+    for key in _INFO_FIELDS:
+        if not isinstance(given.get(key, ""), str):
+            raise invalid(f"{key} is no text")
+    info = {key: checked(key, given[key]) for key in _INFO_FIELDS if given.get(key)}
     if "ID" not in info:
         raise invalid("the body has no ID")
     return info
@@ -93,13 +99,13 @@ def _info(asked: Asked) -> dict[str, str]:
 def _info_of(holder: pb.Holder) -> dict[str, str]:
     """Returns the Terraform lock info stored with a hold. It is empty if the lock was not taken through this API."""
     try:
-        found = json.loads(holder.metadata[INFO]) if INFO in holder.metadata else None
+        result = json.loads(holder.metadata[INFO]) if INFO in holder.metadata else None
     except ValueError:  # Any client can write anything into the metadata.
         return {}
-    return found if isinstance(found, dict) and isinstance(found.get("ID"), str) else {}
+    return result if isinstance(result, dict) and isinstance(result.get("ID"), str) else {}
 
 
-def _shown(holder: pb.Holder) -> dict[str, str]:
+def _conflict_info(holder: pb.Holder) -> dict[str, str]:
     """Returns lock info to report a conflict. Terraform prints the ID, so for other holders the ID explains who they
     are.
     """
@@ -107,8 +113,10 @@ def _shown(holder: pb.Holder) -> dict[str, str]:
     return _info_of(holder) or {"ID": f"none, it is held by {who} with token {holder.token}", "Who": holder.owner}
 
 
-class _WithPassword:
-    """An ASGI wrapper that turns the password of HTTP basic authentication, which Terraform sends, into a bearer token."""
+class _BasicAuthAdapter:
+    """An ASGI wrapper that turns the password of HTTP basic authentication, which Terraform sends, into a
+    bearer token.
+    """
 
     def __init__(self, app: Form) -> None:
         self._app = app

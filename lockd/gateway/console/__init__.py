@@ -74,13 +74,13 @@ LOCKD = Console(
 
 def routes(console: Console) -> list[BaseRoute]:
     folders = [console.own, _HERE] if console.own else [_HERE]
-    made = _made(console, [folder / "templates" for folder in folders])
+    pages = _render_pages(console, [folder / "templates" for folder in folders])
 
     async def page(request: Request) -> Response:
-        return HTMLResponse(made[request.url.path], headers={"content-security-policy": POLICY})
+        return HTMLResponse(pages[request.url.path], headers={"content-security-policy": POLICY})
 
     return [
-        *(Route(path, page) for path in made),
+        *(Route(path, page) for path in pages),
         Route(HOME.rstrip("/"), landing),
         Mount(f"{HOME}files", _Files([folder / "files" for folder in folders])),
     ]
@@ -91,7 +91,7 @@ async def landing(_request: Request) -> Response:
     return RedirectResponse(HOME.removeprefix("/"))
 
 
-def _made(console: Console, folders: Sequence[Path]) -> Mapping[str, str]:
+def _render_pages(console: Console, folders: Sequence[Path]) -> Mapping[str, str]:
     """Renders every page once, and returns the HTML by URL path."""
     templates = jinja2.Environment(
         loader=jinja2.FileSystemLoader(folders),
@@ -110,7 +110,10 @@ def _made(console: Console, folders: Sequence[Path]) -> Mapping[str, str]:
 
 
 class _Files(StaticFiles):
-    """Serves the console's static files. Browsers must revalidate cached copies, since the node may have been upgraded."""
+    """Serves the console's static files.
+
+    Browsers must revalidate cached copies, since the node may have been upgraded.
+    """
 
     def __init__(self, folders: Sequence[Path]) -> None:
         super().__init__(directory=folders[0])

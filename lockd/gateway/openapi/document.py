@@ -65,7 +65,7 @@ _NUMBERS = {
     FieldDescriptor.TYPE_SINT64: (-(2**63), 2**63 - 1),
     FieldDescriptor.TYPE_UINT64: (0, 2**64 - 1),
 }
-_LONG = {
+_INT64_NAMES = {
     FieldDescriptor.TYPE_INT64: "int64",
     FieldDescriptor.TYPE_SINT64: "int64",
     FieldDescriptor.TYPE_UINT64: "uint64",
@@ -94,65 +94,65 @@ def document(api: Api) -> Part:
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
             "responses": error_responses(),
-            "schemas": {**schemas.found, **error_schemas(), **api.older.schemas},
+            "schemas": {**schemas.by_name, **error_schemas(), **api.older.schemas},
         },
     }
 
 
 def _operation(api: Api, route: Route, schemas: "_Schemas") -> Part:
     method = api.protocol.services_by_name[route.service].methods_by_name[route.call]
-    said = _COMMENTS.get(method.full_name, "")
+    description = _COMMENTS.get(method.full_name, "")
     fields = [field for field in method.input_type.fields if field.message_type is None]
-    given = [field for field in fields if field.name in route.fields]
-    found: Part = {
+    path_fields = [field for field in fields if field.name in route.fields]
+    operation: Part = {
         "operationId": route.call,
         "tags": [route.service],
-        "summary": said.partition(". ")[0].rstrip(".") or route.call,
-        "description": said,
-        "parameters": [_parameter(field, "path", schemas) for field in given],
-        "responses": {"200": _answer(method, schemas)},
+        "summary": description.partition(". ")[0].rstrip(".") or route.call,
+        "description": description,
+        "parameters": [_parameter(field, "path", schemas) for field in path_fields],
+        "responses": {"200": _response(method, schemas)},
     }
     statuses = {*ALWAYS, *route.errors, *api.also.get(route.call, ())}
     if route.verb == "POST":
         example = api.examples.get(route.call, route.example)
-        found["requestBody"] = body(schemas.asked(method.input_type), is_required=False, example=example)
+        operation["requestBody"] = body(schemas.request(method.input_type), is_required=False, example=example)
         statuses.add(415)
     else:
-        found["parameters"] += [_parameter(field, "query", schemas) for field in fields if field not in given]
+        operation["parameters"] += [_parameter(field, "query", schemas) for field in fields if field not in path_fields]
     if "from_revision" in method.input_type.fields_by_name:
-        last = "The id of the last event that arrived: what follows it is sent."
-        found["parameters"].append(parameter("Last-Event-ID", "header", schemas.number("uint64"), last))
-    found["responses"].update(errors(statuses))
-    return found
+        last_event_id = "The id of the last event that arrived: what follows it is sent."
+        operation["parameters"].append(parameter("Last-Event-ID", "header", schemas.int64("uint64"), last_event_id))
+    operation["responses"].update(errors(statuses))
+    return operation
 
 
 def _parameter(field: FieldDescriptor, where: str, schemas: "_Schemas") -> Part:
     name = field.name if where == "path" else field.json_name
-    return parameter(name, where, schemas.of(field), _COMMENTS.get(field.full_name, ""))
+    return parameter(name, where, schemas.for_field(field), _COMMENTS.get(field.full_name, ""))
 
 
-def _answer(method: MethodDescriptor, schemas: "_Schemas") -> Part:
-    told = schemas.told(method.output_type)
+def _response(method: MethodDescriptor, schemas: "_Schemas") -> Part:
+    message_schema = schemas.response(method.output_type)
     if method.server_streaming:
         id = ", and its id is the `revision` there" if "revision" in method.output_type.fields_by_name else ""
-        said = f"Server-sent events. The data of each is a {method.output_type.name}{id}."
-        return {"description": said, "content": content({"type": "string"}, "text/event-stream")}
-    return answer("It was answered.", told)
+        description = f"Server-sent events. The data of each is a {method.output_type.name}{id}."
+        return {"description": description, "content": content({"type": "string"}, "text/event-stream")}
+    return answer("It was answered.", message_schema)
 
 
 class _Schemas:
     """Builds JSON schemas for protobuf types on demand, and collects them by name in `by_name`."""
 
     def __init__(self) -> None:
-        self.found: Part = {}
+        self.by_name: Part = {}
 
-    def asked(self, kind: Descriptor) -> Part:
+    def request(self, kind: Descriptor) -> Part:
         """Returns a reference to the schema of a request, in which every field is optional and unknown fields are
         errors.
         """
         return self._message(kind, {"additionalProperties": False})
 
-    def told(self, kind: Descriptor) -> Part:
+    def response(self, kind: Descriptor) -> Part:
         """Returns a reference to the schema of a response.
 
         Every field except a nested message is always present, even with its default value. Later versions may add
@@ -161,16 +161,19 @@ class _Schemas:
         always = [field.json_name for field in kind.fields if field.is_repeated or field.message_type is None]
         return self._message(kind, {"required": always} if always else {})
 
-    def of(self, field: FieldDescriptor) -> Part:
+    def for_field(self, field: FieldDescriptor) -> Part:
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
-            return {"type": "object", "additionalProperties": self.of(field.message_type.fields_by_name["value"])}
-        one = self._one(field)
+            return {
+                "type": "object",
+                "additionalProperties": self.for_field(field.message_type.fields_by_name["value"]),
+            }
+        one = self._item(field)
         return {"type": "array", "items": one} if field.is_repeated else one
 
-    def number(self, name: str) -> Part:
+    def int64(self, name: str) -> Part:
         """Returns a reference to the schema of a 64-bit integer. `name` is "int64" or "uint64"."""
-        lowest, highest = _NUMBERS[next(type for type, each in _LONG.items() if each == name)]
-        self.found[name] = {
+        lowest, highest = _NUMBERS[next(type for type, type_name in _INT64_NAMES.items() if type_name == name)]
+        self.by_name[name] = {
             "type": ["string", "integer"],
             "pattern": "^-?[0-9]{1,18}$" if lowest else "^[0-9]{1,19}$",
             "minimum": lowest,
@@ -180,23 +183,23 @@ class _Schemas:
         return schema(name)
 
     def _message(self, kind: Descriptor, more: Part) -> Part:
-        if kind.name not in self.found:
-            self.found[kind.name] = {}  # A placeholder, because a message may refer to itself.
-            fields = {field.json_name: _with_comment(self.of(field), field.full_name) for field in kind.fields}
-            self.found[kind.name] = _with_comment({"type": "object", "properties": fields, **more}, kind.full_name)
+        if kind.name not in self.by_name:
+            self.by_name[kind.name] = {}  # A placeholder, because a message may refer to itself.
+            fields = {field.json_name: _with_comment(self.for_field(field), field.full_name) for field in kind.fields}
+            self.by_name[kind.name] = _with_comment({"type": "object", "properties": fields, **more}, kind.full_name)
         return schema(kind.name)
 
-    def _one(self, field: FieldDescriptor) -> Part:
+    def _item(self, field: FieldDescriptor) -> Part:
         if field.message_type is not None:
             if field.message_type.full_name == _ANY_OBJECT:
                 return {"type": "object"}
             assert field.containing_type
-            is_asked = field.containing_type.name.endswith(("Request", "RequestId"))
-            return self.asked(field.message_type) if is_asked else self.told(field.message_type)
+            is_request = field.containing_type.name.endswith(("Request", "RequestId"))
+            return self.request(field.message_type) if is_request else self.response(field.message_type)
         if field.enum_type is not None:
             return self._enum(field.enum_type)
-        if field.type in _LONG:
-            return self.number(_LONG[field.type])
+        if field.type in _INT64_NAMES:
+            return self.int64(_INT64_NAMES[field.type])
         if field.type in _NUMBERS:
             lowest, highest = _NUMBERS[field.type]
             return {"type": "integer", "minimum": lowest, "maximum": highest}
@@ -206,12 +209,12 @@ class _Schemas:
 
     def _enum(self, kind: EnumDescriptor) -> Part:
         explained = [(value.name, _COMMENTS.get(f"{kind.full_name}.{value.name}", "")) for value in kind.values]
-        said = "\n".join(f"- `{name}`: {comment}" for name, comment in explained if comment)
-        found: dict[str, Any] = {"type": "string", "enum": [name for name, _ in explained]}
-        self.found[kind.name] = {**found, "description": said} if said else found
+        description = "\n".join(f"- `{name}`: {comment}" for name, comment in explained if comment)
+        enum_schema: dict[str, Any] = {"type": "string", "enum": [name for name, _ in explained]}
+        self.by_name[kind.name] = {**enum_schema, "description": description} if description else enum_schema
         return schema(kind.name)
 
 
 def _with_comment(part: Part, name: str) -> Part:
-    said = _COMMENTS.get(name)
-    return {**part, "description": said} if said else part
+    description = _COMMENTS.get(name)
+    return {**part, "description": description} if description else part

@@ -27,16 +27,16 @@ POLICY = "; ".join(
 
 _FOLDER = Path(__file__).with_name("apidocs")
 _FILES = {"page.js": "text/javascript", "swagger-ui-bundle.js": "text/javascript", "swagger-ui.css": "text/css"}
-_KEPT_S = 3600
+_MAX_AGE_S = 3600
 
 
 def routes(api: Api) -> list[BaseRoute]:
     @lru_cache
-    def described() -> bytes:
+    def encoded_document() -> bytes:
         return json.dumps(document(api), ensure_ascii=False).encode()
 
     async def openapi(_request: Request) -> Response:
-        return Response(described(), media_type="application/json")
+        return Response(encoded_document(), media_type="application/json")
 
     return [
         Route("/openapi.json", openapi),
@@ -55,15 +55,15 @@ async def _file(request: Request) -> Response:
     otherwise.
     """
     name = request.url.path.rpartition("/")[2]
-    headers = {"cache-control": f"max-age={_KEPT_S}"}
+    headers = {"cache-control": f"max-age={_MAX_AGE_S}"}
     path = _FOLDER / f"{name}.gz"
     if not path.exists():
-        found = (_FOLDER / name).read_bytes()
+        content = (_FOLDER / name).read_bytes()
     else:
-        found = path.read_bytes()
+        content = path.read_bytes()
         headers["vary"] = "Accept-Encoding"
         if "gzip" in request.headers.get("accept-encoding", ""):
             headers["content-encoding"] = "gzip"
         else:
-            found = gzip.decompress(found)
-    return Response(found, headers=headers, media_type=_FILES[name])
+            content = gzip.decompress(content)
+    return Response(content, headers=headers, media_type=_FILES[name])

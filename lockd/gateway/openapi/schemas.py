@@ -9,7 +9,7 @@ from lockd.gateway import problems
 
 Part = dict[str, Any]
 
-_BY_HTTP = {
+_HTTP_ERRORS = {
     403: "a web page of another site asks",
     404: "there is nothing at this path",
     408: "the body did not arrive in time",
@@ -36,32 +36,35 @@ def answer(description: str, kind: Part) -> Part:
 
 
 def body(kind: Part, *, is_required: bool = True, example: Part | None = None) -> Part:
-    found = content(kind)
+    media = content(kind)
     if example is not None:
-        found["application/json"]["example"] = example
-    return {"required": is_required, "content": found}
+        media["application/json"]["example"] = example
+    return {"required": is_required, "content": media}
 
 
-def parameter(name: str, where: str, kind: Part, description: str = "", *, is_required: bool = False) -> Part:
+def parameter(name: str, location: str, kind: Part, description: str = "", *, is_required: bool = False) -> Part:
     """Returns an OpenAPI parameter object. `location` is "path", "query" or "header"."""
-    found: Part = {"name": name, "in": where, "required": is_required or where == "path", "schema": kind}
-    return {**found, "description": description} if description else found
+    result: Part = {"name": name, "in": location, "required": is_required or location == "path", "schema": kind}
+    return {**result, "description": description} if description else result
 
 
 def errors(statuses: Iterable[int], prefix: str = "") -> Part:
-    """Returns references to the shared error responses for these statuses. `prefix` selects the compatibility variants."""
+    """Returns references to the shared error responses for these statuses.
+
+    `prefix` selects the compatibility variants.
+    """
     return {str(status): {"$ref": f"#/components/responses/{prefix}{status}"} for status in sorted(statuses)}
 
 
 def error_responses() -> Part:
     """Returns the shared error responses. Each status has one that lists its reasons, and a compatibility variant."""
-    found: Part = {}
-    for status in sorted({*problems.STATUS.values(), *_BY_HTTP}):
-        said = "\n".join(f"- {line}" for line in _reasons(status))
+    responses: Part = {}
+    for status in sorted({*problems.STATUS.values(), *_HTTP_ERRORS}):
+        description = "\n".join(f"- {line}" for line in _reasons(status))
         problem = content(schema("Problem"), problems.MEDIA_TYPE)
-        found[str(status)] = {"description": said, "content": problem}
-        found[f"{OLDER}{status}"] = {"description": said, "content": {**content(schema("Error")), **problem}}
-    return found
+        responses[str(status)] = {"description": description, "content": problem}
+        responses[f"{OLDER}{status}"] = {"description": description, "content": {**content(schema("Error")), **problem}}
+    return responses
 
 
 OLDER = "older-"
@@ -75,17 +78,17 @@ def older_operation(tag: str, summary: str, responses: Part, *parameters: Part, 
     one.
     """
     common = errors({*ALWAYS, 415} if asks else ALWAYS, OLDER)
-    found: Part = {"tags": [tag], "summary": summary, "responses": {**common, **responses}}
+    operation: Part = {"tags": [tag], "summary": summary, "responses": {**common, **responses}}
     if parameters:
-        found["parameters"] = list(parameters)
-    return {**found, "requestBody": body(asks)} if asks else found
+        operation["parameters"] = list(parameters)
+    return {**operation, "requestBody": body(asks)} if asks else operation
 
 
 def _reasons(status: int) -> Iterable[str]:
-    if status in _BY_HTTP:
-        yield _BY_HTTP[status]
-    for reason, of_reason in problems.STATUS.items():
-        if of_reason == status:
+    if status in _HTTP_ERRORS:
+        yield _HTTP_ERRORS[status]
+    for reason, reason_status in problems.STATUS.items():
+        if reason_status == status:
             yield f"`{reason.name}`: {reason.value}"
 
 
