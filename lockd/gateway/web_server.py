@@ -61,7 +61,7 @@ class Listener:
             timeout_graceful_shutdown=DRAIN_S,
         )
         config.load()
-        self._server = _Embedded(config)
+        self._server, self.address = _Embedded(config), sock.getsockname()
         self._idle: dict[_Protocol, float] = {}
         """The idle keep-alive connections and the times when they became idle, oldest first."""
         self._acceptor = Acceptor(

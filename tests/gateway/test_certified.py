@@ -48,7 +48,7 @@ async def asked(listener: Listener, authority: Authority, path: str, days: float
     """A connection on which this was asked, and the answer begun."""
     context = ssl.create_default_context(cafile=str(authority.ca))
     context.load_cert_chain(*authority.client("ann", days=days))
-    reader, writer = await asyncio.open_connection(*listener._place.getsockname(), ssl=context)
+    reader, writer = await asyncio.open_connection(*listener.address, ssl=context)
     writer.write(f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
     assert (await reader.readuntil(b"begun")).startswith(ANSWER)
     return reader, writer
