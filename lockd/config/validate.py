@@ -239,8 +239,8 @@ def _check_exposure(config: Config, source: str, has_secret: bool) -> None:
     if addresses and not config.insecure:
         raise ConfigError(
             "insecure" if config.tls is None else "auth",
-            f"{', '.join(addresses)} is beyond loopback, and {_missing_protection(config)}. Say --insecure, or insecure: true, if the "
-            "network is trusted",
+            f"{', '.join(addresses)} is beyond loopback, and {_missing_protection(config)}. "
+            "Say --insecure, or insecure: true, if the network is trusted",
             source,
         )
     remote = [node for node in config.nodes if not is_loopback(node.host)]
