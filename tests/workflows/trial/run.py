@@ -1,9 +1,9 @@
-"""Handovers while everything that takes part in them is killed at random moments: `make kills`.
+"""Runs handovers while the processes that take part in them are killed at random moments (`make kills`).
 
     python -m tests.workflows.trial.run --kills 100 --seed 7
 
-Each handover has to end, once and with success; each target has to be whole at every moment, and to have the content of
-the last handover at the end; and no lock, no half copy and no job may be left.
+Each handover must succeed exactly once. Each target must be complete at every moment, and must end with the content of
+its last handover. No lock, partial copy or unfinished job may remain.
 """
 
 import argparse
@@ -20,14 +20,16 @@ from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
+from sqlalchemy import text
+
 from lockd.workflows.jobs import Job, State
 from tests.support.eventually import eventually
-from tests.workflows.trial.databases import Place
+from tests.workflows.trial.databases import Place, connected
 from tests.workflows.trial.world import World, made
 
 TARGETS = ("homo_sapiens", "mus_musculus", "danio_rerio")
 UNDER_WAY = 8
-NEW_MAX = 2  # for each that is killed: to make one takes a while
+NEW_MAX = 2  # new handovers for each kill, since creating a source takes a while
 DOWN_MAX_S = 3.0
 BETWEEN_MAX_S = 3.0
 ENDS_WITHIN_S = 240.0
@@ -36,7 +38,7 @@ SUBMITTED_WITHIN_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Handed:
-    """One database on its way. content: its number."""
+    """A submitted handover. `content` is the number that every row of its database carries."""
 
     token: str
     target: Place
@@ -52,7 +54,7 @@ class Trial:
         self.looks = 0
 
     def submit(self) -> None:
-        """A new content for one of the targets."""
+        """Submits a handover of new content to one of the targets."""
         content = len(self.handed) + 1
         source, target = self.chance.choice(self.world.places)
         species = self.chance.choice(TARGETS)
@@ -69,7 +71,7 @@ class Trial:
         self.handed.append(Handed(token, target, name, content))
 
     def post(self, given: dict[str, str]) -> bool:
-        """False where the service does not answer. The same token again changes nothing."""
+        """Submits a handover, and returns False if the service does not answer. Repeating it is harmless."""
         request = urllib.request.Request(f"{self.world.url}/v1/handovers", json.dumps(given).encode())
         request.add_header("Content-Type", "application/json")
         try:
@@ -96,12 +98,12 @@ class Trial:
             start()
 
     def rest(self, seconds: float) -> None:
-        """Looks at the targets meanwhile."""
+        """Checks the targets again and again for this many seconds."""
         end = time.monotonic() + seconds
         eventually(lambda: self.are_whole() and time.monotonic() >= end, seconds)
 
     def are_whole(self) -> bool:
-        """Raises AssertionError where a target is not."""
+        """Raises AssertionError if a SQLite target is incomplete or mixes two contents."""
         for place, name in {(each.target, each.name) for each in self.handed}:
             if place.folder:
                 place.content(name)
@@ -118,18 +120,19 @@ class Trial:
         return len(self.handed) - self.ended()
 
     def check(self) -> None:
-        """Once nothing is killed any more."""
+        """Waits for all handovers to end, and checks their outcome. Call this after the last kill."""
         eventually(lambda: not self.left(), ENDS_WITHIN_S)
         jobs = {each.token: self.job(each) for each in self.handed}
         assert {job.state for job in jobs.values()} == {State.SUCCEEDED}, [job.message for job in jobs.values()]
-        last: dict[tuple[Place, str], tuple[float, int]] = {}
-        for each in self.handed:
-            reports = self.world.jobs.reports("handover", each.token)
-            settled = [report.time for report in reports if report.message == "Metadata load complete"]
-            place = each.target, each.name
-            last[place] = max(last.get(place, (0.0, 0)), (settled[0], each.content))
-        found = {place: place[0].content(place[1]) for place in last}
-        assert found == {place: content for place, (_, content) in last.items()}
+        # Metadata are loaded under the target's lock, so they give the order of the handovers. Reports do not: a job
+        # that is killed just after its load reports it when it resumes, and another handover may have come between.
+        by_token = {handed.token: handed for handed in self.handed}
+        with connected(self.world.metadata_uri) as connection:
+            loaded = connection.scalars(text("SELECT token FROM lockd_loads ORDER BY load_id")).all()
+        assert sorted(loaded) == sorted(by_token), f"metadata were loaded for {loaded}"
+        expected = {(by_token[token].target, by_token[token].name): by_token[token].content for token in loaded}
+        found = {(place, name): place.content(name) for place, name in expected}
+        assert found == expected, f"the targets have {found}, but metadata were loaded in the order {loaded}"
         eventually(lambda: not list(self.world.cluster.client().list()), 20)
 
 

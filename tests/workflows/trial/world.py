@@ -1,5 +1,5 @@
-"""All that takes part in handovers on several machines, on this one: three nodes of lockd, RabbitMQ, PostgreSQL for the
-jobs, MariaDB and a folder for the databases, the service, and two workers.
+"""Runs a complete handover site on this machine: three lockd nodes, RabbitMQ, PostgreSQL for the jobs, MariaDB and a
+folder for the databases, the service, and two workers.
 """
 
 import os
@@ -52,8 +52,10 @@ class Program:
 
 @dataclass
 class World:
-    """url: of the service. places: where databases are handed over to, each with the place of its sources. victims:
-    what is killed; each call kills, and answers what starts it again.
+    """The running servers of a trial.
+
+    `places` pairs each location of sources with a location of targets. Each function in `victims` kills one process
+    and returns a function that starts it again.
     """
 
     cluster: Cluster
@@ -61,6 +63,7 @@ class World:
     programs: list[Program]
     jobs: Jobs
     url: str
+    metadata_uri: str
     places: list[tuple[Place, Place]]
     victims: dict[str, Callable[[], Callable[[], None]]] = field(default_factory=dict)
 
@@ -80,7 +83,7 @@ def _killed(kill: Callable[[], object], start: Callable[[], None]) -> Callable[[
 
 @contextmanager
 def made(folder: Path) -> Iterator[World]:
-    """All of it runs."""
+    """Starts all servers and workers, and stops them afterwards."""
     with ExitStack() as stack:
         cluster = stack.enter_context(running(folder / "lockd", 3))
         broker = stack.enter_context(RabbitMQ(folder / "rabbitmq"))
@@ -98,6 +101,7 @@ def made(folder: Path) -> Iterator[World]:
             "JOBS_URI": jobs_uri,
             "BROKER_URI": broker.url,
             "STAGING_URI": f"sqlite:///{staging}/",
+            "META_URI": f"sqlite:///{folder}/metadata.db",
             "ENS_RELEASE": "100",
         }
         grpc, http = free_port(), free_port()
@@ -110,7 +114,8 @@ def made(folder: Path) -> Iterator[World]:
             program.start()
             stack.callback(program.kill)
         places = [(Place(f"sqlite:///{folder}/sources/"), Place(f"sqlite:///{staging}/")), (server, server)]
-        yield World(cluster, broker, programs, Jobs(database), f"http://127.0.0.1:{http}", places)
+        url = f"http://127.0.0.1:{http}"
+        yield World(cluster, broker, programs, Jobs(database), url, environment["META_URI"], places)
 
 
 def _empty_database(server: str) -> str:
