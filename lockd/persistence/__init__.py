@@ -1,0 +1,1 @@
+"""Stores a node's records and snapshot files, on disk with LevelDB or in memory, and detects damaged data."""

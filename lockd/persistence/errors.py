@@ -1,7 +1,7 @@
-"""What can go wrong with a data directory, told to the operator who has to act on it.
+"""Defines the errors of the storage layer.
 
-Every message names the directory, says what was found and what to do. `StoreFailed` leaves open whether the last
-write happened; the others are raised before anything was promised.
+Each message tells the operator which directory is affected, what is wrong and what to do. After StoreFailed it is
+unknown whether the last write happened. The other errors are raised before anything has been acknowledged.
 """
 
 from pathlib import Path
@@ -13,11 +13,11 @@ _REMEDY = (
 
 
 class StoreError(Exception):
-    """Anything wrong with a node's store."""
+    """The base class of all errors from a node's store."""
 
 
 class StoreInUse(StoreError):
-    """Another process holds the data directory."""
+    """Another process has locked the data directory."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -37,7 +37,7 @@ class StoreCorrupt(StoreError):
 
 
 class StoreTooNew(StoreError):
-    """A later lockd wrote the data directory."""
+    """The data directory was written by a later version of lockd, in a format that this version cannot read."""
 
     def __init__(self, path: Path, *, found: int, known: int) -> None:
         self.path = path
@@ -63,10 +63,10 @@ class StoreForeign(StoreError):
 
 
 class StoreFailed(StoreError):
-    """The system refused a read or a write: a full disk, a limit, a permission, a dying device.
+    """The operating system refused a read or a write, for example because the disk is full or failing.
 
-    A write that failed may or may not be there after the next open. No later write is tried: see
-    `lockd.persistence.leveldb`.
+    A failed write may or may not be present after the next open. The store attempts no further writes; see
+    `lockd.persistence.leveldb` for the reason.
     """
 
     def __init__(self, path: Path, reason: str) -> None:
@@ -79,7 +79,7 @@ class StoreFailed(StoreError):
 
 
 class StoreClosed(StoreError):
-    """The store, or the view, was closed before this call."""
+    """The store or the view was used after it had been closed."""
 
     def __init__(self) -> None:
         super().__init__("the store was closed before this call")

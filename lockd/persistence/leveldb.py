@@ -1,32 +1,32 @@
-"""The durable store: LevelDB, and what it takes to notice when LevelDB lost something. The only importer of plyvel.
+"""Implements the durable store on LevelDB, with extra checks for lost data. Only this module imports plyvel.
 
-Each write is one LevelDB batch, written synced. What LevelDB guarantees is less than a voter in Raft needs: a damaged
-write-ahead log opens with batches missing and without complaint. Three things close that, which
-open_store.py looks at:
+Each write is one synced LevelDB batch. LevelDB guarantees less than a Raft voter needs: if its write-ahead log is
+damaged, it opens without an error and some batches are missing. Three mechanisms, all checked by open_store.py, close
+this gap:
 
-- `wal` reads the log files before LevelDB does and refuses damage in their middle.
-- Every batch carries a numbered record. At open the numbers must have no hole, which also catches a log or table file
-  that vanished as a whole.
-- `Mark` remembers the last acknowledged number beside LevelDB, so that a cut end is noticed too.
+- `wal` reads the log files before LevelDB does, and refuses damage in the middle of a file.
+- Every batch includes a record with its sequence number. At open the numbers must have no gap, which also detects a log
+  or table file that has vanished entirely.
+- `AckFile` stores the last acknowledged number outside LevelDB, so that a truncated log is detected too.
 
-Every record ends in a checksum over its key and value. LevelDB has checksums of blocks, which say nothing of a record
-that was damaged before it reached one, or stands under another key than it was written for.
+Every record ends in a checksum of its key and value. LevelDB's block checksums cannot detect a record that was damaged
+before it reached a block, or that ended up under the wrong key.
 
-LevelDB runs with paranoid_checks, because without them a compaction reads without verifying checksums and writes the
-damage out again under a fresh one. With them LevelDB refuses an honest torn end as well: only where `wal` found one is
-the database first opened, and its log thereby rewritten, without.
+LevelDB runs with paranoid_checks, because otherwise a compaction reads without verifying checksums and writes the
+damage out again with a fresh checksum. With that option, LevelDB also refuses a harmless torn write at the end of its
+log. So if `wal` has found one, the database is first opened once without the option, which rewrites the log.
 
-A write that failed ends all writing. After a short write LevelDB's own notion of where a block ends no longer matches
-the file, and what it appended next could not be read back.
+After a failed write, the store refuses all further writes. After a short write, LevelDB's idea of where a block ends no
+longer matches the file, and anything that it appended next would be unreadable.
 
-Format 2 (the first two bytes of the identity are the format in every format). Each value is followed by its seal, the
-CRC-32C of key and value (4):
+The current format is 2. In every format, the first two bytes of the identity record are the format number. Each value
+is followed by a 4-byte CRC-32C of the key and the value. Sizes are in bytes:
 
     00 'i'             -> format (2), node id (8)
     00 'n' number (8)  -> operations in the batch (4), bytes in them (8)
-    any other          -> as it was given
+    any other          -> the caller's value
 
-In format 1 only the numbered records have seals. A store in it is written in format 2 when it is opened, in one batch.
+In format 1, only the numbered records have checksums. Such a store is converted in one batch when it is opened.
 """
 
 import fcntl
@@ -43,7 +43,7 @@ import google_crc32c
 
 try:
     import plyvel as plyvel  # tests open databases with it, too
-except ImportError:  # the same under another name, for platforms without wheels of plyvel: docs/adr/0032
+except ImportError:  # A fork for platforms that have no plyvel wheels (docs/adr/0032).
     import plyvel_next as plyvel
 
 from lockd.persistence.errors import StoreClosed, StoreCorrupt, StoreError, StoreFailed, StoreInUse
@@ -54,18 +54,19 @@ MARK_NAME = "ACKNOWLEDGED"
 WRITE_BUFFER_BYTES = 1024 * 1024
 
 LARGE = 512
-"""Records of a write that leaves the loop. Such writes may wait for LevelDB's compactions for a second."""
+"""A batch of at least this many records is written in a thread. It may block for a second on LevelDB's compactions."""
 
 WINDOW = 32 * 1024
-"""Numbered records kept.
+"""The store keeps the numbered records of this many recent batches.
 
-More than the write-ahead logs can hold, so that whatever part of them is lost leaves a hole instead of a lower end.
-There are at most two logs: that of the memtable in use and that of the one being written out. LevelDB changes
-memtables before the first write that finds more than WRITE_BUFFER_BYTES in use, counting each operation's key, value,
-8 bytes of sequence and type, a length byte each for key and value, and at least 16 bytes of skip list. The smallest
-batch puts one numbered record (10 + 16 + 8 + 2 + 16 = 52 bytes) and deletes one (10 + 8 + 2 + 16 = 36), a batch of its
-own kind has at least one operation of the caller (1 + 8 + 2 + 16 = 27): 115 bytes. 2 * (1 MiB / 115 + 1) = 18,238
-batches. Before the window is full nothing is deleted and every number since 1 is there.
+That is more than the write-ahead logs can hold, so losing any part of them leaves a gap in the numbers rather than just
+a lower last number. There are at most two logs: one for the active memtable, and one for the memtable that is being
+written out. LevelDB switches memtables before the first write that finds more than WRITE_BUFFER_BYTES in use. For each
+operation it counts the key, the value, 8 bytes of sequence and type, one length byte each for key and value, and at
+least 16 bytes of skip list. The smallest batch puts one numbered record (10 + 16 + 8 + 2 + 16 = 52 bytes), deletes one
+(10 + 8 + 2 + 16 = 36), and has one operation from the caller (1 + 8 + 2 + 16 = 27), which makes 115 bytes. So the logs
+hold at most 2 * (1 MiB / 115 + 1) = 18,238 batches. Until the window is full nothing is deleted, and every number from
+1 on is present.
 """
 
 IDENTITY = RESERVED + b"i"
@@ -77,11 +78,11 @@ _SEAL = struct.Struct(">I")
 _RECORDS_PER_READ = 64
 
 Offload = Callable[[Callable[[], object]], Awaitable[object]]
-"""Runs a blocking function in a thread."""
+"""A function that runs a blocking function in a thread, and returns an awaitable for its result."""
 
 
 class _Cursor(Protocol):
-    """plyvel's raw iterator, which it does not export."""
+    """Describes plyvel's raw iterator, whose type plyvel does not export."""
 
     def seek(self, target: bytes) -> None: ...
     def seek_to_first(self) -> None: ...
@@ -91,7 +92,7 @@ class _Cursor(Protocol):
 
 
 class _Batch(Protocol):
-    """plyvel's write batch, which it does not export."""
+    """Describes plyvel's write batch, whose type plyvel does not export."""
 
     def put(self, key: bytes, value: bytes) -> None: ...
     def delete(self, key: bytes) -> None: ...
@@ -99,21 +100,21 @@ class _Batch(Protocol):
 
 
 class Source(Protocol):
-    """What plyvel's DB and snapshot have in common."""
+    """Describes the methods that plyvel's database and its snapshots have in common."""
 
     def raw_iterator(self, *, verify_checksums: bool = False, fill_cache: bool = True) -> _Cursor: ...
     def close(self) -> None: ...
 
 
 class Mark:
-    """How far a store had acknowledged, kept beside LevelDB, and the lock on the directory.
+    """Records the number of the last acknowledged batch in a small file outside LevelDB, and locks the directory.
 
-    A log that was cut off at its end looks to LevelDB, and to the search in `wal`, like one that never got further. So
-    the number of each acknowledged batch is put into a small file after the batch is on disk. The file is not synced:
-    that would double the price of a write. After a killed process it is exact; after a power failure it may be some
-    seconds old or unreadable, and then it proves less, but it never claims a batch that was not on disk before.
+    To LevelDB and to `wal`, a truncated log looks like one that never got any further. So the number of each batch is
+    written to this file once the batch is on disk. The file is not synced, because that would double the cost of a
+    write. If the process is killed, the number is exact. After a power failure it may be a few seconds old or
+    unreadable, and then it detects less, but it never names a batch that was not on disk.
 
-    Held by one store at a time, also within one process. `hold` raises StoreInUse and StoreFailed.
+    Only one store can hold the file at a time, even within one process.
     """
 
     def __init__(self, path: Path, descriptor: int) -> None:
@@ -122,6 +123,10 @@ class Mark:
 
     @classmethod
     def hold(cls, path: Path) -> "Mark":
+        """Opens and locks the file in this directory.
+
+        Raises StoreInUse if it is locked, and StoreFailed on I/O errors.
+        """
         try:
             descriptor = os.open(path / MARK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
@@ -137,7 +142,7 @@ class Mark:
         return cls(path, descriptor)
 
     def read(self) -> int:
-        """The last acknowledged batch's number; 0 where that is unknown."""
+        """Returns the number of the last acknowledged batch, or 0 if it is unknown."""
         try:
             content = os.pread(self._descriptor, _MARK.size, 0)
         except OSError as error:
@@ -148,7 +153,7 @@ class Mark:
         return int(number) if checksum == google_crc32c.value(content[:8]) else 0
 
     def write(self, number: int) -> None:
-        """Costs a few microseconds: nothing waits for the disk."""
+        """Records a batch number. This takes a few microseconds, because it does not wait for the disk."""
         encoded = number.to_bytes(8, "big")
         try:
             os.pwrite(self._descriptor, _MARK.pack(number, google_crc32c.value(encoded)), 0)
@@ -156,20 +161,20 @@ class Mark:
             raise StoreFailed(self._path / MARK_NAME, error.strerror or str(error)) from error
 
     def release(self) -> None:
-        """Ends the lock."""
+        """Closes the file, which releases the lock on the directory."""
         os.close(self._descriptor)
 
 
 class LevelStore(Store):
-    """Made by opening.open_store. One thread writes at a time; scans of views may run in others."""
+    """A Store on LevelDB, created by open_store(). One thread writes at a time, while others may scan views."""
 
     def __init__(self, path: Path, db: plyvel.DB, mark: Mark, newest: int, offload: Offload | None) -> None:
-        """For open_store only: db and mark are this store's from now on; newest is the last batch's number."""
+        """Takes ownership of `db` and `ack_file`. `newest` is the number of the last batch."""
         self._path = path
         self._db = db
         self._mark = mark
         self._newest = newest
-        # The identity is the first batch: a node that died right after it has still written nothing.
+        # The first batch is the identity record, so a store with only that batch still counts as blank.
         self._was_blank = newest <= 1
         self._offload = offload
         self._failure: StoreError | None = None
@@ -177,7 +182,9 @@ class LevelStore(Store):
         self._reader = _Reader(path)
 
     def begin_format(self, identity: bytes, before: Mapping[bytes, bytes]) -> None:
-        """For open_store only: writes the identity, and anew what an earlier format had, in one batch."""
+        """Writes the identity record, and rewrites the records of an earlier format, in one batch. Only open_store()
+        calls this.
+        """
         records = {IDENTITY: identity, **before}
         self._commit(records, self._filled(records))
         self._was_blank = not before
@@ -213,7 +220,11 @@ class LevelStore(Store):
                 self._mark.release()
 
     def _filled(self, operations: Mapping[bytes, bytes | None]) -> _Batch:
-        """Never in a thread: plyvel gives up Python's lock for each record, and would wait for the loop each time."""
+        """Builds a LevelDB batch from the operations.
+
+        This must not run in a worker thread. plyvel releases the GIL for each record, and would have to win it back
+        from the event loop every time.
+        """
         written: _Batch = self._db.write_batch(sync=True)
         for key, value in operations.items():
             if value is None:
@@ -262,7 +273,10 @@ class _LevelView(View):
 
 
 class _Reader:
-    """Reads in turns of a few records, so that no thread is inside LevelDB when it is closed: plyvel would not wait."""
+    """Reads a few records at a time under a lock, so that LevelDB is never closed during a read.
+
+    plyvel would not wait.
+    """
 
     def __init__(self, path: Path) -> None:
         self.turn = threading.Lock()
@@ -270,7 +284,9 @@ class _Reader:
         self._path = path
 
     def scan(self, source: Callable[[], Source | None], prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """source answers the DB or Snapshot to read, None once it is closed."""
+        """Iterates over the records with a prefix. `source` returns the database or snapshot, or None once it is
+        closed.
+        """
         checked_prefix(prefix)
         with self.turn:
             self.refuse_if_closed()
@@ -294,12 +310,18 @@ class _Reader:
                 return
 
     def refuse_if_closed(self) -> None:
-        """To be asked with the turn taken, by whoever is about to use LevelDB."""
+        """Raises StoreClosed if the store is closed. A caller that goes on to use LevelDB must hold a lock that close()
+        takes.
+        """
         if self.closed:
             raise StoreClosed
 
 
 def open_database(path: Path, *, torn: bool) -> plyvel.DB:
+    """Opens LevelDB with paranoid checks. If the log has a `torn` end, it is first opened without them to drop that
+    end.
+    """
+
     def opened(paranoid_checks: bool) -> plyvel.DB:
         with translated(path):
             return plyvel.DB(
@@ -307,7 +329,7 @@ def open_database(path: Path, *, torn: bool) -> plyvel.DB:
                 create_if_missing=True,
                 paranoid_checks=paranoid_checks,
                 write_buffer_size=WRITE_BUFFER_BYTES,
-                compression=None,  # it took a tenth of a busy node's time. What was compressed before is read as ever
+                compression=None,  # It cost a busy node a tenth of its time. Old compressed tables stay readable.
             )
 
     if torn:
@@ -325,7 +347,7 @@ def _number_value(number: int, operations: Mapping[bytes, bytes | None]) -> byte
 
 
 def is_whole_summary(key: bytes, value: bytes) -> bool:
-    """Of a numbered record."""
+    """Returns whether a numbered record has the right length and a valid checksum."""
     return len(value) == _SUMMARY.size + _SEAL.size and value == _sealed(key, value[: _SUMMARY.size])
 
 
@@ -334,6 +356,7 @@ def _sealed(key: bytes, value: bytes) -> bytes:
 
 
 def unsealed(path: Path, key: bytes, sealed: bytes) -> bytes:
+    """Returns a stored value without its checksum. Raises StoreCorrupt if the checksum does not match."""
     value = sealed[: -_SEAL.size]
     if sealed != _sealed(key, value):
         raise StoreCorrupt(path, f"the record {key!r} does not match its checksum")
@@ -348,9 +371,10 @@ def everything(db: Source) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _read(cursor: _Cursor, prefix: bytes) -> list[tuple[bytes, bytes]]:
-    """The next few records.
+    """Returns the next few records that have the prefix.
 
-    plyvel's ordinary iterator takes a block that cannot be read for the end; the raw one asks LevelDB for its status.
+    This uses the raw iterator, which checks LevelDB's status. plyvel's ordinary iterator mistakes an unreadable block
+    for the end of the data.
     """
     records: list[tuple[bytes, bytes]] = []
     while len(records) < _RECORDS_PER_READ and cursor.valid():
@@ -380,6 +404,6 @@ def _meant(path: Path, error: plyvel.Error) -> StoreError:
 
 
 def _text(error: Exception) -> str:
-    """What LevelDB said: plyvel hands its bytes over as they are."""
+    """Returns LevelDB's error message as a string. plyvel passes it on as bytes."""
     said = error.args[0] if error.args else b""
     return said.decode(errors="replace") if isinstance(said, bytes) else str(said)

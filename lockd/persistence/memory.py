@@ -1,4 +1,4 @@
-"""The stores' and shelves' contract in dicts: for tests, the simulator and nodes that may forget."""
+"""Implements the store and the snapshot files in memory, for tests, the simulator and `--persistence memory`."""
 
 from collections.abc import Iterable, Iterator, Mapping
 
@@ -8,7 +8,7 @@ from lockd.persistence.store import FIRST_KEY, Store, View, bad_key, checked_pre
 
 
 class MemoryView(View):
-    """A copy: as large as what it shows."""
+    """A View that holds a full copy of the store's records."""
 
     def __init__(self, records: Mapping[bytes, bytes]) -> None:
         self._records: dict[bytes, bytes] | None = dict(records)
@@ -24,7 +24,7 @@ class MemoryView(View):
 
 
 class MemoryStore(Store):
-    """Forgets everything with the process. `records` is what an earlier life had written."""
+    """A Store that keeps its records in a dict. `records` is the initial content, as if written before a restart."""
 
     def __init__(self, records: Mapping[bytes, bytes] | None = None) -> None:
         self._records = dict(records or {})
@@ -68,7 +68,7 @@ def _sorted(records: Mapping[bytes, bytes], prefix: bytes, start: bytes) -> Iter
 
 
 class MemoryShelf:
-    """Files in a dict; otherwise like DirectoryShelf."""
+    """Keeps snapshot files in a dict, with the same interface as SnapshotDirectory."""
 
     def __init__(self) -> None:
         self._files: dict[str, bytes] = {}

@@ -1,4 +1,4 @@
-"""Opens a store of leveldb.py: all that is checked before a node believes what its data directory holds."""
+"""Opens a LevelDB store, and verifies that the data directory is complete and belongs to this node."""
 
 import struct
 from collections.abc import Iterable, Iterator
@@ -38,12 +38,12 @@ _REMEDY_FOR_CUT = (
 
 
 def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> LevelStore:
-    """The store in the directory, which is made (mode 0700) if it is missing. Reads every record once. Blocks.
+    """Opens the store in a directory, which is created with mode 0700 if it is missing.
 
-    offload is what large writes go through, and those with `inline=False`.
+    This blocks while it reads and checks every record. `offload` runs large writes, and those with `inline=False`.
 
-    Raises StoreInUse, StoreCorrupt, StoreTooNew, StoreForeign and StoreFailed; in none of these cases is a record
-    changed that could still be read.
+    Raises StoreInUse, StoreCorrupt, StoreTooNew, StoreForeign or StoreFailed. No readable record is changed in any of
+    these cases.
     """
     _make_directory(path)
     with ExitStack() as undo:
@@ -67,7 +67,7 @@ def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> L
 
 
 def set_aside(path: Path, label: str) -> Path:
-    """Rename a closed store's directory, so that the next open_store() makes an empty one. Raises StoreFailed."""
+    """Renames a closed store's directory, so that the next open_store() creates an empty one. May raise StoreFailed."""
     aside = path.with_name(f"{path.name}.{label}-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}")
     try:
         path.rename(aside)
@@ -87,7 +87,9 @@ def _make_directory(path: Path) -> None:
 
 
 def _refuse_without_head(path: Path, acknowledged: int) -> None:
-    """LevelDB makes a new database where CURRENT is missing, and deletes the old one's files."""
+    """Raises StoreCorrupt if a used store has lost its CURRENT file. LevelDB would start afresh and delete the old
+    files.
+    """
     if (path / "CURRENT").exists():
         return
     orphans = sorted(file.name for pattern in ("*.log", "*.ldb", "*.sst") for file in path.glob(pattern))
@@ -98,7 +100,7 @@ def _refuse_without_head(path: Path, acknowledged: int) -> None:
 
 
 def _examine(path: Path, db: Source, node_id: int) -> tuple[int, int]:
-    """Reads everything once; the format, and the newest batch's number, both 0 for a new database."""
+    """Verifies every record, and returns the format and the newest batch number. Both are 0 for a new database."""
     records = _ascending(path, everything(db))
     first = next(records, None)
     if first is None:
@@ -118,7 +120,7 @@ def _examine(path: Path, db: Source, node_id: int) -> tuple[int, int]:
 
 
 def _check_identity(path: Path, record: tuple[bytes, bytes], node_id: int) -> int:
-    """The format."""
+    """Verifies that the identity record belongs to this node, and returns the store's format."""
     key, value = record
     if key != IDENTITY or len(value) < _FORMAT_FIELD.size:
         raise StoreCorrupt(path, "there are records, but not the one that says which node wrote them")
@@ -161,7 +163,9 @@ def _refuse_if_cut(path: Path, newest: int, acknowledged: int) -> None:
 
 
 def _ascending(path: Path, records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """LevelDB does not notice that two of its table files changed places; their order does."""
+    """Yields the records, and raises StoreCorrupt if they are out of order. LevelDB does not notice swapped table
+    files.
+    """
     previous = b""
     for record in records:
         if record[0] <= previous:

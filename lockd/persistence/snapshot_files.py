@@ -1,4 +1,4 @@
-"""Snapshot files: too large for the store, named, and whole or absent."""
+"""Stores snapshots as named files, because they are too large for the key-value store."""
 
 import os
 import re
@@ -13,10 +13,10 @@ _PART = ".part"
 
 
 class DirectoryShelf:
-    """Files in one directory. Every method blocks and raises StoreFailed where the system refuses.
+    """Keeps snapshot files in one directory. Every method blocks, and raises StoreFailed on I/O errors.
 
-    A name has letters, digits, '.', '_' and '-', does not begin with '.' and does not end in '.part'; ValueError
-    otherwise. Files that `put` was still writing when the process died are removed here.
+    A name consists of letters, digits, '.', '_' and '-', and must not begin with '.' or end in '.part'. Other names
+    raise ValueError. The constructor removes partial files that were left behind by a crash.
     """
 
     def __init__(self, path: Path) -> None:
@@ -27,9 +27,9 @@ class DirectoryShelf:
                 part.unlink(missing_ok=True)
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
-        """A whole file, on disk under its name or not at all; whatever had the name before stays until then.
+        """Writes and syncs a whole file atomically. An existing file of that name stays until the new one is complete.
 
-        What chunks raises passes through.
+        Exceptions from `chunks` are propagated.
         """
         final = self._file(name)
         part = self._path / (name + _PART)
@@ -43,26 +43,29 @@ class DirectoryShelf:
                 part.replace(final)
                 sync_directory(self._path)
         except BaseException:
-            with suppress(OSError):  # the reason that is under way matters more; the next start tries again
+            with suppress(OSError):  # The original error matters more, and the next start removes the file.
                 part.unlink(missing_ok=True)
             raise
 
     def size(self, name: str) -> int:
-        """Bytes, 0 where there is no such file."""
+        """Returns the size of a file in bytes, or 0 if it does not exist."""
         file = self._file(name)
         with _translated(file):
             return file.stat().st_size if file.exists() else 0
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """At most size bytes from offset; empty at the end. StoreFailed where there is no such file."""
+        """Returns up to `size` bytes from `offset`, or b"" at the end.
+
+        Raises StoreFailed if the file does not exist.
+        """
         file = self._file(name)
         with _opened(file, os.O_RDONLY) as descriptor, _translated(file):
             return os.pread(descriptor, size, offset)
 
     def append(self, name: str, offset: int, data: bytes) -> None:
-        """Cuts the file to offset bytes and writes data there. Makes the file if offset is 0. Not synced.
+        """Truncates a file to `offset` bytes and writes `data` there, without syncing. Offset 0 creates the file.
 
-        ValueError for an offset beyond the file's end: nobody wants a file with a hole.
+        Raises ValueError if the offset is beyond the end of the file, which would leave a hole.
         """
         append_checked(name, offset, self.size(name))
         file = self._file(name)
@@ -73,12 +76,12 @@ class DirectoryShelf:
             _write(file, descriptor, data)
 
     def names(self) -> list[str]:
-        """Sorted; without what put is still writing."""
+        """Returns the sorted names of the files, except for those that put() is still writing."""
         with _translated(self._path):
             return sorted(file.name for file in self._path.iterdir() if _well_named(file.name) and file.is_file())
 
     def remove(self, name: str) -> None:
-        """Gone afterwards, whether or not it was there."""
+        """Deletes a file if it exists."""
         file = self._file(name)
         with _translated(file):
             file.unlink(missing_ok=True)
@@ -89,25 +92,25 @@ class DirectoryShelf:
 
 
 def name_checked(name: str) -> str:
-    """ValueError for a name that no shelf takes."""
+    """Returns `name`, or raises ValueError if it is not a valid name for a snapshot file."""
     if not _well_named(name):
         raise ValueError(f"file name {name!r}: letters, digits, '.', '_', '-'; no '.' in front, no '.part' at the end")
     return name
 
 
 def append_checked(name: str, offset: int, size: int) -> None:
-    """ValueError for an offset outside a file of size bytes."""
+    """Raises ValueError if `offset` lies outside a file of `size` bytes."""
     if not 0 <= offset <= size:
         raise ValueError(f"append at {offset} to {name_checked(name)}, which has {size} bytes")
 
 
 def no_such_file(name: str) -> StoreFailed:
-    """What reading an absent file raises, wherever the shelf is."""
+    """Returns the error for reading a missing file, so that the in-memory implementation raises the same one."""
     return StoreFailed(Path(name), "No such file or directory")
 
 
 def sync_directory(path: Path) -> None:
-    """Puts a directory's names on disk. OSError where that fails."""
+    """Syncs a directory, so that changes to its entries are on disk. Raises OSError on failure."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

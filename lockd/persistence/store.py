@@ -1,78 +1,77 @@
-"""A node's records: ordered, written in whole batches, on disk when a write returns.
+"""Defines the interface of a node's key-value store: ordered records, written in atomic and durable batches.
 
-`LevelStore` is the durable one, `MemoryStore` its twin for tests and for nodes that may forget. One suite,
-tests/persistence/test_contract.py, holds both to what is written here.
+LevelStore keeps them on disk, and MemoryStore in memory. tests/persistence/test_contract.py checks that both behave as
+described here.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 
 RESERVED = b"\x00"
-"""Keys that begin with this byte are the store's own bookkeeping: never taken, never shown."""
+"""Keys that begin with this byte are reserved for the store's own records. Callers can neither write nor read them."""
 
 FIRST_KEY = b"\x01"
 
 
 class View(ABC):
-    """A frozen picture of a store."""
+    """A read-only snapshot of a store, which later writes do not affect."""
 
     @abstractmethod
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Every record whose key starts with prefix, in key order; all records where it is empty.
+        """Yields the records whose keys start with `prefix`, in key order, and skips those before the key `start`.
 
-        start: records before this key are left out.
-
-        May be called, and the answer be consumed, in another thread while the store is written to or closed.
-        Raises StoreClosed once the view or its store is closed, StoreCorrupt where a record cannot be read back as it
-        was written: at any step, never a silently shorter answer.
+        Another thread may call this and consume the result while the store is being written to or closed. Any step
+        raises StoreClosed once the view or its store is closed, and StoreCorrupt if a record is damaged. The result is
+        never silently cut short.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """Lets the store forget the picture. Harmless when repeated, and after the store's own close."""
+        """Releases the view. It is safe to call this twice, or after the store has been closed."""
 
 
 class Store(ABC):
-    """Ordered records under keys that are not empty and do not begin with a zero byte."""
+    """An ordered key-value store. Keys must not be empty or begin with a zero byte."""
 
     @property
     @abstractmethod
     def was_blank(self) -> bool:
-        """Whether nothing had ever been written before this open: a new node, or one that lost its store."""
+        """Whether the store had never been written to when it was opened, as on a new node or one that lost its
+        disk.
+        """
 
     @abstractmethod
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Like View.scan, of the store as it is at this call: later writes do not show up in a scan under way."""
+        """Works like View.scan(), on the store as it is at this call. Later writes do not appear in the scan."""
 
     @abstractmethod
     async def write(self, batch: Mapping[bytes, bytes | None], *, inline: bool = True) -> None:
-        """Puts and deletes (None), all or nothing; on disk when this returns. An empty batch writes nothing.
+        """Applies a batch atomically, and returns once it is on disk. A value of None deletes its key.
 
-        The caller awaits one write before it starts the next: of two at once, either may come first.
-        `inline=False` runs what blocks through the store's `offload`, where it was given one. So does a large
-        batch. Cancelling such a write does not stop it.
+        An empty batch writes nothing. Await one write before starting the next, because concurrent writes may happen in
+        either order. With `inline=False` or a large batch, the blocking part runs through the store's `offload`, if it
+        has one. Cancelling such a write does not stop it.
 
-        Raises ValueError for a key that is empty or begins with a zero byte, and StoreClosed: nothing was written.
-        Raises StoreFailed or StoreCorrupt: the batch may or may not be there after the next open, and every later
-        write of this store is refused.
+        After ValueError (for an invalid key) or StoreClosed, nothing was written. After StoreFailed or StoreCorrupt,
+        the batch may or may not be present at the next open, and the store refuses all later writes.
         """
 
     @abstractmethod
     def view(self) -> View:
-        """The store as it is now, unmoved by later writes. Costs disk space until it is closed."""
+        """Returns a snapshot of the store as it is now. It may use extra disk space until it is closed."""
 
     @abstractmethod
     def close(self) -> None:
-        """Waits for the write and the read that are under way. Harmless when repeated."""
+        """Closes the store, after waiting for any write or read in progress. It is safe to call this twice."""
 
 
 def bad_key(key: bytes) -> ValueError:
-    """For one below FIRST_KEY."""
+    """Returns the error for a key that is empty or reserved."""
     return ValueError(f"key {key!r}: must not be empty or begin with a zero byte")
 
 
 def checked_prefix(prefix: bytes) -> bytes:
-    """ValueError for a prefix that only bookkeeping has."""
+    """Returns `prefix`, or raises ValueError if it selects the store's reserved keys."""
     if prefix.startswith(RESERVED):
         raise ValueError(f"prefix {prefix!r}: must not begin with a zero byte")
     return prefix

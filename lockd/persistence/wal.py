@@ -1,20 +1,21 @@
-"""Tells a torn end of LevelDB's log files from damage in their middle, which LevelDB itself does not.
+"""Distinguishes a torn write at the end of LevelDB's log files from damage in the middle, which LevelDB does not.
 
-LevelDB's reader drops the rest of a 32 KiB block after a record that it cannot read, and follows a damaged length to
-what it takes for the end of the file. A flipped bit near the end of the write-ahead log thus looks like a write that
-was cut off, while acknowledged batches behind it are gone. This module reads the log files before LevelDB does.
+After an unreadable record, LevelDB's reader drops the rest of the 32 KiB block, and a damaged length can make it
+believe that the file has ended. A flipped bit near the end of the write-ahead log thus looks like an interrupted write,
+although acknowledged batches after it are lost. This module reads the log files before LevelDB does.
 
-The rule: a batch is written only after the one before it was synced. So if the beginning of any record can be read
-behind a place that cannot, that place had been on disk and is damaged. If none can, it is the end of the last write,
-whose pages may have reached the disk in any order (hence a record's later fragments prove nothing).
+The test relies on each batch being written only after the previous one was synced. So if the start of any record is
+readable after an unreadable position, that position had been on disk and is damaged. Otherwise it belongs to the last
+write. That write's pages may have reached the disk in any order, so later fragments of a record prove nothing.
 
-The search for such a beginning looks at every byte behind the bad place, because the length that leads to the next
-record may itself be what is damaged. A client that stores a value in the shape of a log record could make a torn write
-look like damage: that errs on the safe side.
+The search for such a start examines every byte after the bad position, because the length that leads to the next record
+may itself be damaged. A client that stores a value shaped like a log record could make a torn write look like damage,
+which errs on the safe side.
 
-The format, from LevelDB's doc/log_format.md: blocks of 32 KiB; in them records of a 7-byte header (masked CRC-32C of
-type and payload, length, type; little-endian) and the payload; fewer than 7 bytes at a block's end are filler. A batch
-that crosses a block's end is split into FIRST, MIDDLE and LAST; otherwise it is one FULL.
+The format is described in LevelDB's doc/log_format.md. A file consists of 32 KiB blocks. Each record has a 7-byte
+little-endian header (masked CRC-32C of type and payload, length, type) and a payload. Fewer than 7 bytes at the end of
+a block are padding. A batch that crosses a block boundary is split into FIRST, MIDDLE and LAST fragments, and any other
+batch is one FULL fragment.
 """
 
 import mmap
@@ -39,7 +40,7 @@ Bytes = bytes | mmap.mmap
 
 @dataclass(frozen=True, kw_only=True)
 class Damage:
-    """A place that cannot be read although later batches can."""
+    """Describes an unreadable position in a log file that is followed by readable batches."""
 
     offset: int
     readable_again: int
@@ -47,16 +48,16 @@ class Damage:
 
 @dataclass(frozen=True, kw_only=True)
 class TornEnd:
-    """The place where the last write was cut off."""
+    """Describes the position in a log file at which the last write was interrupted."""
 
     offset: int
 
 
 def examine_directory(path: Path) -> bool:
-    """Whether a log file in the directory has a torn end. The caller holds the directory.
+    """Checks all log files in a locked directory, and returns whether one of them ends in a torn write.
 
-    Raises StoreCorrupt for damage in the middle of a log file or a MANIFEST (which has the same format),
-    StoreFailed where a file cannot be read.
+    Raises StoreCorrupt for damage in the middle of a log file or a MANIFEST, which has the same format. Raises
+    StoreFailed if a file cannot be read.
     """
     torn = False
     for file in sorted([*path.glob("*.log"), *path.glob("MANIFEST-*")]):
@@ -72,12 +73,12 @@ def examine_directory(path: Path) -> bool:
 
 
 def examine(data: Bytes) -> Damage | TornEnd | None:
-    """What is wrong with one log file's content; None for a clean end, zeros behind it included."""
+    """Checks the content of one log file. Returns None if it ends cleanly, even with trailing zeros."""
     position = 0
     unfinished: int | None = None
     for fragment in _fragments(data):
         if (fragment.type in _BEGINNINGS) != (unfinished is None):
-            # A beginning inside a record, or a continuation of none: what should stand between them is gone.
+            # A record starts inside another, or continues without a start, so fragments are missing.
             start = position if unfinished is None else unfinished
             again = _find_beginning(data, start + 1)
             return Damage(offset=start, readable_again=again) if again is not None else TornEnd(offset=start)
@@ -108,7 +109,7 @@ def _examine_end(data: Bytes, position: int, unfinished: int | None) -> Damage |
 
 
 def _fragments(data: Bytes) -> Iterator[_Fragment]:
-    """From the start up to the first that cannot be read."""
+    """Yields the fragments of a log file, from the start up to the first unreadable one."""
     position = 0
     while True:
         if _block_end(position) - position < _HEADER.size:
@@ -134,7 +135,7 @@ def _read_fragment(data: Bytes, start: int) -> _Fragment | None:
 
 
 def _find_beginning(data: Bytes, start: int) -> int | None:
-    """The first FULL or FIRST fragment at or behind start, wherever it stands."""
+    """Returns the offset of the first valid FULL or FIRST fragment at or after `start`, trying every byte position."""
     type_offset = _HEADER.size - 1
     for match in _BEGINNING_TYPE.finditer(data, start + type_offset):
         fragment = _read_fragment(data, match.start() - type_offset)
@@ -152,7 +153,7 @@ def _block_end(position: int) -> int:
 
 
 def _masked(crc: int) -> int:
-    """LevelDB rotates and shifts a checksum that it stores, so that data with checksums inside checks well."""
+    """Masks a CRC as LevelDB does, so that data with embedded checksums is still checked reliably."""
     return ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
 
 

@@ -1,7 +1,7 @@
-"""A lockd in the process of a test, whose time the test moves by hand. docs/testing.md shows how it is used.
+"""Provides an in-process lockd for tests, with a clock that the test advances. See docs/testing.md.
 
-`plugin` is pytest's door: it is loaded by every pytest where lockd is installed, so nothing is loaded here before it is
-asked for.
+pytest loads `lockd.testing.plugin` in every run where lockd is installed, so this package imports its contents only on
+first use.
 """
 
 from typing import TYPE_CHECKING

@@ -1,7 +1,7 @@
-"""What there is to know of a client's engine (lockd_client._core.engine) before time goes on: what it does that takes
-no time, and what comes next.
+"""Inspects a client's engine to find out whether the manual clock may advance, and how far.
 
-What goes on in a client that reaches the node comes to its end in real time; one that is cut off waits for the hand.
+A client that can reach the node finishes its current work in real time, so the clock must wait for it. A partitioned
+client makes progress only when the clock advances.
 """
 
 import math
@@ -14,11 +14,11 @@ from lockd_client._core.links import Link
 from lockd_client._core.operation import Operation
 
 Reaches = Callable[[str], bool]
-"""Whether an endpoint leads to the node now."""
+"""A function that returns whether an endpoint currently leads to the node."""
 
 
 class Doing(NamedTuple):
-    """Something that comes to its end without the hand."""
+    """Identifies a piece of a client's work that will finish without the clock advancing."""
 
     what: object
     name: str
@@ -28,6 +28,7 @@ class Doing(NamedTuple):
 
 
 def doings(engine: Engine, reaches: Reaches) -> frozenset[Doing]:
+    """Returns the client's pings and calls that will finish without the clock advancing."""
     questions = [Doing(link, f"a question to {link.endpoint}") for link in engine.links.all if _is_busy(link, reaches)]
     calls = [
         Doing(operation, operation.call.method.path)
@@ -38,7 +39,7 @@ def doings(engine: Engine, reaches: Reaches) -> frozenset[Doing]:
 
 
 def next_due(engine: Engine, reaches: Reaches) -> float:
-    """When it does something because of the time. Where it reaches the node, it need not ask whether that lives."""
+    """Returns the time of the client's next timer. Liveness pings are left out while it can reach the node."""
     if engine.is_closed:
         return math.inf
     if engine.links.all and all(reaches(link.endpoint) for link in engine.links.all):
@@ -47,7 +48,7 @@ def next_due(engine: Engine, reaches: Reaches) -> float:
 
 
 def unblock(engine: Engine, reaches: Reaches) -> None:
-    """Has it connect at once where it pauses after a failure, and reaches the node: no time passes meanwhile."""
+    """Skips the client's reconnect backoff if the node is reachable, because no time would pass to end it."""
     route = engine.links.route
     pauses = engine.links.current is None and route.not_before > now()
     if pauses and reaches(route.endpoint) and any(not operation.key for operation in engine.unfinished):
@@ -64,7 +65,7 @@ def _is_busy(link: Link, reaches: Reaches) -> bool:
 
 
 def _is_on_its_way(operation: Operation, engine: Engine, reaches: Reaches) -> bool:
-    """And not in the node's queue, nor told to wait."""
+    """Returns whether a call can make progress now: it is not queued for a lock, backing off or partitioned."""
     if operation.is_parked or operation.not_before > now():
         return False
     link = operation.link or engine.links.current

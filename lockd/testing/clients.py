@@ -1,7 +1,7 @@
-"""The clients of this process, blocking ones and those of asyncio, for whoever moves time.
+"""Keeps all blocking and asyncio clients of this process in step with the manual clock.
 
-A client of asyncio takes part while its loop runs, in another thread than the one that moves time. The code that uses
-the clients is not waited for.
+An asyncio client takes part only while its event loop runs, in a different thread from the one that advances the clock.
+Application code that uses the clients is not waited for.
 """
 
 import asyncio
@@ -28,17 +28,17 @@ T = TypeVar("T")
 Driver = Transport | AioTransport
 
 POLL_S, POLL_MAX_S = 0.0003, 0.005
-"""Of real time, between two looks at what has to come to its end."""
+"""The first and the longest pause, in real seconds, between checks of whether a client has finished its work."""
 
 LOOKS_MAX = 10
-"""At a client whose threads or tasks do not cease to ask."""
+"""A client whose threads or tasks keep making new calls is checked this many times before it is reported as busy."""
 
 LOOP_POLL_S = 0.05
-"""Of real time, between two looks at whether a loop still runs."""
+"""The interval, in real seconds, between checks that an event loop is still running."""
 
 STEP_S, BUSY_STEP_S = 0.001, 1.0
-"""Time goes on by at least so much, and by at most so much while calls are on their way: less than makes a client leave
-a node that does not answer.
+"""The clock advances by at least STEP_S. While calls are in flight it advances by at most BUSY_STEP_S, which is too
+little to make a client give up on the node.
 """
 
 NOTHING: frozenset[Doing] = frozenset()
@@ -50,26 +50,29 @@ class _View(NamedTuple):
 
 
 class Clients:
+    """Waits for the clients of this process to become idle, and advances the clock while they are paused."""
+
     def __init__(self, hand: Hand, patience: float, reaches: Reaches) -> None:
-        """patience: seconds of real time for anything to come to its end."""
+        """`patience` is the real-time timeout, in seconds, for a client to finish its work."""
         self._hand, self._patience, self._reaches = hand, patience, reaches
 
     def come_to_rest(self) -> bool:
-        """Has all of them do what is due, and waits until nothing goes on. False where threads or tasks go on asking
-        for more; what was under way has come to its end even so. Raises TimeoutError.
+        """Makes every client run its due timers, and waits until all are idle. May raise TimeoutError.
+
+        Returns False if threads or tasks keep making new calls. The work that was in progress has finished even then.
         """
         rest = [self._comes_to_rest(driver) for driver in _drivers()]
         return all(rest)
 
     def hear(self, *, everyone: bool = False) -> None:
-        """Has those that wait in the node's queues, or everyone, ask whether it lives: what it told them before is
-        heard before.
+        """Makes the clients that wait for a lock, or all clients, ping the node, which flushes its earlier
+        responses.
         """
         for driver in _drivers():
             self._ask(driver, partial(self._question, everyone), None)
 
     def nudge(self) -> None:
-        """Whoever reaches the node does not pause before it connects, also while nobody moves time."""
+        """Ends the reconnect backoff of clients that can reach the node, even while the clock is not being advanced."""
         for driver in _drivers():
             if isinstance(driver, Transport):
                 self._unblock(driver)
@@ -78,9 +81,10 @@ class Clients:
                     driver.loop.call_soon_threadsafe(self._unblock, driver)
 
     def move(self, moment: float, *, is_busy: bool = False) -> bool:
-        """Moves the hand to this moment, or to what comes first for one of them. False: they are busy again.
+        """Advances the clock to `moment`, or to the next timer of a client if that is earlier.
 
-        is_busy: it is moved all the same, by no more than harms no call that is on its way.
+        Returns False without advancing if a client is busy again. With `is_busy`, the clock advances anyway, by a step
+        too small to harm a call in flight.
         """
         by_loop: dict[asyncio.AbstractEventLoop, list[AioTransport]] = defaultdict(list)
         views: list[_View] = []
@@ -103,8 +107,10 @@ class Clients:
             return True
 
     def calls(self, driver: Transport) -> int:
-        """That were made and have no answer yet; what it does of itself is not among them. Nor is one that gRPC's
-        thread is about to write: if time went on before that, it would count as never sent.
+        """Returns the number of the application's unanswered calls on a client, leaving out background calls.
+
+        Calls that gRPC's thread has not written yet are also left out. If the clock advanced now, they would count as
+        never sent.
         """
         with driver.inside() as engine:
             unwritten = {each for link in engine.links.all for each in link.outbox}
@@ -112,7 +118,9 @@ class Clients:
             return sum(each not in unwritten for each in made)
 
     def do(self, driver: Driver, work: Callable[[Engine], None]) -> None:
-        """With its engine, where that may be used. Raises RuntimeError where its loop does not run."""
+        """Runs `work` on a client's engine, in the right thread. Raises RuntimeError if the client's loop is not
+        running.
+        """
 
         def inside(driver: Driver) -> bool:
             with driver.inside() as engine:
@@ -142,7 +150,7 @@ class Clients:
         return True
 
     def _tend(self, driver: Driver) -> frozenset[Doing]:
-        """What is under way, once it has done what is due."""
+        """Runs a client's due timers, and returns the work that is still in progress."""
         with driver.inside() as engine:
             unblock(engine, self._reaches)
             if engine.alarm <= now():
@@ -173,7 +181,7 @@ class Clients:
     # ---- loops
 
     def _ask(self, driver: Driver, work: Callable[[Driver], T], absent: T) -> T:
-        """absent: where it takes no part."""
+        """Runs `work` on the client's own loop, if it has one. Returns `absent` if that loop is not running."""
         if isinstance(driver, Transport):
             return work(driver)
         answer: Future[T] = Future()
@@ -182,7 +190,7 @@ class Clients:
         def run() -> None:
             try:
                 answer.set_result(work(driver))
-            except BaseException as error:  # noqa: BLE001  # whoever asks raises it
+            except BaseException as error:  # noqa: BLE001  # It is raised again in the calling thread.
                 answer.set_exception(error)
             done.set()
 
@@ -190,7 +198,7 @@ class Clients:
 
     @contextmanager
     def _stopped(self, loop: asyncio.AbstractEventLoop, theirs: Sequence[AioTransport]) -> Iterator[list[_View]]:
-        """Nothing else happens on the loop meanwhile."""
+        """Pauses an event loop for the duration of the context, and yields the states of its clients."""
         views: list[_View] = []
         has_stopped, goes_on = threading.Event(), threading.Event()
 
@@ -207,7 +215,10 @@ class Clients:
             goes_on.set()
 
     def _runs(self, loop: asyncio.AbstractEventLoop | None, work: Callable[[], None], done: threading.Event) -> bool:
-        """Has a loop do it, and waits until it is done. False where it takes no part. Raises TimeoutError."""
+        """Runs `work` on another thread's loop and waits for `done`. Returns False if that loop is not running.
+
+        Raises TimeoutError if the loop is blocked.
+        """
         if loop is None or loop is running_loop() or not loop.is_running():
             return False
         try:
@@ -224,7 +235,7 @@ class Clients:
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
-    """Of this thread."""
+    """Returns the event loop that is running in this thread, or None."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

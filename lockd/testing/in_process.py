@@ -1,4 +1,4 @@
-"""What a test holds in its hands: a node, the network to it, its clients, and time."""
+"""Defines InProcessLockd, through which a test controls a node, its network, its clients and the clock."""
 
 import asyncio
 import logging
@@ -27,23 +27,23 @@ from lockd_client.values import Holder, Waiter
 PATIENCE_S = 60.0
 
 OVER_S = 0.002
-"""By how much further time is moved than was asked for: leases, waits and delays end once more than their time is over,
-and the cluster counts in milliseconds.
+"""advance() moves the clock this many seconds further than requested. Leases, waits and delays end only after their
+deadline has passed, and the cluster counts in milliseconds.
 """
 
 ROUNDS_MAX = 1000
-"""Of news that clients hear and answer at one moment."""
+"""The node and its clients exchange messages for at most this many rounds before the clock advances."""
 
 BUSY_ROUNDS_MAX = 100
-"""Of looks at clients that do not cease to ask, for each time that time is moved. From then on they do not keep it from
-being moved, in small steps.
+"""One advance() waits for at most this many rounds for clients that never stop making calls. After that, the clock
+advances in small steps regardless.
 """
 
 TRIES_MAX = 3
-"""To find all clients at rest at once, before time is moved by a small step."""
+"""The number of attempts to find all clients idle at once, before the clock is advanced by a small step anyway."""
 
 LOOP_TURNS = 10
-"""Of an event loop, before time is moved for it."""
+"""advance_async() lets the event loop run this many iterations before it advances the clock."""
 
 UNTIL_POLL_S = 0.002
 
@@ -51,7 +51,7 @@ _one = threading.Lock()
 
 
 class InProcessLockd:
-    """A lockd of one node in this process, whose time stands still until the test moves it.
+    """Runs a single lockd node in this process, with a clock that stands still until the test advances it.
 
         with InProcessLockd() as lockd:
             lock = lockd.client().lock("nightly-report", ttl=30)
@@ -59,27 +59,29 @@ class InProcessLockd:
             lockd.advance(86_400)
             assert lock.owned
 
-    It is the node that `lockd serve` runs, over a store in memory, and real clients reach it through real sockets. All
-    clients of the process follow its time while it is open, whoever made them and whatever they are connected to.
-    LOCKD_ENDPOINTS is its endpoint meanwhile, and the other settings of clients in the environment are put aside, so
-    that LockdClient() finds it. Of these there is one at a time in a process: time has one hand.
+    This is the node that `lockd serve` runs, with an in-memory store, and real clients reach it through real sockets.
+    While it is open, every client in the process follows its clock, whichever server the client is connected to. So
+    only one instance can be open in a process at a time. LOCKD_ENDPOINTS is set to its endpoint and the other client
+    settings in the environment are hidden, so that a plain LockdClient() finds it.
 
-    Real time ends nothing here. It bounds how long is waited for something that takes no time, as the answer to a
-    call: `patience` seconds, after which TimeoutError says what does not end; infinity for as long as it takes.
+    Nothing expires in real time. `patience` is the real-time timeout, in seconds, for things that should be immediate,
+    such as the response to a call. When it runs out, a TimeoutError says what is stuck. It may be infinite.
     """
 
     def __init__(self, *, patience: float = PATIENCE_S) -> None:
-        """Raises ValueError."""
+        """Raises ValueError unless `patience` is positive."""
         if not patience > 0:
             raise ValueError(f"patience is {patience}; it is a number of seconds, more than 0")
         self._patience = min(patience, threading.TIMEOUT_MAX)
         self._moving = threading.Lock()
         self._open: ExitStack | None = None
 
-    # ---- its life
+    # ---- starting and stopping
 
     def start(self) -> Self:
-        """As `with` does. Raises RuntimeError where another one is open in this process."""
+        """Starts the node, as entering a `with` block does. Raises RuntimeError if another instance is open in this
+        process.
+        """
         if not _one.acquire(blocking=False):
             raise RuntimeError("an InProcessLockd is open in this process: close it first, time has one hand")
         with ExitStack() as stack:
@@ -87,7 +89,7 @@ class InProcessLockd:
             self._clients: list[LockdClient] = []
             self._async_clients: list[AsyncLockdClient] = []
             self._ways: dict[str, Way] = {}
-            self._told = -1  # the revision up to which clients have heard what the node told them
+            self._told = -1  # The clients have received the node's responses up to this revision.
             self._hand = Hand()
             stack.enter_context(_clients_follow(self._hand))
             stack.enter_context(_logs_go_to_logging())
@@ -104,10 +106,10 @@ class InProcessLockd:
         return self
 
     def close(self) -> None:
-        """Closes the clients that were made here, and stops the node. May be called twice. From here on real time
-        passes for the process's clients, on from where the hand stood.
+        """Closes the clients that were created here and stops the node. It is safe to call this twice.
 
-        In an event loop, use `async with`, or close its clients before.
+        The process's clients then follow real time again, continuing from the last reading of the test clock. In an
+        event loop, use `async with`, or close that loop's clients first.
         """
         opened, self._open = self._open, None
         if opened is not None:
@@ -133,17 +135,20 @@ class InProcessLockd:
 
     @property
     def endpoint(self) -> str:
-        """host:port, for clients that are not made here. They share it, and a partition of one is one of them all."""
+        """The `host:port` for clients that you create yourself.
+
+        They share it, so partitioning one partitions them all.
+        """
         return self._node.main_way.endpoint
 
     def client(self, *, timeout: float = 10.0) -> LockdClient:
-        """One that can be cut off on its own. timeout: as LockdClient's, in seconds of the hand's time."""
+        """Returns a new client that can be partitioned on its own. `timeout` is in seconds of the test clock."""
         client = LockdClient(endpoints=[self._new_endpoint()], timeout=timeout)
         self._clients.append(client)
         return client
 
     def async_client(self, *, timeout: float = 10.0) -> AsyncLockdClient:
-        """The same for asyncio. It does what time brings about only while its event loop runs."""
+        """Works like client(), but returns an asyncio client. It reacts to the clock only while its event loop runs."""
         client = AsyncLockdClient(endpoints=[self._new_endpoint()], timeout=timeout)
         self._async_clients.append(client)
         return client
@@ -152,22 +157,25 @@ class InProcessLockd:
 
     @property
     def elapsed(self) -> float:
-        """Seconds that have passed since the start."""
+        """The seconds that have passed on the test clock since the start."""
         return self._hand.now - self._begun
 
     def advance(self, seconds: float) -> None:
-        """Lets time pass, and returns when all that it brings about has happened: leases and waits that end, the next
-        in line, renewals of clients that reach the node, `lost` and its callbacks where they do not. What is due at
-        the end has happened too: time goes 2 ms further. 0: what is on its way now arrives.
+        """Advances the clock, and returns once everything that this causes has happened.
 
-        It goes from one moment at which something is due to the next, so that a day costs what happens in it: of a lock
-        with a ttl of 30 s, 8,640 renewals of one or two milliseconds.
+        Leases and waits expire, waiters are granted their locks, and connected clients renew their leases. Partitioned
+        clients set `lost` and run their callbacks. The clock goes 2 ms further than requested, so that whatever is due
+        exactly at the end happens too. advance(0) only waits for the messages in flight.
 
-        Code that uses clients is not waited for once it has its answers: join its threads, or see what they do
-        (until_waiting, until_asking). Where it never ceases to ask, time goes on all the same, in small steps.
+        The clock jumps from one deadline to the next, so the cost depends on the number of events. A day with one lock
+        whose TTL is 30 s takes 8,640 renewals of one or two milliseconds each.
 
-        Raises ValueError, RuntimeError in an event loop (advance_async) and while another thread moves time, and
-        TimeoutError where a client does not come to rest.
+        Your own code is not waited for once it has its responses. Join its threads, or use until_waiting() or
+        until_asking(). If it never stops making calls, the clock still advances, in small steps.
+
+        Raises ValueError if `seconds` is negative or not finite, and TimeoutError if a client never becomes idle.
+        Raises RuntimeError in an event loop (use advance_async() there), and while another thread is advancing the
+        clock.
         """
         _refuse_in_loop("advance()", "await advance_async()")
         if not (math.isfinite(seconds) and seconds >= 0):
@@ -180,25 +188,29 @@ class InProcessLockd:
                 rest = self._settle()
 
     async def advance_async(self, seconds: float) -> None:
-        """advance() in a thread, so that the clients of this event loop take part. First the loop makes some turns, in
-        which tasks that were just made come to what they wait for.
+        """Runs advance() in a thread, so that the clients of this event loop take part.
+
+        The loop first runs a few iterations, so that newly created tasks can reach the point where they wait.
         """
         for _ in range(LOOP_TURNS):
             await asyncio.sleep(0)
         await asyncio.to_thread(self.advance, seconds)
 
-    # ---- trouble
+    # ---- faults
 
     def partition(self, client: LockdClient | AsyncLockdClient) -> None:
-        """Cuts a client off, as a network does that drops packets: nothing arrives and nothing is refused. What it asks
-        for hangs until its timeout is moved over. After 15 s the node breaks its connections, and 2 s later what waits
-        for a lock without a session leaves the queue. Raises ValueError for a client of another cluster.
+        """Cuts a client off, like a network that drops packets: nothing arrives, and nothing is refused.
+
+        Its calls hang until the clock passes their timeout. After 15 s the node closes its connections, and 2 s later
+        its waiters without a session leave the queue. Raises ValueError if the client belongs to another cluster.
         """
         for way in self._ways_of(client):
             self._node.do(way.cut)
 
     def heal(self, client: LockdClient | AsyncLockdClient) -> None:
-        """Ends the partition. The client is connected again on return; one of this event loop soon after."""
+        """Ends a client's partition. It has reconnected when this returns, or soon after if it uses the calling event
+        loop.
+        """
         with self._alone():
             for way in self._ways_of(client):
                 self._node.do(way.heal)
@@ -206,19 +218,20 @@ class InProcessLockd:
             self._settle()
 
     def expire(self, name: str) -> None:
-        """Ends the leases of those who hold this lock, on the node, as if they had run out; with a session's lease all
-        that is held in it. The next in line are granted. The holders' clients learn of it when they renew, or release.
+        """Expires the leases of this lock's holders on the node, and grants the lock to the next waiters.
 
-        Raises LookupError where nobody holds it, ValueError for a hold without a lease.
+        If a holder uses a session, all of that session's locks expire. The holders' clients find out when they next
+        renew or release. Raises LookupError if the lock is free, and ValueError if it is held without a lease.
         """
         with self._alone():
             self._node.ask(self._node.expire(name))
             self._settle()
 
     def lose(self, lock: Lock | AsyncLock | Session | AsyncSession) -> None:
-        """Has the client take its lock, or session, for lost, as if its deadline had passed: `lost` is set, and
-        callbacks run. With a lock in a session the session is lost. The node keeps the hold until it is released, or
-        its lease ends. Raises NotOwned where nothing is held.
+        """Makes the client consider its lock or session lost, as if its deadline had passed.
+
+        This sets `lost` and runs the callbacks. For a lock in a session, the whole session is lost. The node keeps the
+        hold until it is released or its lease expires. Raises NotOwned if nothing is held.
         """
         holding = lock.hold if isinstance(lock, Session | AsyncSession) else lock._holding
         lease = holding.lease
@@ -228,32 +241,35 @@ class InProcessLockd:
             self._parties.do(lock._transport, lambda engine: engine.leases.lose(lease, now()))
             self._settle()
 
-    # ---- what the node knows
+    # ---- inspection
 
     def holders(self, name: str) -> tuple[Holder, ...]:
-        """Who holds the lock, as LockdClient.get() has it."""
+        """Returns the holders of a lock, as LockdClient.get() reports them."""
         return self._looking.get(name, limit=1000).holders
 
     def waiters(self, name: str) -> tuple[Waiter, ...]:
-        """Who waits for it, in the order of their turns."""
+        """Returns the waiters for a lock, in queue order."""
         return self._looking.get(name, limit=1000).waiters
 
     def until_waiting(self, name: str, count: int = 1) -> tuple[Waiter, ...]:
-        """Waits, in real time, until so many wait for the lock: for threads that are about to. Raises TimeoutError,
-        RuntimeError in an event loop, where `await advance_async(0)` lets tasks come so far.
+        """Blocks in real time until at least `count` requests are waiting for the lock, and returns them.
+
+        Use this after starting threads that are about to wait. Raises TimeoutError after `patience` seconds. In an
+        event loop it raises RuntimeError; use `await advance_async(0)` there.
         """
         _refuse_in_loop("until_waiting()", "await advance_async(0)")
         self._until(lambda: len(self.waiters(name)) >= count, f"{count} wait for {name!r}")
         return self.waiters(name)
 
     def until_asking(self, client: LockdClient, count: int = 1) -> None:
-        """Waits, in real time, until so many calls of a client are on their way or wait: for threads that are about to
-        make one. Raises as until_waiting().
+        """Blocks in real time until a client has at least `count` unanswered calls.
+
+        Use this after starting threads that are about to make a call. It raises the same errors as until_waiting().
         """
         _refuse_in_loop("until_asking()", "await advance_async(0)")
         self._until(lambda: self._parties.calls(client._transport) >= count, f"{count} calls are made")
 
-    # ---- inside
+    # ---- internals
 
     def _until(self, is_so: Callable[[], bool], what: str) -> None:
         deadline = time.monotonic() + self._patience
@@ -279,7 +295,7 @@ class InProcessLockd:
         self._parties.move(moment, is_busy=True)
 
     def _settle(self) -> Rest:
-        """Until neither node nor clients have anything to do, or to hear, before time goes on."""
+        """Waits until the node and the clients have nothing left to do or to receive at the current time."""
         for _ in range(ROUNDS_MAX):
             is_quiet = self._parties.come_to_rest()
             self._busy_rounds += not is_quiet
@@ -320,7 +336,7 @@ class InProcessLockd:
         if loop is None or loop.is_closed():
             return
         if loop is running_loop():
-            self._ending = loop.create_task(client.close())  # kept, or it might be collected before its end
+            self._ending = loop.create_task(client.close())  # The reference keeps the task from being collected.
         elif loop.is_running():
             asyncio.run_coroutine_threadsafe(client.close(), loop).result(self._patience)
         else:
@@ -343,7 +359,7 @@ def _clients_follow(hand: Hand) -> Iterator[None]:
 
 @contextmanager
 def _environment(**ours: str) -> Iterator[None]:
-    """With these, and with none of the other settings of clients."""
+    """Sets these environment variables, and hides all other LOCKD_ variables, for the duration of the context."""
     before = {name: value for name, value in os.environ.items() if name.startswith("LOCKD_")}
     for name in before:
         del os.environ[name]
@@ -358,7 +374,9 @@ def _environment(**ours: str) -> Iterator[None]:
 
 @contextmanager
 def _logs_go_to_logging() -> Iterator[None]:
-    """structlog prints where it was not configured; pytest and its users look into logging."""
+    """Sends structlog's output to the logging module, where pytest captures it, unless structlog is already
+    configured.
+    """
     grpc_log = logging.getLogger(logs.GRPC_LOGGER)
     grpc_log.addFilter(logs.drop_disconnect_errors)
     factory = structlog.stdlib.LoggerFactory()

@@ -1,4 +1,4 @@
-"""Time that stands still until a test moves it."""
+"""Provides a clock that only a test advances, and an event loop whose deadlines follow that clock."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,9 +15,9 @@ _Args = TypeVarTuple("_Args")
 
 
 class Hand:
-    """The clock of the node (lockd.clock.Clock) and of the process's clients (a source of lockd_client.clock).
+    """A clock that stands still until it is moved. Both the node and the process's clients read it.
 
-    It begins where the clients' clock stands, so that no deadline of theirs goes back.
+    It starts at the clients' current time, so that their clock never goes backwards.
     """
 
     def __init__(self) -> None:
@@ -35,9 +35,10 @@ class Hand:
 
 
 class HandLoop(asyncio.SelectorEventLoop):
-    """The timers of Calls and Withdrawals decide what becomes of a call or a wait: they are due when the hand has been
-    moved so far. All others are pauses, which pace a node's work and end nothing. They pass in real time, or work would
-    stop with it.
+    """An event loop that runs the timeouts of calls and waits on the manual clock.
+
+    Those timers decide the outcome of a call, so they must fire only when the test advances the clock. All other timers
+    merely pace the node's work. They run in real time, because otherwise the node would stop working.
     """
 
     def __init__(self, hand: Hand) -> None:
@@ -58,6 +59,7 @@ class HandLoop(asyncio.SelectorEventLoop):
         return super().call_later(delay, callback, *args, context=context)
 
     def by_hand(self, delay: float, callback: Callable[[Unpack[_Args]], object], *args: *_Args) -> asyncio.TimerHandle:
+        """Schedules a callback for when the manual clock has advanced by `delay` seconds."""
         when = self._hand.now + delay
         handle = asyncio.TimerHandle(when, callback, args, self)
         heappush(self._timers, (when, next(self._order), handle))

@@ -1,4 +1,4 @@
-"""The node: the daemon's, in a thread of its own, over a store in memory and by the hand's clock."""
+"""Runs the daemon's Node in a background thread, with an in-memory store and the manual clock."""
 
 import asyncio
 import resource
@@ -20,39 +20,41 @@ from lockd.testing.proxy import HOST, Way
 T = TypeVar("T")
 
 NUDGE_S = 0.1
-"""In real time: how often it is looked for clients that wait for nothing but time to connect."""
+"""The interval, in real seconds, at which clients are released from their reconnect backoff."""
 
 FOREVER_MS = 10**12
-"""A reading goes on by no more than the upper election timeout at once: here as far as the hand goes."""
+"""The test node's maximum election timeout. That timeout limits how far the cluster clock can jump, so it is huge."""
 
 CONNECTIONS_MAX = 1000
 
 AGE_S = 1.0
-"""Of the cluster when a test begins: a moment ago was not before its time."""
+"""The cluster clock has run for this many seconds when a test begins, so that "a moment ago" is never negative."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """A node that does nothing more before time goes on. next: when it will. revision: of the last event."""
+    """Describes an idle node: `next` is the time of its next deadline, and `revision` is that of its last event."""
 
     next: float
     revision: int
 
 
 class NodeThread:
+    """Runs the test node on its own event loop, and lets other threads run code on that loop."""
+
     def __init__(self, hand: Hand, patience: float, nudge: Callable[[], None]) -> None:
-        """patience: seconds of real time for one answer. nudge: called now and then on the node's loop."""
+        """`patience` is the real-time timeout of each operation. `nudge` is called on the node's loop every NUDGE_S."""
         self._hand, self._patience, self._nudge = hand, patience, nudge
         self._loop = HandLoop(hand)
         self._ready: Future[None] = Future()
         self._ways: list[Way] = []
         self._node: Node
         self._clock_ms, self._read_at = 0, hand.now
-        """The cluster's clock, and the hand, at the last entry that was closed here."""
+        """The readings of the cluster clock and of the manual clock when this class last committed an entry."""
         self._thread = threading.Thread(target=self._run, name="lockd-testing", daemon=True)
 
     def start(self) -> None:
-        """Raises what keeps the node from serving."""
+        """Starts the thread and waits until the node serves. If the node fails to start, its error is raised here."""
         self._thread.start()
         self._ready.result(self._patience)
 
@@ -66,7 +68,10 @@ class NodeThread:
             self._thread.join(self._patience)
 
     def ask(self, work: Coroutine[Any, Any, T]) -> T:
-        """What it returns, or raises; RuntimeError where the node does not run."""
+        """Runs a coroutine on the node's loop and returns its result.
+
+        Raises RuntimeError if the node is not running.
+        """
         if not self.is_running:
             work.close()
             raise RuntimeError("the node does not run: it is closed, or it has failed")
@@ -76,7 +81,7 @@ class NodeThread:
             raise RuntimeError("the node has failed meanwhile") from error
 
     def do(self, work: Callable[[], None]) -> None:
-        """On the node's loop."""
+        """Calls a function on the node's loop, and waits for it to return."""
 
         async def done() -> None:
             work()
@@ -87,7 +92,7 @@ class NodeThread:
 
     @property
     def endpoint(self) -> str:
-        """That cannot be cut."""
+        """The node's own `host:port`, which bypasses the proxies and cannot be partitioned."""
         return f"{HOST}:{self._node.port}"
 
     @property
@@ -102,7 +107,7 @@ class NodeThread:
         return way
 
     async def settle(self) -> Rest:
-        """Does all that is due by now."""
+        """Processes every timer and expiry that is due at the current time."""
         while self._next() <= self._hand.now:
             self._loop.run_due()
             await self._notice_vanished()
@@ -110,7 +115,10 @@ class NodeThread:
         return Rest(self._next(), self._node.replica.state.scalars.revision)
 
     async def expire(self, name: str) -> None:
-        """Lets the leases of its holds have ended a moment ago. Raises LookupError, ValueError."""
+        """Moves the lease deadlines of a lock's holders into the past, and lets them expire.
+
+        Raises LookupError if the lock is free, and ValueError if it is held without a lease.
+        """
         state = self._node.replica.state
         leases = {state.holds[token].lease for token in state.lock(name).holders}
         if not leases:
@@ -122,7 +130,7 @@ class NodeThread:
         await self._close_entry()
 
     async def _close_entry(self) -> None:
-        """It ends what is due, as far as one entry may, and sets the cluster's clock to this moment."""
+        """Commits a log entry, which brings the cluster clock up to date and expires as much as one entry may."""
         replica = self._node.replica
         await replica.calls.pass_barrier(None)
         self._clock_ms, self._read_at = replica.state.scalars.clock_ms, self._hand.now
@@ -131,8 +139,10 @@ class NodeThread:
         return min(self._loop.next_due(), self._next_bound())
 
     def _next_bound(self) -> float:
-        """When something ends. A node's own lease is renewed in time if that is tried when it ends; all else is over a
-        moment later.
+        """Returns the manual clock's time of the next deadline in the replicated state.
+
+        The node's own lease can still be renewed exactly at its deadline. Everything else expires a millisecond after
+        it.
         """
         state = self._node.replica.state
         bound_ms = state.next_bound_ms()
@@ -144,14 +154,14 @@ class NodeThread:
         return self._read_at + max(over_ms - self._clock_ms, 1) / 1000
 
     async def _notice_vanished(self) -> None:
-        """gRPC tells the node that a connection broke when it comes to it."""
+        """Waits until gRPC has told the node about the connections that the proxies dropped."""
         for way in self._ways:
             while any(peer in way.vanished for peer in self._peers()):  # noqa: ASYNC110  # there is no event for it
                 await asyncio.sleep(0.001)
             way.vanished.clear()
 
     def _peers(self) -> Iterator[str]:
-        """host:port of the clients whose streams are open."""
+        """Yields the `host:port` of each client that has an open stream."""
         return (stream.caller.peer.rpartition("ipv4:")[2] for stream in self._node.services.streams._open)
 
     # ---- the thread
@@ -191,16 +201,16 @@ class NodeThread:
                     way.close()
 
     async def _lead(self, running: "asyncio.Task[None]") -> None:
-        """It stands for election once some time has passed."""
+        """Advances the clock in small steps until the node has elected itself."""
         while not (self._node.port and self._node.replica.reaches_leader):
             if running.done():
                 running.result()
-            await asyncio.sleep(0.001)  # the pauses in its work are of real time
+            await asyncio.sleep(0.001)  # The node's internal pauses run in real time.
             self._hand.move(self._hand.now + 0.001)
 
 
 def _config(port: int) -> Config:
-    """port: that is told to clients."""
+    """Returns the test node's configuration. `port` is the port that it advertises to clients."""
     me = NodeAddress(id=1, host=HOST, port=port, http_port=0, peer_port=0)
     return Config(
         me=me,
@@ -218,7 +228,7 @@ def _config(port: int) -> Config:
 
 @contextmanager
 def _same_limit_on_files() -> Iterator[None]:
-    """A node raises its process's limit; this process is the test's."""
+    """Restores the limit on open files, which a node raises, because the process belongs to the test."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, before)

@@ -1,4 +1,4 @@
-"""pytest's fixtures, registered with lockd. pytest loads this in every run: what a fixture needs, it imports itself."""
+"""Defines lockd's pytest fixtures. pytest loads this plugin in every run, so each fixture imports what it needs."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def lockd_server() -> Iterator["InProcessLockd"]:
-    """A lockd of this test's own, whose time stands still until advance() moves it."""
+    """Provides a fresh in-process lockd, whose clock stands still until advance() is called."""
     from lockd.testing.in_process import InProcessLockd
 
     with InProcessLockd() as lockd:
@@ -21,11 +21,11 @@ def lockd_server() -> Iterator["InProcessLockd"]:
 
 @pytest.fixture
 def lockd_client(lockd_server: "InProcessLockd") -> "LockdClient":
-    """A client of lockd_server, closed with it."""
+    """Provides a client of lockd_server, which is closed together with the server."""
     return lockd_server.client()
 
 
 @pytest.fixture
 def lockd_async_client(lockd_server: "InProcessLockd") -> "AsyncLockdClient":
-    """A client of lockd_server for asyncio. It belongs to the event loop of its first call."""
+    """Provides an asyncio client of lockd_server. It is bound to the event loop of its first call."""
     return lockd_server.async_client()

@@ -1,7 +1,8 @@
-"""The network between clients and the node: ports that lead to the node's, and can be cut.
+"""Simulates network partitions with a TCP proxy between the clients and the test node.
 
-What is cut carries nothing and says so to nobody, as a network that drops packets: bytes stay where they are until it
-is healed. A node breaks a connection whose other end has vanished; here it does so by the hand's time.
+A cut proxy forwards nothing and reports no error, like a network that drops packets. Data stays buffered until the
+proxy is healed. A real node drops a silent connection after its keepalive timeout, and the proxy does the same by the
+manual clock.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ VANISHED_S = sum(dict(KEEPALIVE)[f"grpc.keepalive_{part}_ms"] for part in ("time
 
 
 class _End(asyncio.Protocol):
-    """What it hears, its other end says."""
+    """One side of a proxied connection. It forwards the data that it receives to the other side."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
@@ -66,7 +67,7 @@ class _End(asyncio.Protocol):
 
 
 class _Pipe:
-    """One connection of a client's, and the one to the node that it leads to."""
+    """Pairs a client's connection to the proxy with the proxy's connection to the node."""
 
     def __init__(self) -> None:
         self.client, self.node = _End(), _End()
@@ -78,7 +79,7 @@ class _Pipe:
 
     @property
     def peer(self) -> str:
-        """As the node knows the connection; empty where there is none."""
+        """The address under which the node sees this connection, or an empty string if it is not connected."""
         if self.node.transport is None:
             return ""
         return f"{HOST}:{self.node.transport.get_extra_info('sockname')[1]}"
@@ -99,13 +100,13 @@ class _Pipe:
 
 
 class Way:
-    """A port of its own."""
+    """Listens on its own port and forwards connections to the node, until it is cut."""
 
     def __init__(self, loop: HandLoop) -> None:
         self.port = 0
         self.is_cut = False
         self.vanished: list[str] = []
-        """The node's peers whose connections it broke, and may not have looked at yet."""
+        """The addresses of connections that timed out during a partition, which the node may not have noticed yet."""
         self._loop = loop
         self._node_port = 0
         self._pipes: list[_Pipe] = []
@@ -147,7 +148,7 @@ class Way:
         self.drop()
 
     def drop(self) -> None:
-        """Breaks the connections that there are."""
+        """Aborts all current connections."""
         for pipe in self._pipes:
             pipe.drop()
 
@@ -160,8 +161,10 @@ class Way:
         return pipe.client
 
     async def _connect(self, pipe: _Pipe) -> None:
-        """A node greets whoever connects, and then waits. The greeting passes a cut too: gRPC gives up a connection
-        without one, and counts real time for that.
+        """Connects a new client to the node.
+
+        The node's initial HTTP/2 frames pass even through a cut proxy, because without them gRPC would give up on the
+        connection after a real-time timeout.
         """
         try:
             await self._loop.create_connection(lambda: pipe.node, HOST, self._node_port)
