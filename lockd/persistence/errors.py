@@ -6,7 +6,7 @@ unknown whether the last write happened. The other errors are raised before anyt
 
 from pathlib import Path
 
-_REMEDY = (
+REMEDY = (
     "Nothing was repaired and nothing is served from it. A member of a cluster: move the directory away and start "
     "this node again, it fetches everything from the others. A single node: restore a backup (lockd restore)."
 )
@@ -30,7 +30,7 @@ class StoreInUse(StoreError):
 class StoreCorrupt(StoreError):
     """Records that were acknowledged are missing or damaged."""
 
-    def __init__(self, path: Path, damage: str, remedy: str = _REMEDY) -> None:
+    def __init__(self, path: Path, damage: str, remedy: str = REMEDY) -> None:
         self.path = path
         self.damage = damage
         super().__init__(f"data directory {path} is damaged: {damage}. {remedy}")

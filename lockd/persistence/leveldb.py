@@ -53,7 +53,7 @@ MARK_NAME = "ACKNOWLEDGED"
 
 WRITE_BUFFER_BYTES = 1024 * 1024
 
-LARGE = 512
+OFFLOAD_RECORDS = 512
 """A batch of at least this many records is written in a thread. It may block for a second on LevelDB's compactions."""
 
 WINDOW = 32 * 1024
@@ -71,9 +71,9 @@ hold at most 2 * (1 MiB / 115 + 1) = 18,238 batches. Until the window is full no
 
 IDENTITY = RESERVED + b"i"
 NUMBERED = RESERVED + b"n"
-_MARK = struct.Struct(">QI")
+_ACK_RECORD = struct.Struct(">QI")
 _SUMMARY = struct.Struct(">IQ")
-_SEAL = struct.Struct(">I")
+_CHECKSUM = struct.Struct(">I")
 
 _RECORDS_PER_READ = 64
 
@@ -144,19 +144,19 @@ class Mark:
     def read(self) -> int:
         """Returns the number of the last acknowledged batch, or 0 if it is unknown."""
         try:
-            content = os.pread(self._descriptor, _MARK.size, 0)
+            content = os.pread(self._descriptor, _ACK_RECORD.size, 0)
         except OSError as error:
             raise StoreFailed(self._path / MARK_NAME, error.strerror or str(error)) from error
-        if len(content) < _MARK.size:
+        if len(content) < _ACK_RECORD.size:
             return 0
-        number, checksum = _MARK.unpack(content)
+        number, checksum = _ACK_RECORD.unpack(content)
         return int(number) if checksum == google_crc32c.value(content[:8]) else 0
 
     def write(self, number: int) -> None:
         """Records a batch number. This takes a few microseconds, because it does not wait for the disk."""
         encoded = number.to_bytes(8, "big")
         try:
-            os.pwrite(self._descriptor, _MARK.pack(number, google_crc32c.value(encoded)), 0)
+            os.pwrite(self._descriptor, _ACK_RECORD.pack(number, google_crc32c.value(encoded)), 0)
         except OSError as error:
             raise StoreFailed(self._path / MARK_NAME, error.strerror or str(error)) from error
 
@@ -168,11 +168,11 @@ class Mark:
 class LevelStore(Store):
     """A Store on LevelDB, created by open_store(). One thread writes at a time, while others may scan views."""
 
-    def __init__(self, path: Path, db: plyvel.DB, mark: Mark, newest: int, offload: Offload | None) -> None:
+    def __init__(self, path: Path, db: plyvel.DB, ack_file: Mark, newest: int, offload: Offload | None) -> None:
         """Takes ownership of `db` and `ack_file`. `newest` is the number of the last batch."""
         self._path = path
         self._db = db
-        self._mark = mark
+        self._ack_file = ack_file
         self._newest = newest
         # The first batch is the identity record, so a store with only that batch still counts as blank.
         self._was_blank = newest <= 1
@@ -186,7 +186,7 @@ class LevelStore(Store):
         calls this.
         """
         records = {IDENTITY: identity, **before}
-        self._commit(records, self._filled(records))
+        self._commit(records, self._build_batch(records))
         self._was_blank = not before
 
     @property
@@ -202,59 +202,59 @@ class LevelStore(Store):
         self._reader.refuse_if_closed()
         if not batch:
             return
-        if self._offload is None or (inline and len(batch) < LARGE):
-            self._commit(batch, self._filled(batch))
+        if self._offload is None or (inline and len(batch) < OFFLOAD_RECORDS):
+            self._commit(batch, self._build_batch(batch))
         else:
-            await self._offload(partial(self._commit, dict(batch), self._filled(batch)))
+            await self._offload(partial(self._commit, dict(batch), self._build_batch(batch)))
 
     def view(self) -> View:
-        with self._reader.turn:
+        with self._reader.lock:
             self._reader.refuse_if_closed()
             return _LevelView(self._reader, self._db.snapshot())
 
     def close(self) -> None:
-        with self._writing, self._reader.turn:
+        with self._writing, self._reader.lock:
             if not self._reader.closed:
                 self._reader.closed = True
                 self._db.close()
-                self._mark.release()
+                self._ack_file.release()
 
-    def _filled(self, operations: Mapping[bytes, bytes | None]) -> _Batch:
+    def _build_batch(self, operations: Mapping[bytes, bytes | None]) -> _Batch:
         """Builds a LevelDB batch from the operations.
 
         This must not run in a worker thread. plyvel releases the GIL for each record, and would have to win it back
         from the event loop every time.
         """
-        written: _Batch = self._db.write_batch(sync=True)
+        leveldb_batch: _Batch = self._db.write_batch(sync=True)
         for key, value in operations.items():
             if value is None:
-                written.delete(key)
+                leveldb_batch.delete(key)
             else:
-                written.put(key, _sealed(key, value))
-        return written
+                leveldb_batch.put(key, _with_checksum(key, value))
+        return leveldb_batch
 
-    def _commit(self, operations: Mapping[bytes, bytes | None], written: _Batch) -> None:
+    def _commit(self, operations: Mapping[bytes, bytes | None], leveldb_batch: _Batch) -> None:
         with self._writing:
             self._reader.refuse_if_closed()
             if self._failure is not None:
                 raise self._failure
             number = self._newest + 1
             try:
-                self._write_synced(number, operations, written)
-                self._mark.write(number)
+                self._write_synced(number, operations, leveldb_batch)
+                self._ack_file.write(number)
             except StoreError as error:
                 self._failure = error
                 raise
             self._newest = number
 
-    def _write_synced(self, number: int, operations: Mapping[bytes, bytes | None], written: _Batch) -> None:
-        written.put(_number_key(number), _number_value(number, operations))
+    def _write_synced(self, number: int, operations: Mapping[bytes, bytes | None], leveldb_batch: _Batch) -> None:
+        leveldb_batch.put(_number_key(number), _number_value(number, operations))
         if number > WINDOW:
-            written.delete(_number_key(number - WINDOW))
+            leveldb_batch.delete(_number_key(number - WINDOW))
         try:
-            written.write()
+            leveldb_batch.write()
         except plyvel.Error as error:
-            raise _meant(self._path, error) from error
+            raise _translate(self._path, error) from error
 
 
 class _LevelView(View):
@@ -266,7 +266,7 @@ class _LevelView(View):
         return self._reader.scan(lambda: self._snapshot, prefix, start)
 
     def close(self) -> None:
-        with self._reader.turn:
+        with self._reader.lock:
             snapshot, self._snapshot = self._snapshot, None
             if snapshot is not None:
                 snapshot.close()
@@ -279,7 +279,7 @@ class _Reader:
     """
 
     def __init__(self, path: Path) -> None:
-        self.turn = threading.Lock()
+        self.lock = threading.Lock()
         self.closed = False
         self._path = path
 
@@ -288,7 +288,7 @@ class _Reader:
         closed.
         """
         checked_prefix(prefix)
-        with self.turn:
+        with self.lock:
             self.refuse_if_closed()
             opened = source()
             if opened is None:
@@ -296,11 +296,11 @@ class _Reader:
             with translated(self._path):
                 cursor = opened.raw_iterator(verify_checksums=True)
                 cursor.seek(max(prefix, start) or FIRST_KEY)
-        return self._follow(cursor, prefix)
+        return self._iterate(cursor, prefix)
 
-    def _follow(self, cursor: _Cursor, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def _iterate(self, cursor: _Cursor, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         while True:
-            with self.turn:
+            with self.lock:
                 self.refuse_if_closed()
                 with translated(self._path):
                     records = _read(cursor, prefix)
@@ -343,22 +343,22 @@ def _number_key(number: int) -> bytes:
 
 def _number_value(number: int, operations: Mapping[bytes, bytes | None]) -> bytes:
     size = sum(map(len, operations)) + sum(map(len, filter(None, operations.values())))
-    return _sealed(_number_key(number), _SUMMARY.pack(len(operations), size))
+    return _with_checksum(_number_key(number), _SUMMARY.pack(len(operations), size))
 
 
 def is_whole_summary(key: bytes, value: bytes) -> bool:
     """Returns whether a numbered record has the right length and a valid checksum."""
-    return len(value) == _SUMMARY.size + _SEAL.size and value == _sealed(key, value[: _SUMMARY.size])
+    return len(value) == _SUMMARY.size + _CHECKSUM.size and value == _with_checksum(key, value[: _SUMMARY.size])
 
 
-def _sealed(key: bytes, value: bytes) -> bytes:
-    return value + _SEAL.pack(google_crc32c.value(key + value))
+def _with_checksum(key: bytes, value: bytes) -> bytes:
+    return value + _CHECKSUM.pack(google_crc32c.value(key + value))
 
 
-def unsealed(path: Path, key: bytes, sealed: bytes) -> bytes:
+def unsealed(path: Path, key: bytes, stored: bytes) -> bytes:
     """Returns a stored value without its checksum. Raises StoreCorrupt if the checksum does not match."""
-    value = sealed[: -_SEAL.size]
-    if sealed != _sealed(key, value):
+    value = stored[: -_CHECKSUM.size]
+    if stored != _with_checksum(key, value):
         raise StoreCorrupt(path, f"the record {key!r} does not match its checksum")
     return value
 
@@ -391,19 +391,19 @@ def translated(path: Path) -> Iterator[None]:
     try:
         yield
     except plyvel.Error as error:
-        raise _meant(path, error) from error
+        raise _translate(path, error) from error
 
 
-def _meant(path: Path, error: plyvel.Error) -> StoreError:
-    said = _text(error)
+def _translate(path: Path, error: plyvel.Error) -> StoreError:
+    message = _text(error)
     if isinstance(error, plyvel.CorruptionError):
-        return StoreCorrupt(path, said)
-    if said.endswith(".ldb: Invalid argument"):  # LevelDB has read beyond the end of the file
-        return StoreCorrupt(path, f"a table is shorter than it was written: {said}")
-    return StoreInUse(path) if said.startswith("IO error: lock ") else StoreFailed(path, said)
+        return StoreCorrupt(path, message)
+    if message.endswith(".ldb: Invalid argument"):  # LevelDB has read beyond the end of the file
+        return StoreCorrupt(path, f"a table is shorter than it was written: {message}")
+    return StoreInUse(path) if message.startswith("IO error: lock ") else StoreFailed(path, message)
 
 
 def _text(error: Exception) -> str:
     """Returns LevelDB's error message as a string. plyvel passes it on as bytes."""
-    said = error.args[0] if error.args else b""
-    return said.decode(errors="replace") if isinstance(said, bytes) else str(said)
+    message = error.args[0] if error.args else b""
+    return message.decode(errors="replace") if isinstance(message, bytes) else str(message)

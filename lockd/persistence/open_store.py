@@ -30,7 +30,7 @@ FORMAT = 2
 _FORMAT_FIELD = struct.Struct(">H")
 _IDENTITY_FIELDS = struct.Struct(">HQ")
 
-_REMEDY_FOR_CUT = (
+_REMEDY_FOR_TRUNCATION = (
     "Nothing was repaired and nothing is served from it. A member of a cluster: move the directory away and start "
     "this node again, it fetches everything from the others. A single node: restore a backup (lockd restore), or, "
     f"to go on without what is gone, delete the file {MARK_NAME} in it."
@@ -47,17 +47,17 @@ def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> L
     """
     _make_directory(path)
     with ExitStack() as undo:
-        mark = Mark.hold(path)
-        undo.callback(mark.release)
+        ack_file = Mark.hold(path)
+        undo.callback(ack_file.release)
         torn = wal.examine_directory(path)
-        acknowledged = mark.read()
-        _refuse_without_head(path, acknowledged)
+        acknowledged = ack_file.read()
+        _check_current_file(path, acknowledged)
         db = open_database(path, torn=torn)
         undo.callback(db.close)
         with translated(path):
             found_format, newest = _examine(path, db, node_id)
-        _refuse_if_cut(path, newest, acknowledged)
-        store = LevelStore(path, db, mark, newest, offload)
+        _check_not_truncated(path, newest, acknowledged)
+        store = LevelStore(path, db, ack_file, newest, offload)
         if found_format < FORMAT:
             with translated(path):
                 before = {key: value for key, value in everything(db) if not key.startswith(RESERVED)}
@@ -86,7 +86,7 @@ def _make_directory(path: Path) -> None:
         raise StoreFailed(path, error.strerror or str(error)) from error
 
 
-def _refuse_without_head(path: Path, acknowledged: int) -> None:
+def _check_current_file(path: Path, acknowledged: int) -> None:
     """Raises StoreCorrupt if a used store has lost its CURRENT file. LevelDB would start afresh and delete the old
     files.
     """
@@ -111,7 +111,7 @@ def _examine(path: Path, db: Source, node_id: int) -> tuple[int, int]:
         if key.startswith(NUMBERED):
             number = _check_number(path, key, value)
             if newest and number != newest + 1:
-                raise _hole(path, newest + 1, number - 1)
+                raise _gap(path, newest + 1, number - 1)
             oldest, newest = oldest or number, number
         elif found_format > 1:
             unsealed(path, key, value)
@@ -146,20 +146,20 @@ def _check_number(path: Path, key: bytes, value: bytes) -> int:
 def _check_oldest(path: Path, oldest: int, newest: int) -> None:
     expected = max(1, newest - leveldb.WINDOW + 1)
     if not newest or oldest > expected:
-        raise _hole(path, expected, max(oldest - 1, 1))
+        raise _gap(path, expected, max(oldest - 1, 1))
     if oldest < expected:
         raise StoreCorrupt(path, f"batch {oldest} is still on record although the newest is {newest}")
 
 
-def _hole(path: Path, first: int, last: int) -> StoreCorrupt:
+def _gap(path: Path, first: int, last: int) -> StoreCorrupt:
     which = f"batch {first} is missing" if first == last else f"batches {first} to {last} are missing"
     return StoreCorrupt(path, which)
 
 
-def _refuse_if_cut(path: Path, newest: int, acknowledged: int) -> None:
+def _check_not_truncated(path: Path, newest: int, acknowledged: int) -> None:
     if newest < acknowledged:
-        hole = _hole(path, newest + 1, acknowledged)
-        raise StoreCorrupt(path, f"{hole.damage} at the end, after they were acknowledged", _REMEDY_FOR_CUT)
+        gap = _gap(path, newest + 1, acknowledged)
+        raise StoreCorrupt(path, f"{gap.damage} at the end, after they were acknowledged", _REMEDY_FOR_TRUNCATION)
 
 
 def _ascending(path: Path, records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:

@@ -78,7 +78,7 @@ class DirectoryShelf:
     def names(self) -> list[str]:
         """Returns the sorted names of the files, except for those that put() is still writing."""
         with _translated(self._path):
-            return sorted(file.name for file in self._path.iterdir() if _well_named(file.name) and file.is_file())
+            return sorted(file.name for file in self._path.iterdir() if _is_valid_name(file.name) and file.is_file())
 
     def remove(self, name: str) -> None:
         """Deletes a file if it exists."""
@@ -93,7 +93,7 @@ class DirectoryShelf:
 
 def name_checked(name: str) -> str:
     """Returns `name`, or raises ValueError if it is not a valid name for a snapshot file."""
-    if not _well_named(name):
+    if not _is_valid_name(name):
         raise ValueError(f"file name {name!r}: letters, digits, '.', '_', '-'; no '.' in front, no '.part' at the end")
     return name
 
@@ -118,7 +118,7 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
-def _well_named(name: str) -> bool:
+def _is_valid_name(name: str) -> bool:
     return _NAME.fullmatch(name) is not None and not name.endswith(_PART)
 
 

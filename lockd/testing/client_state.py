@@ -29,13 +29,13 @@ class Doing(NamedTuple):
 
 def doings(engine: Engine, reaches: Reaches) -> frozenset[Doing]:
     """Returns the client's pings and calls that will finish without the clock advancing."""
-    questions = [Doing(link, f"a question to {link.endpoint}") for link in engine.links.all if _is_busy(link, reaches)]
+    pings = [Doing(link, f"a question to {link.endpoint}") for link in engine.links.all if _is_busy(link, reaches)]
     calls = [
         Doing(operation, operation.call.method.path)
         for operation in engine.unfinished
-        if _is_on_its_way(operation, engine, reaches)
+        if _is_in_flight(operation, engine, reaches)
     ]
-    return frozenset((*questions, *calls))
+    return frozenset((*pings, *calls))
 
 
 def next_due(engine: Engine, reaches: Reaches) -> float:
@@ -50,8 +50,8 @@ def next_due(engine: Engine, reaches: Reaches) -> float:
 def unblock(engine: Engine, reaches: Reaches) -> None:
     """Skips the client's reconnect backoff if the node is reachable, because no time would pass to end it."""
     route = engine.links.route
-    pauses = engine.links.current is None and route.not_before > now()
-    if pauses and reaches(route.endpoint) and any(not operation.key for operation in engine.unfinished):
+    is_backing_off = engine.links.current is None and route.not_before > now()
+    if is_backing_off and reaches(route.endpoint) and any(not operation.key for operation in engine.unfinished):
         route.rested()
         engine.due(now())
 
@@ -64,7 +64,7 @@ def _is_busy(link: Link, reaches: Reaches) -> bool:
     return bool(link.ping_key or link.wants_ping or link.outbox) and reaches(link.endpoint)
 
 
-def _is_on_its_way(operation: Operation, engine: Engine, reaches: Reaches) -> bool:
+def _is_in_flight(operation: Operation, engine: Engine, reaches: Reaches) -> bool:
     """Returns whether a call can make progress now: it is not queued for a lock, backing off or partitioned."""
     if operation.is_parked or operation.not_before > now():
         return False

@@ -30,7 +30,7 @@ Driver = Transport | AioTransport
 POLL_S, POLL_MAX_S = 0.0003, 0.005
 """The first and the longest pause, in real seconds, between checks of whether a client has finished its work."""
 
-LOOKS_MAX = 10
+POLLS_MAX = 10
 """A client whose threads or tasks keep making new calls is checked this many times before it is reported as busy."""
 
 LOOP_POLL_S = 0.05
@@ -44,7 +44,7 @@ little to make a client give up on the node.
 NOTHING: frozenset[Doing] = frozenset()
 
 
-class _View(NamedTuple):
+class _Status(NamedTuple):
     is_idle: bool
     next: float
 
@@ -52,24 +52,24 @@ class _View(NamedTuple):
 class Clients:
     """Waits for the clients of this process to become idle, and advances the clock while they are paused."""
 
-    def __init__(self, hand: Hand, patience: float, reaches: Reaches) -> None:
+    def __init__(self, clock: Hand, patience: float, reaches: Reaches) -> None:
         """`patience` is the real-time timeout, in seconds, for a client to finish its work."""
-        self._hand, self._patience, self._reaches = hand, patience, reaches
+        self._clock, self._patience, self._reaches = clock, patience, reaches
 
     def come_to_rest(self) -> bool:
         """Makes every client run its due timers, and waits until all are idle. May raise TimeoutError.
 
         Returns False if threads or tasks keep making new calls. The work that was in progress has finished even then.
         """
-        rest = [self._comes_to_rest(driver) for driver in _drivers()]
-        return all(rest)
+        idle = [self._wait_until_idle(driver) for driver in _drivers()]
+        return all(idle)
 
     def hear(self, *, everyone: bool = False) -> None:
         """Makes the clients that wait for a lock, or all clients, ping the node, which flushes its earlier
         responses.
         """
         for driver in _drivers():
-            self._ask(driver, partial(self._question, everyone), None)
+            self._run_on_client(driver, partial(self._ping, everyone), None)
 
     def nudge(self) -> None:
         """Ends the reconnect backoff of clients that can reach the node, even while the clock is not being advanced."""
@@ -87,23 +87,23 @@ class Clients:
         too small to harm a call in flight.
         """
         by_loop: dict[asyncio.AbstractEventLoop, list[AioTransport]] = defaultdict(list)
-        views: list[_View] = []
+        statuses: list[_Status] = []
         drivers = _drivers()
         for driver in drivers:
             if isinstance(driver, AioTransport) and driver.loop is not None:
                 by_loop[driver.loop].append(driver)
         with ExitStack() as stack:
-            for loop, theirs in by_loop.items():  # first, since code on a loop may use a blocking client, too
-                views += stack.enter_context(self._stopped(loop, theirs))
+            for loop, loop_drivers in by_loop.items():  # first, since code on a loop may use a blocking client, too
+                statuses += stack.enter_context(self._paused(loop, loop_drivers))
             for driver in drivers:
                 if isinstance(driver, Transport):
-                    views.append(self._view(driver, stack.enter_context(driver.inside())))
-            if not all(view.is_idle for view in views):
+                    statuses.append(self._status(driver, stack.enter_context(driver.inside())))
+            if not all(status.is_idle for status in statuses):
                 if not is_busy:
                     return False
-                moment = min(moment, self._hand.now + BUSY_STEP_S)
-            soonest = self._hand.now + STEP_S
-            self._hand.move(min([moment, *(max(view.next, soonest) for view in views)]))
+                moment = min(moment, self._clock.now + BUSY_STEP_S)
+            soonest = self._clock.now + STEP_S
+            self._clock.move(min([moment, *(max(status.next, soonest) for status in statuses)]))
             return True
 
     def calls(self, driver: Transport) -> int:
@@ -113,9 +113,13 @@ class Clients:
         never sent.
         """
         with driver.inside() as engine:
-            unwritten = {each for link in engine.links.all for each in link.outbox}
-            made = [each for each in engine.unfinished if not (each.is_background or each.call.method in KEEPING)]
-            return sum(each not in unwritten for each in made)
+            unwritten = {operation for link in engine.links.all for operation in link.outbox}
+            made = [
+                operation
+                for operation in engine.unfinished
+                if not (operation.is_background or operation.call.method in KEEPING)
+            ]
+            return sum(operation not in unwritten for operation in made)
 
     def do(self, driver: Driver, work: Callable[[Engine], None]) -> None:
         """Runs `work` on a client's engine, in the right thread. Raises RuntimeError if the client's loop is not
@@ -129,58 +133,58 @@ class Clients:
 
         if isinstance(driver, AioTransport) and driver.loop is running_loop():
             inside(driver)
-        elif not self._ask(driver, inside, False):
+        elif not self._run_on_client(driver, inside, False):
             raise RuntimeError("the event loop of this client does not run")
 
     # ---- one client
 
-    def _comes_to_rest(self, driver: Driver) -> bool:
-        deadline, pause, looks = time.monotonic() + self._patience, POLL_S, 1
-        found = under_way = self._ask(driver, self._tend, NOTHING)
-        while found:
-            if not under_way and looks >= LOOKS_MAX:
+    def _wait_until_idle(self, driver: Driver) -> bool:
+        deadline, pause, polls = time.monotonic() + self._patience, POLL_S, 1
+        current = original = self._run_on_client(driver, self._run_due, NOTHING)
+        while current:
+            if not original and polls >= POLLS_MAX:
                 return False
             if time.monotonic() > deadline:
-                what = ", ".join(sorted(map(str, under_way)))
+                what = ", ".join(sorted(map(str, original)))
                 raise TimeoutError(f"time stands still: a client is busy for {self._patience} s with {what}")
             time.sleep(pause)
-            pause, looks = min(1.2 * pause, POLL_MAX_S), looks + 1
-            found = self._ask(driver, self._tend, NOTHING)
-            under_way &= found
+            pause, polls = min(1.2 * pause, POLL_MAX_S), polls + 1
+            current = self._run_on_client(driver, self._run_due, NOTHING)
+            original &= current
         return True
 
-    def _tend(self, driver: Driver) -> frozenset[Doing]:
+    def _run_due(self, driver: Driver) -> frozenset[Doing]:
         """Runs a client's due timers, and returns the work that is still in progress."""
         with driver.inside() as engine:
             unblock(engine, self._reaches)
             if engine.alarm <= now():
                 engine.due(now())
-            return self._doings(driver, engine)
+            return self._activities(driver, engine)
 
     def _unblock(self, driver: Driver) -> None:
         with driver.inside() as engine:
             unblock(engine, self._reaches)
 
-    def _question(self, everyone: bool, driver: Driver) -> None:
+    def _ping(self, everyone: bool, driver: Driver) -> None:
         with driver.inside() as engine:
             for link in engine.links.all:
                 if self._reaches(link.endpoint) and (everyone or waits_in_queue(link)):
                     engine.links.ask_status(link, now())
 
-    def _view(self, driver: Driver, engine: Engine) -> _View:
-        return _View(not self._doings(driver, engine), next_due(engine, self._reaches))
+    def _status(self, driver: Driver, engine: Engine) -> _Status:
+        return _Status(not self._activities(driver, engine), next_due(engine, self._reaches))
 
-    def _doings(self, driver: Driver, engine: Engine) -> frozenset[Doing]:
+    def _activities(self, driver: Driver, engine: Engine) -> frozenset[Doing]:
         if engine.is_closed:
             return NOTHING
-        found = doings(engine, self._reaches)
+        current = doings(engine, self._reaches)
         if driver.is_idle:
-            return found
-        return found | {Doing(driver, "an answer that is not taken, or a callback of on_lost() or on_state()")}
+            return current
+        return current | {Doing(driver, "an answer that is not taken, or a callback of on_lost() or on_state()")}
 
     # ---- loops
 
-    def _ask(self, driver: Driver, work: Callable[[Driver], T], absent: T) -> T:
+    def _run_on_client(self, driver: Driver, work: Callable[[Driver], T], absent: T) -> T:
         """Runs `work` on the client's own loop, if it has one. Returns `absent` if that loop is not running."""
         if isinstance(driver, Transport):
             return work(driver)
@@ -194,27 +198,29 @@ class Clients:
                 answer.set_exception(error)
             done.set()
 
-        return answer.result() if self._runs(driver.loop, run, done) else absent
+        return answer.result() if self._run_on_loop(driver.loop, run, done) else absent
 
     @contextmanager
-    def _stopped(self, loop: asyncio.AbstractEventLoop, theirs: Sequence[AioTransport]) -> Iterator[list[_View]]:
+    def _paused(self, loop: asyncio.AbstractEventLoop, loop_drivers: Sequence[AioTransport]) -> Iterator[list[_Status]]:
         """Pauses an event loop for the duration of the context, and yields the states of its clients."""
-        views: list[_View] = []
-        has_stopped, goes_on = threading.Event(), threading.Event()
+        statuses: list[_Status] = []
+        has_paused, resume = threading.Event(), threading.Event()
 
         def stop() -> None:
-            for driver in theirs:
+            for driver in loop_drivers:
                 with driver.inside() as engine:
-                    views.append(self._view(driver, engine))
-            has_stopped.set()
-            goes_on.wait()
+                    statuses.append(self._status(driver, engine))
+            has_paused.set()
+            resume.wait()
 
         try:
-            yield views if self._runs(loop, stop, has_stopped) else []
+            yield statuses if self._run_on_loop(loop, stop, has_paused) else []
         finally:
-            goes_on.set()
+            resume.set()
 
-    def _runs(self, loop: asyncio.AbstractEventLoop | None, work: Callable[[], None], done: threading.Event) -> bool:
+    def _run_on_loop(
+        self, loop: asyncio.AbstractEventLoop | None, work: Callable[[], None], done: threading.Event
+    ) -> bool:
         """Runs `work` on another thread's loop and waits for `done`. Returns False if that loop is not running.
 
         Raises TimeoutError if the loop is blocked.

@@ -26,7 +26,7 @@ from lockd_client.values import Holder, Waiter
 
 PATIENCE_S = 60.0
 
-OVER_S = 0.002
+OVERSHOOT_S = 0.002
 """advance() moves the clock this many seconds further than requested. Leases, waits and delays end only after their
 deadline has passed, and the cluster counts in milliseconds.
 """
@@ -42,12 +42,12 @@ advances in small steps regardless.
 TRIES_MAX = 3
 """The number of attempts to find all clients idle at once, before the clock is advanced by a small step anyway."""
 
-LOOP_TURNS = 10
+LOOP_ITERATIONS = 10
 """advance_async() lets the event loop run this many iterations before it advances the clock."""
 
 UNTIL_POLL_S = 0.002
 
-_one = threading.Lock()
+_instance_lock = threading.Lock()
 
 
 class InProcessLockd:
@@ -82,25 +82,25 @@ class InProcessLockd:
         """Starts the node, as entering a `with` block does. Raises RuntimeError if another instance is open in this
         process.
         """
-        if not _one.acquire(blocking=False):
+        if not _instance_lock.acquire(blocking=False):
             raise RuntimeError("an InProcessLockd is open in this process: close it first, time has one hand")
         with ExitStack() as stack:
-            stack.callback(_one.release)
+            stack.callback(_instance_lock.release)
             self._clients: list[LockdClient] = []
             self._async_clients: list[AsyncLockdClient] = []
-            self._ways: dict[str, Way] = {}
-            self._told = -1  # The clients have received the node's responses up to this revision.
-            self._hand = Hand()
-            stack.enter_context(_clients_follow(self._hand))
+            self._proxies: dict[str, Way] = {}
+            self._delivered = -1  # The clients have received the node's responses up to this revision.
+            self._clock = Hand()
+            stack.enter_context(_clients_follow(self._clock))
             stack.enter_context(_logs_go_to_logging())
-            self._parties = Clients(self._hand, self._patience, self._reaches)
-            self._node = NodeThread(self._hand, self._patience, self._parties.nudge)
+            self._all_clients = Clients(self._clock, self._patience, self._reaches)
+            self._node = NodeThread(self._clock, self._patience, self._all_clients.nudge)
             self._node.start()
-            self._begun = self._hand.now
+            self._started = self._clock.now
             stack.callback(self._node.stop)
-            self._ways[self._node.main_way.endpoint] = self._node.main_way
+            self._proxies[self._node.main_way.endpoint] = self._node.main_way
             stack.enter_context(_environment(LOCKD_ENDPOINTS=self.endpoint, LOCKD_CONFIG=os.devnull))
-            self._looking = LockdClient(endpoints=[self._node.endpoint])
+            self._inspector = LockdClient(endpoints=[self._node.endpoint])
             stack.callback(self._close_clients)
             self._open = stack.pop_all()
         return self
@@ -158,7 +158,7 @@ class InProcessLockd:
     @property
     def elapsed(self) -> float:
         """The seconds that have passed on the test clock since the start."""
-        return self._hand.now - self._begun
+        return self._clock.now - self._started
 
     def advance(self, seconds: float) -> None:
         """Advances the clock, and returns once everything that this causes has happened.
@@ -180,19 +180,19 @@ class InProcessLockd:
         _refuse_in_loop("advance()", "await advance_async()")
         if not (math.isfinite(seconds) and seconds >= 0):
             raise ValueError(f"seconds is {seconds}; it is a number of seconds, 0 or more")
-        with self._alone():
-            rest = self._settle()
-            end = self._hand.now + seconds + (OVER_S if seconds else 0.0)
-            while self._hand.now < end:
-                self._move(min(end, rest.next))
-                rest = self._settle()
+        with self._exclusive():
+            idle = self._settle()
+            end = self._clock.now + seconds + (OVERSHOOT_S if seconds else 0.0)
+            while self._clock.now < end:
+                self._move(min(end, idle.next))
+                idle = self._settle()
 
     async def advance_async(self, seconds: float) -> None:
         """Runs advance() in a thread, so that the clients of this event loop take part.
 
         The loop first runs a few iterations, so that newly created tasks can reach the point where they wait.
         """
-        for _ in range(LOOP_TURNS):
+        for _ in range(LOOP_ITERATIONS):
             await asyncio.sleep(0)
         await asyncio.to_thread(self.advance, seconds)
 
@@ -204,17 +204,17 @@ class InProcessLockd:
         Its calls hang until the clock passes their timeout. After 15 s the node closes its connections, and 2 s later
         its waiters without a session leave the queue. Raises ValueError if the client belongs to another cluster.
         """
-        for way in self._ways_of(client):
-            self._node.do(way.cut)
+        for proxy in self._proxies_of(client):
+            self._node.do(proxy.cut)
 
     def heal(self, client: LockdClient | AsyncLockdClient) -> None:
         """Ends a client's partition. It has reconnected when this returns, or soon after if it uses the calling event
         loop.
         """
-        with self._alone():
-            for way in self._ways_of(client):
-                self._node.do(way.heal)
-            self._parties.hear(everyone=True)
+        with self._exclusive():
+            for proxy in self._proxies_of(client):
+                self._node.do(proxy.heal)
+            self._all_clients.hear(everyone=True)
             self._settle()
 
     def expire(self, name: str) -> None:
@@ -223,7 +223,7 @@ class InProcessLockd:
         If a holder uses a session, all of that session's locks expire. The holders' clients find out when they next
         renew or release. Raises LookupError if the lock is free, and ValueError if it is held without a lease.
         """
-        with self._alone():
+        with self._exclusive():
             self._node.ask(self._node.expire(name))
             self._settle()
 
@@ -237,19 +237,19 @@ class InProcessLockd:
         lease = holding.lease
         if lease is None:
             raise NotOwned(repr(lock))
-        with self._alone():
-            self._parties.do(lock._transport, lambda engine: engine.leases.lose(lease, now()))
+        with self._exclusive():
+            self._all_clients.do(lock._transport, lambda engine: engine.leases.lose(lease, now()))
             self._settle()
 
     # ---- inspection
 
     def holders(self, name: str) -> tuple[Holder, ...]:
         """Returns the holders of a lock, as LockdClient.get() reports them."""
-        return self._looking.get(name, limit=1000).holders
+        return self._inspector.get(name, limit=1000).holders
 
     def waiters(self, name: str) -> tuple[Waiter, ...]:
         """Returns the waiters for a lock, in queue order."""
-        return self._looking.get(name, limit=1000).waiters
+        return self._inspector.get(name, limit=1000).waiters
 
     def until_waiting(self, name: str, count: int = 1) -> tuple[Waiter, ...]:
         """Blocks in real time until at least `count` requests are waiting for the lock, and returns them.
@@ -267,19 +267,19 @@ class InProcessLockd:
         Use this after starting threads that are about to make a call. It raises the same errors as until_waiting().
         """
         _refuse_in_loop("until_asking()", "await advance_async(0)")
-        self._until(lambda: self._parties.calls(client._transport) >= count, f"{count} calls are made")
+        self._until(lambda: self._all_clients.calls(client._transport) >= count, f"{count} calls are made")
 
     # ---- internals
 
-    def _until(self, is_so: Callable[[], bool], what: str) -> None:
+    def _until(self, condition: Callable[[], bool], what: str) -> None:
         deadline = time.monotonic() + self._patience
-        while not is_so():
+        while not condition():
             if time.monotonic() > deadline:
                 raise TimeoutError(f"not so after {self._patience} s: {what}")
             time.sleep(UNTIL_POLL_S)
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _exclusive(self) -> Iterator[None]:
         if not self._moving.acquire(blocking=False):
             raise RuntimeError("time is being moved: by another thread, or by the one that runs this callback")
         self._busy_rounds = 0
@@ -290,48 +290,48 @@ class InProcessLockd:
 
     def _move(self, moment: float) -> None:
         for _ in range(TRIES_MAX):
-            if self._parties.move(moment):
+            if self._all_clients.move(moment):
                 return
-        self._parties.move(moment, is_busy=True)
+        self._all_clients.move(moment, is_busy=True)
 
     def _settle(self) -> Rest:
         """Waits until the node and the clients have nothing left to do or to receive at the current time."""
         for _ in range(ROUNDS_MAX):
-            is_quiet = self._parties.come_to_rest()
+            is_quiet = self._all_clients.come_to_rest()
             self._busy_rounds += not is_quiet
-            rest = self._node.ask(self._node.settle())
-            has_news = rest.revision != self._told
-            if not has_news if is_quiet else self._busy_rounds >= BUSY_ROUNDS_MAX:
+            idle = self._node.ask(self._node.settle())
+            has_events = idle.revision != self._delivered
+            if not has_events if is_quiet else self._busy_rounds >= BUSY_ROUNDS_MAX:
                 break
-            self._told = rest.revision
-            self._parties.hear()
-        return rest
+            self._delivered = idle.revision
+            self._all_clients.hear()
+        return idle
 
     def _reaches(self, endpoint: str) -> bool:
-        way = self._ways.get(endpoint)
-        return not way.is_cut if way is not None else endpoint == self._node.endpoint
+        proxy = self._proxies.get(endpoint)
+        return not proxy.is_cut if proxy is not None else endpoint == self._node.endpoint
 
     def _new_endpoint(self) -> str:
-        way = self._node.ask(self._node.new_way())
-        self._ways[way.endpoint] = way
-        return way.endpoint
+        proxy = self._node.ask(self._node.new_way())
+        self._proxies[proxy.endpoint] = proxy
+        return proxy.endpoint
 
-    def _ways_of(self, client: LockdClient | AsyncLockdClient) -> list[Way]:
-        found = [self._ways[endpoint] for endpoint in client.endpoints if endpoint in self._ways]
-        if not found:
+    def _proxies_of(self, client: LockdClient | AsyncLockdClient) -> list[Way]:
+        proxies = [self._proxies[endpoint] for endpoint in client.endpoints if endpoint in self._proxies]
+        if not proxies:
             raise ValueError(f"this client goes to {', '.join(client.endpoints)}, and not to this lockd")
-        return found
+        return proxies
 
     def _close_clients(self) -> None:
         if self._node.is_running:
-            for way in self._ways.values():
-                self._node.do(way.heal)
-        for client in (*self._clients, self._looking):
+            for proxy in self._proxies.values():
+                self._node.do(proxy.heal)
+        for client in (*self._clients, self._inspector):
             client.close()
         for async_client in self._async_clients:
-            self._end(async_client)
+            self._close_async(async_client)
 
-    def _end(self, client: AsyncLockdClient) -> None:
+    def _close_async(self, client: AsyncLockdClient) -> None:
         loop = client._transport.loop
         if loop is None or loop.is_closed():
             return
@@ -349,8 +349,8 @@ def _refuse_in_loop(what: str, instead: str) -> None:
 
 
 @contextmanager
-def _clients_follow(hand: Hand) -> Iterator[None]:
-    clock._follow(hand)
+def _clients_follow(manual_clock: Hand) -> Iterator[None]:
+    clock._follow(manual_clock)
     try:
         yield
     finally:
@@ -358,16 +358,16 @@ def _clients_follow(hand: Hand) -> Iterator[None]:
 
 
 @contextmanager
-def _environment(**ours: str) -> Iterator[None]:
+def _environment(**variables: str) -> Iterator[None]:
     """Sets these environment variables, and hides all other LOCKD_ variables, for the duration of the context."""
     before = {name: value for name, value in os.environ.items() if name.startswith("LOCKD_")}
     for name in before:
         del os.environ[name]
-    os.environ.update(ours)
+    os.environ.update(variables)
     try:
         yield
     finally:
-        for name in ours:
+        for name in variables:
             os.environ.pop(name, None)
         os.environ.update(before)
 

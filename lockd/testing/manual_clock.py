@@ -41,9 +41,9 @@ class HandLoop(asyncio.SelectorEventLoop):
     merely pace the node's work. They run in real time, because otherwise the node would stop working.
     """
 
-    def __init__(self, hand: Hand) -> None:
+    def __init__(self, clock: Hand) -> None:
         super().__init__()
-        self._hand = hand
+        self._clock = clock
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._order = count()
 
@@ -60,13 +60,13 @@ class HandLoop(asyncio.SelectorEventLoop):
 
     def by_hand(self, delay: float, callback: Callable[[Unpack[_Args]], object], *args: *_Args) -> asyncio.TimerHandle:
         """Schedules a callback for when the manual clock has advanced by `delay` seconds."""
-        when = self._hand.now + delay
+        when = self._clock.now + delay
         handle = asyncio.TimerHandle(when, callback, args, self)
         heappush(self._timers, (when, next(self._order), handle))
         return handle
 
     def run_due(self) -> None:
-        while self.next_due() <= self._hand.now:
+        while self.next_due() <= self._clock.now:
             heappop(self._timers)[2]._run()
 
     def next_due(self) -> float:

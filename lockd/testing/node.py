@@ -42,14 +42,14 @@ class Rest:
 class NodeThread:
     """Runs the test node on its own event loop, and lets other threads run code on that loop."""
 
-    def __init__(self, hand: Hand, patience: float, nudge: Callable[[], None]) -> None:
+    def __init__(self, clock: Hand, patience: float, nudge: Callable[[], None]) -> None:
         """`patience` is the real-time timeout of each operation. `nudge` is called on the node's loop every NUDGE_S."""
-        self._hand, self._patience, self._nudge = hand, patience, nudge
-        self._loop = HandLoop(hand)
+        self._clock, self._patience, self._nudge = clock, patience, nudge
+        self._loop = HandLoop(clock)
         self._ready: Future[None] = Future()
-        self._ways: list[Way] = []
+        self._proxies: list[Way] = []
         self._node: Node
-        self._clock_ms, self._read_at = 0, hand.now
+        self._clock_ms, self._read_at = 0, clock.now
         """The readings of the cluster clock and of the manual clock when this class last committed an entry."""
         self._thread = threading.Thread(target=self._run, name="lockd-testing", daemon=True)
 
@@ -97,21 +97,21 @@ class NodeThread:
 
     @property
     def main_way(self) -> Way:
-        return self._ways[0]
+        return self._proxies[0]
 
     async def new_way(self) -> Way:
-        way = Way(self._loop)
-        await way.open()
-        self._ways.append(way)
-        way.lead_to(self._node.port)
-        return way
+        proxy = Way(self._loop)
+        await proxy.open()
+        self._proxies.append(proxy)
+        proxy.lead_to(self._node.port)
+        return proxy
 
     async def settle(self) -> Rest:
         """Processes every timer and expiry that is due at the current time."""
-        while self._next() <= self._hand.now:
+        while self._next() <= self._clock.now:
             self._loop.run_due()
-            await self._notice_vanished()
-            await self._close_entry()
+            await self._wait_for_disconnects()
+            await self._commit_entry()
         return Rest(self._next(), self._node.replica.state.scalars.revision)
 
     async def expire(self, name: str) -> None:
@@ -127,38 +127,38 @@ class NodeThread:
             raise ValueError(f"{name!r} is held without a lease (ttl=0): it ends when it is unlocked")
         for lease in leases:
             state.put_lease(replace(state.leases[lease], deadline_ms=state.scalars.clock_ms - 1))
-        await self._close_entry()
+        await self._commit_entry()
 
-    async def _close_entry(self) -> None:
+    async def _commit_entry(self) -> None:
         """Commits a log entry, which brings the cluster clock up to date and expires as much as one entry may."""
         replica = self._node.replica
         await replica.calls.pass_barrier(None)
-        self._clock_ms, self._read_at = replica.state.scalars.clock_ms, self._hand.now
+        self._clock_ms, self._read_at = replica.state.scalars.clock_ms, self._clock.now
 
     def _next(self) -> float:
-        return min(self._loop.next_due(), self._next_bound())
+        return min(self._loop.next_due(), self._next_deadline())
 
-    def _next_bound(self) -> float:
+    def _next_deadline(self) -> float:
         """Returns the manual clock's time of the next deadline in the replicated state.
 
         The node's own lease can still be renewed exactly at its deadline. Everything else expires a millisecond after
         it.
         """
         state = self._node.replica.state
-        bound_ms = state.next_bound_ms()
-        if bound_ms is None:
+        deadline_ms = state.next_bound_ms()
+        if deadline_ms is None:
             return float("inf")
-        if bound_ms < self._clock_ms:
+        if deadline_ms < self._clock_ms:
             return self._read_at
-        over_ms = bound_ms + (bound_ms != state.node_ends.first)
+        over_ms = deadline_ms + (deadline_ms != state.node_ends.first)
         return self._read_at + max(over_ms - self._clock_ms, 1) / 1000
 
-    async def _notice_vanished(self) -> None:
+    async def _wait_for_disconnects(self) -> None:
         """Waits until gRPC has told the node about the connections that the proxies dropped."""
-        for way in self._ways:
-            while any(peer in way.vanished for peer in self._peers()):  # noqa: ASYNC110  # there is no event for it
+        for proxy in self._proxies:
+            while any(peer in proxy.vanished for peer in self._peers()):  # noqa: ASYNC110  # there is no event for it
                 await asyncio.sleep(0.001)
-            way.vanished.clear()
+            proxy.vanished.clear()
 
     def _peers(self) -> Iterator[str]:
         """Yields the `host:port` of each client that has an open stream."""
@@ -178,18 +178,18 @@ class NodeThread:
     async def _serve(self) -> None:
         main = Way(self._loop)
         await main.open()
-        self._ways.append(main)
+        self._proxies.append(main)
         with ThreadPoolExecutor(1, "lockd-testing-worker") as worker:
             config = _config(main.port)
-            with _same_limit_on_files():
+            with _preserve_fd_limit():
                 self._node = Node(
-                    config, MemoryStore(), MemoryShelf(), worker, lambda: config, clock=self._hand, options=()
+                    config, MemoryStore(), MemoryShelf(), worker, lambda: config, clock=self._clock, options=()
                 )
             running = self._loop.create_task(self._node.run())
             try:
-                await self._lead(running)
-                self._hand.move(self._hand.now + AGE_S)
-                await self._close_entry()
+                await self._become_leader(running)
+                self._clock.move(self._clock.now + AGE_S)
+                await self._commit_entry()
                 main.lead_to(self._node.port)
                 self._ready.set_result(None)
                 while not running.done():
@@ -197,16 +197,16 @@ class NodeThread:
                     await asyncio.wait([running], timeout=NUDGE_S)
                 await running
             finally:
-                for way in self._ways:
-                    way.close()
+                for proxy in self._proxies:
+                    proxy.close()
 
-    async def _lead(self, running: "asyncio.Task[None]") -> None:
+    async def _become_leader(self, running: "asyncio.Task[None]") -> None:
         """Advances the clock in small steps until the node has elected itself."""
         while not (self._node.port and self._node.replica.reaches_leader):
             if running.done():
                 running.result()
             await asyncio.sleep(0.001)  # The node's internal pauses run in real time.
-            self._hand.move(self._hand.now + 0.001)
+            self._clock.move(self._clock.now + 0.001)
 
 
 def _config(port: int) -> Config:
@@ -227,7 +227,7 @@ def _config(port: int) -> Config:
 
 
 @contextmanager
-def _same_limit_on_files() -> Iterator[None]:
+def _preserve_fd_limit() -> Iterator[None]:
     """Restores the limit on open files, which a node raises, because the process belongs to the test."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield

@@ -11,7 +11,7 @@ from lockd.server.listener import KEEPALIVE
 from lockd.testing.manual_clock import HandLoop
 
 HOST = "127.0.0.1"
-VANISHED_S = sum(dict(KEEPALIVE)[f"grpc.keepalive_{part}_ms"] for part in ("time", "timeout")) / 1000
+KEEPALIVE_TIMEOUT_S = sum(dict(KEEPALIVE)[f"grpc.keepalive_{part}_ms"] for part in ("time", "timeout")) / 1000
 
 
 class _End(asyncio.Protocol):
@@ -20,17 +20,19 @@ class _End(asyncio.Protocol):
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
         self.other: _End | None = None
-        self.is_held = True
+        self.is_paused = True
         self._is_full = False  # the other end's buffer
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-        asyncio.get_running_loop().call_soon(self._flow)  # Python 3.11.2 would begin to read after a pause made here
+        asyncio.get_running_loop().call_soon(
+            self._update_reading
+        )  # Python 3.11.2 would begin to read after a pause made here
 
-    def hold(self, is_held: bool) -> None:
-        self.is_held = is_held
-        self._flow()
+    def pause(self, is_paused: bool) -> None:
+        self.is_paused = is_paused
+        self._update_reading()
 
     def data_received(self, data: bytes) -> None:
         if self.other is not None and self.other.transport is not None:
@@ -38,29 +40,29 @@ class _End(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         if self.other is not None:
-            self.other._fill(True)
+            self.other._set_full(True)
 
     def resume_writing(self) -> None:
         if self.other is not None:
-            self.other._fill(False)
+            self.other._set_full(False)
 
     def connection_lost(self, _error: Exception | None) -> None:
         self.transport = None
-        if self.other is not None and self.other.transport is not None and not self.other.is_held:
+        if self.other is not None and self.other.transport is not None and not self.other.is_paused:
             self.other.transport.close()
 
     def drop(self) -> None:
         if self.transport is not None:
             self.transport.abort()
 
-    def _fill(self, is_full: bool) -> None:
+    def _set_full(self, is_full: bool) -> None:
         self._is_full = is_full
-        self._flow()
+        self._update_reading()
 
-    def _flow(self) -> None:
+    def _update_reading(self) -> None:
         if self.transport is None:
             return
-        if self.is_held or self._is_full:
+        if self.is_paused or self._is_full:
             self.transport.pause_reading()
         else:
             self.transport.resume_reading()
@@ -74,7 +76,7 @@ class _Pipe:
         self.client.other, self.node.other = self.node, self.client
 
     @property
-    def is_over(self) -> bool:
+    def is_closed(self) -> bool:
         return self.client.transport is None and self.node.transport is None
 
     @property
@@ -84,13 +86,13 @@ class _Pipe:
             return ""
         return f"{HOST}:{self.node.transport.get_extra_info('sockname')[1]}"
 
-    def hold(self) -> None:
-        self.client.hold(True)
-        self.node.hold(True)
+    def pause(self) -> None:
+        self.client.pause(True)
+        self.node.pause(True)
 
-    def go_on(self) -> None:
-        self.client.hold(False)
-        self.node.hold(False)
+    def resume(self) -> None:
+        self.client.pause(False)
+        self.node.pause(False)
         if self.node.transport is None:
             self.client.drop()
 
@@ -112,7 +114,7 @@ class Way:
         self._pipes: list[_Pipe] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
-        self._vanishes: asyncio.TimerHandle | None = None
+        self._timeout: asyncio.TimerHandle | None = None
 
     @property
     def endpoint(self) -> str:
@@ -128,17 +130,17 @@ class Way:
     def cut(self) -> None:
         if not self.is_cut:
             self.is_cut = True
-            self._vanishes = self._loop.by_hand(VANISHED_S, self._vanish)
+            self._timeout = self._loop.by_hand(KEEPALIVE_TIMEOUT_S, self._time_out)
             for pipe in self._pipes:
-                pipe.hold()
+                pipe.pause()
 
     def heal(self) -> None:
         if self.is_cut:
             self.is_cut = False
-            if self._vanishes is not None:
-                self._vanishes.cancel()
+            if self._timeout is not None:
+                self._timeout.cancel()
             for pipe in self._pipes:
-                pipe.go_on()
+                pipe.resume()
 
     def close(self) -> None:
         if self._server is not None:
@@ -153,7 +155,7 @@ class Way:
             pipe.drop()
 
     def _accept(self) -> _End:
-        self._pipes = [pipe for pipe in self._pipes if not pipe.is_over]
+        self._pipes = [pipe for pipe in self._pipes if not pipe.is_closed]
         pipe = _Pipe()
         task = self._loop.create_task(self._connect(pipe))
         self._tasks.add(task)
@@ -172,11 +174,11 @@ class Way:
             pipe.client.drop()
             return
         self._pipes.append(pipe)
-        pipe.node.hold(False)
+        pipe.node.pause(False)
         if not self.is_cut:
-            pipe.client.hold(False)
+            pipe.client.pause(False)
 
-    def _vanish(self) -> None:
+    def _time_out(self) -> None:
         for pipe in self._pipes:
             if pipe.peer:
                 self.vanished.append(pipe.peer)

@@ -91,7 +91,7 @@ def test_a_directory_of_a_newer_format(stopped):
 
 def test_a_directory_of_another_node(stopped):
     another = open_store._IDENTITY_FIELDS.pack(open_store.FORMAT, 7)
-    before = identity(stopped, leveldb._sealed(leveldb.IDENTITY, another))
+    before = identity(stopped, leveldb._with_checksum(leveldb.IDENTITY, another))
     refused = stopped.run_to_its_end(1)
     assert refused.returncode == IO
     assert "belongs to node 7; this is node 1. Check --id and --data-dir" in message(refused)

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from lockd.persistence.errors import StoreClosed
-from lockd.persistence.leveldb import LARGE
+from lockd.persistence.leveldb import OFFLOAD_RECORDS
 from lockd.persistence.memory import MemoryStore
 from lockd.persistence.open_store import open_store
 from lockd.persistence.store import Store
@@ -224,8 +224,8 @@ def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
     write(store, {b"b": b"2"}, inline=False)
     assert len(offloaded) == 1
     assert everything(store) == {b"a": b"1", b"b": b"2"}
-    write(store, {b"%d" % number: b"" for number in range(LARGE)})
-    assert (len(offloaded), len(everything(store))) == (2, 2 + LARGE)
+    write(store, {b"%d" % number: b"" for number in range(OFFLOAD_RECORDS)})
+    assert (len(offloaded), len(everything(store))) == (2, 2 + OFFLOAD_RECORDS)
     store.close()
 
 

@@ -128,7 +128,7 @@ def plain_count(path: Path) -> int:
     count = sum(1 for _ in db.iterator(prefix=b"e"))
     newest = db.get(b"applied")
     db.close()
-    assert newest == leveldb._sealed(b"applied", b"%d" % (BATCHES - 1)), "it even holds the last batch"
+    assert newest == leveldb._with_checksum(b"applied", b"%d" % (BATCHES - 1)), "it even holds the last batch"
     return count
 
 
