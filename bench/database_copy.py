@@ -22,8 +22,8 @@ sys.path.insert(0, str(ROOT))
 
 from bench.figures import load, table  # noqa: E402  # These imports need the path that was just added.
 from lockd.workflows.databases import Address, drop, fingerprint_of, restore  # noqa: E402
-from lockd.workflows.databases.heartbeat import Pulse  # noqa: E402
-from lockd.workflows.databases.mysql.connection import asking, names  # noqa: E402
+from lockd.workflows.databases.heartbeat import Heartbeat  # noqa: E402
+from lockd.workflows.databases.mysql.connection import first_column, open_session  # noqa: E402
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, check_copy  # noqa: E402
 from lockd.workflows.databases.swap import plan_mysql_copy  # noqa: E402
 from tests.support import databases  # noqa: E402
@@ -74,24 +74,24 @@ class Meter:
 def start_server(stack: ExitStack) -> tuple[Address, psutil.Process]:
     port = free_port()
     stack.enter_context(databases.mariadb(port))
-    server = Address.of_place(f"mysql://root@127.0.0.1:{port}/")
-    with asking(server) as ask:
-        return server, psutil.Process(int(Path(names(ask, "SELECT @@pid_file")[0]).read_text()))
+    server = Address.of_location(f"mysql://root@127.0.0.1:{port}/")
+    with open_session(server) as execute:
+        return server, psutil.Process(int(Path(first_column(execute, "SELECT @@pid_file")[0]).read_text()))
 
 
 def fill(source: Address, megabytes: int) -> None:
-    with asking(source.place) as ask:
-        ask(f"CREATE DATABASE {source.name} CHARACTER SET latin1")
-        ask(f"USE {source.name}")
+    with open_session(source.location) as execute:
+        execute(f"CREATE DATABASE {source.name} CHARACTER SET latin1")
+        execute(f"USE {source.name}")
         for name, definition, values, rows in TABLES:
-            ask(f"CREATE TABLE {name} {definition}")
-            ask(f"INSERT INTO {name} SELECT {values} FROM seq_1_to_{rows * megabytes}")
-            ask(f"ANALYZE TABLE {name}")
+            execute(f"CREATE TABLE {name} {definition}")
+            execute(f"INSERT INTO {name} SELECT {values} FROM seq_1_to_{rows * megabytes}")
+            execute(f"ANALYZE TABLE {name}")
 
 
 def run_baseline(source: Address, target: Address, meter: Meter) -> None:
-    with asking(target.place) as ask:
-        ask(f"CREATE DATABASE {target.name}")
+    with open_session(target.location) as execute:
+        execute(f"CREATE DATABASE {target.name}")
     dump, client = (f"--no-defaults -uroot -h127.0.0.1 -P{each.port} {each.name}" for each in (source, target))
     with meter.phase("baseline"):
         subprocess.run(["bash", "-o", "pipefail", "-c", f"mariadb-dump {dump} | mariadb {client}"], check=True)
@@ -105,7 +105,7 @@ def run_lockd(source: Address, target: Address, threads: int, meter: Meter) -> N
     with meter.phase("fingerprint"):
         expected = fingerprint_of(source, meter.sample_memory, threads)
     with meter.phase("copy"):
-        job = plan_mysql_copy(source, target, "bench", expected, options, Pulse(meter.sample_memory, every=0))
+        job = plan_mysql_copy(source, target, "bench", expected, options, Heartbeat(meter.sample_memory, every=0))
         job.fill()
     with meter.phase("verify"):
         job.verify()
@@ -115,8 +115,10 @@ def run_lockd(source: Address, target: Address, threads: int, meter: Meter) -> N
 def measure(megabytes: int, threads: int, rounds: int) -> None:
     with ExitStack() as stack:
         (first, first_process), (second, second_process) = start_server(stack), start_server(stack)
-        with asking(first) as ask:
-            print(f"{os.cpu_count()} cores, {names(ask, 'SELECT VERSION()')[0]}, {threads} threads, {load()}")
+        with open_session(first) as execute:
+            print(
+                f"{os.cpu_count()} cores, {first_column(execute, 'SELECT VERSION()')[0]}, {threads} threads, {load()}"
+            )
         for size in (max(megabytes // 10, 1), megabytes):  # The smaller database shows whether the memory grows.
             source, target = first.with_name("source"), second.with_name("target")
             fill(source, size)

@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from lockd.workflows.settings import BadSetting, Lockd, text
+from lockd.workflows.settings import BadSetting, LockdSettings, get_text
 from lockd.workflows.steps import Failed
-from lockd_client._config import files as saved
+from lockd_client._config import files
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import Given, resolve
@@ -23,18 +23,20 @@ from lockd_client.errors import InvalidArgument
 class ServiceCredentials:
     """Holds the paths of the CA and token files. They are read for each request, so they can be rotated at any time."""
 
-    lockd: Lockd = Lockd()
+    lockd: LockdSettings = LockdSettings()
     cacert: str = ""
     token_file: str = ""
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "ServiceCredentials":
         """Reads and validates the settings. Raises BadSetting."""
-        files = {name: text(values, name) for name in ("services_cacert", "event_token_file")}
-        for name, path in files.items():
+        paths = {name: get_text(values, name) for name in ("services_cacert", "event_token_file")}
+        for name, path in paths.items():
             if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
                 raise BadSetting(f"{name} does not name a readable file")
-        return cls(lockd=Lockd.of(values), cacert=files["services_cacert"], token_file=files["event_token_file"])
+        return cls(
+            lockd=LockdSettings.of(values), cacert=paths["services_cacert"], token_file=paths["event_token_file"]
+        )
 
     def tls_context(self) -> ssl.SSLContext:
         """Returns a context that trusts the system's CAs, the lockd cluster's CA and services_cacert. Raises Failed."""
@@ -44,7 +46,7 @@ class ServiceCredentials:
             if pem := Credentials(resolve(self._given(), os.environ)).pem:
                 context.load_verify_locations(cadata=pem.cacert.decode())
             if self.cacert:
-                context.load_verify_locations(cadata=saved.pem(Path(self.cacert).read_bytes(), "CERTIFICATE").decode())
+                context.load_verify_locations(cadata=files.pem(Path(self.cacert).read_bytes(), "CERTIFICATE").decode())
         except (OSError, ValueError) as error:
             raise Failed(f"cannot load the CA certificates (lockd_cacert, services_cacert): {error}") from None
         return context

@@ -53,7 +53,7 @@ def has_password(value: Any) -> bool:
     return bool(hidden(value) != value)
 
 
-def encoded(url: str) -> str:
+def encode_credentials(url: str) -> str:
     """Returns a URL with its user name and password percent-encoded, whether or not they were before.
 
     Libraries cut a URL at the first @, /, ? or #, and then quote the rest of the password in errors as the host name.

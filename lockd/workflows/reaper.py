@@ -50,7 +50,7 @@ def main() -> None:
     except OSError as error:
         result: dict[str, Any] = {"error": error.strerror or str(error)}
     else:
-        result = _keep(process, request["input"].encode(), request["silence"])
+        result = _supervise(process, request["input"].encode(), request["silence"])
     json.dump(result, sys.stdout)
 
 
@@ -61,26 +61,26 @@ def _prepare() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def _keep(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> dict[str, Any]:
+def _supervise(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> dict[str, Any]:
     """Feeds the command and collects its output until it exits or the keepalives stop. Returns the result."""
     assert process.stdin
     assert process.stdout
     assert process.stderr
-    wakes, woken = os.pipe()
-    os.set_blocking(woken, False)
-    signal.set_wakeup_fd(woken)
+    wakeup_read, wakeup_write = os.pipe()
+    os.set_blocking(wakeup_write, False)
+    signal.set_wakeup_fd(wakeup_write)
     signal.signal(signal.SIGCHLD, lambda *_: None)  # makes select() return when a child exits
     kept: dict[IO[bytes], bytes] = {process.stdout: b"", process.stderr: b""}
-    heard = time.monotonic()
+    last_keepalive = time.monotonic()
     with selectors.DefaultSelector() as selector:
-        for readable in (sys.stdin.fileno(), wakes, process.stdout, process.stderr):
+        for readable in (sys.stdin.fileno(), wakeup_read, process.stdout, process.stderr):
             selector.register(readable, selectors.EVENT_READ)
         os.set_blocking(process.stdin.fileno(), False)
         selector.register(process.stdin, selectors.EVENT_WRITE)
-        while process.poll() is None and time.monotonic() - heard < silence:
+        while process.poll() is None and time.monotonic() - last_keepalive < silence:
             for key, _ in selector.select(timeout=silence / 4):
                 if key.fileobj is process.stdin:
-                    input = _written(process.stdin, input)
+                    input = _write_some(process.stdin, input)
                     if not input:
                         selector.unregister(process.stdin)
                         process.stdin.close()
@@ -89,10 +89,10 @@ def _keep(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> d
                 if key.fileobj in kept:
                     kept[key.fileobj] = (kept[key.fileobj] + data)[-OUTPUT_MAX:]
                 elif key.fd == sys.stdin.fileno():
-                    heard = time.monotonic() if data else heard - silence
+                    last_keepalive = time.monotonic() if data else last_keepalive - silence
                 if not data:
                     selector.unregister(key.fileobj)
-    _end_all(process)
+    _terminate_all(process)
     for stream in kept:  # drain the pipes, now that their writers are gone
         os.set_blocking(stream.fileno(), False)
         while data := _read(stream):
@@ -101,7 +101,7 @@ def _keep(process: "subprocess.Popen[bytes]", input: bytes, silence: float) -> d
     return {"status": process.returncode, "stdout": stdout, "stderr": stderr}
 
 
-def _written(stream: IO[bytes], data: bytes) -> bytes:
+def _write_some(stream: IO[bytes], data: bytes) -> bytes:
     """Writes as much as the pipe accepts without blocking, and returns the remaining data."""
     try:
         return data[os.write(stream.fileno(), data) :] if data else b""
@@ -118,15 +118,15 @@ def _read(stream: IO[bytes]) -> bytes:
         return b""
 
 
-def _end_all(process: "subprocess.Popen[bytes]") -> None:
+def _terminate_all(process: "subprocess.Popen[bytes]") -> None:
     """Terminates the command and all its descendants, with SIGTERM first and SIGKILL after GRACE_S seconds."""
-    asked: set[int] = set()
+    signalled: set[int] = set()
     deadline = time.monotonic() + GRACE_S
     while process.poll() is None or _has_children():
         is_late = time.monotonic() > deadline
         for pid in _children() if _IS_LINUX else [process.pid]:
-            if is_late or pid not in asked:
-                asked.add(pid)
+            if is_late or pid not in signalled:
+                signalled.add(pid)
                 with suppress(ProcessLookupError, PermissionError):
                     os.kill(pid, signal.SIGKILL if is_late else signal.SIGTERM)
         time.sleep(0.02)

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from lockd.workflows.passwords import encoded, has_password
+from lockd.workflows.passwords import encode_credentials, has_password
 from lockd_client import LockdClient
-from lockd_client._config import files as saved
+from lockd_client._config import files
 from lockd_client._config.strict_yaml import load, number, truth, whole
 
 NAMES: Final[Mapping[str, str]] = {
@@ -66,7 +66,7 @@ def gather(
     return found
 
 
-def count(values: Mapping[str, Any], name: str, default: int, least: int, most: int) -> int:
+def get_int(values: Mapping[str, Any], name: str, default: int, least: int, most: int) -> int:
     """Returns an integer setting. Raises BadSetting unless it is between `least` and `most`."""
     given = values.get(name, default)
     value = whole(given)
@@ -75,7 +75,7 @@ def count(values: Mapping[str, Any], name: str, default: int, least: int, most: 
     return value
 
 
-def seconds(values: Mapping[str, Any], name: str, default: float, least: float, most: float) -> float:
+def get_seconds(values: Mapping[str, Any], name: str, default: float, least: float, most: float) -> float:
     """Returns a setting in seconds. Raises BadSetting unless it is between `least` and `most`."""
     given = values.get(name, default)
     value = number(given)
@@ -84,7 +84,7 @@ def seconds(values: Mapping[str, Any], name: str, default: float, least: float, 
     return float(value)
 
 
-def yes_or_no(values: Mapping[str, Any], name: str, default: bool) -> bool:
+def get_bool(values: Mapping[str, Any], name: str, default: bool) -> bool:
     """Returns a boolean setting, which may also be written as 0 or 1. Raises BadSetting for any other value."""
     given = values.get(name, default)
     value = bool(int(given)) if given in ("0", "1") else truth(given)
@@ -93,7 +93,7 @@ def yes_or_no(values: Mapping[str, Any], name: str, default: bool) -> bool:
     return value
 
 
-def text(values: Mapping[str, Any], name: str, default: str = "") -> str:
+def get_text(values: Mapping[str, Any], name: str, default: str = "") -> str:
     """Returns a string setting without surrounding whitespace. Raises BadSetting if it is a list or a mapping."""
     value = values.get(name, default)
     if not isinstance(value, str | Path):
@@ -101,7 +101,7 @@ def text(values: Mapping[str, Any], name: str, default: str = "") -> str:
     return str(value).strip()
 
 
-def state_folder(environ: Mapping[str, str], service: str) -> Path:
+def default_data_dir(environ: Mapping[str, str], service: str) -> Path:
     """Returns a service's default data directory, next to that of `lockd serve`. Raises BadSetting without a home."""
     data = environ.get("XDG_DATA_HOME", "")
     if Path(data).is_absolute():
@@ -113,7 +113,7 @@ def state_folder(environ: Mapping[str, str], service: str) -> Path:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Lockd:
+class LockdSettings:
     """The addresses and credentials for connecting to lockd. Fields that are None get LockdClient's defaults."""
 
     endpoints: tuple[str, ...] | None = None
@@ -122,25 +122,25 @@ class Lockd:
     key: str | None = None
     token_file: str | None = None
 
-    def given(self) -> dict[str, Any]:
+    def client_kwargs(self) -> dict[str, Any]:
         """Returns the fields that are set, as keyword arguments for LockdClient or AsyncLockdClient."""
         return {name: value for name in self.__slots__ if (value := getattr(self, name)) is not None}
 
     def client(self) -> LockdClient:
         """Creates a client with these settings. Raises InvalidArgument if they are invalid."""
-        return LockdClient(**self.given())
+        return LockdClient(**self.client_kwargs())
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> "Lockd":
+    def of(cls, values: Mapping[str, Any]) -> "LockdSettings":
         """Reads the lockd_* settings. Raises BadSetting."""
         listed = values.get("lockd_endpoints", "")
         endpoints = listed.split(",") if isinstance(listed, str) else listed
-        files = {name: text(values, f"lockd_{name}") or None for name in ("cacert", "cert", "key", "token_file")}
-        return cls(endpoints=tuple(str(each).strip() for each in endpoints if str(each).strip()) or None, **files)
+        paths = {name: get_text(values, f"lockd_{name}") or None for name in ("cacert", "cert", "key", "token_file")}
+        return cls(endpoints=tuple(str(each).strip() for each in endpoints if str(each).strip()) or None, **paths)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Smtp:
+class SmtpSettings:
     """The TLS and login settings for the mail server.
 
     An empty `security` means opportunistic STARTTLS (RFC 7435): encrypt if the server offers it, and verify nothing.
@@ -152,10 +152,10 @@ class Smtp:
     password_file: str = ""
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> "Smtp":
+    def of(cls, values: Mapping[str, Any]) -> "SmtpSettings":
         """Reads and validates the smtp_* settings. Raises BadSetting."""
-        security = text(values, "smtp_security").lower()
-        cacert, user, password_file = (text(values, f"smtp_{name}") for name in ("cacert", "user", "password_file"))
+        security = get_text(values, "smtp_security").lower()
+        cacert, user, password_file = (get_text(values, f"smtp_{name}") for name in ("cacert", "user", "password_file"))
         if security not in ("", "starttls", "tls", "none"):
             raise BadSetting(f"smtp_security is {security!r}; it must be starttls, tls or none")
         if bool(user) != bool(password_file):
@@ -170,7 +170,7 @@ class Smtp:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Common:
+class CommonSettings:
     """The settings that both services share. An `at_once` of 0 selects the workflow's own limit.
 
     The URIs may contain passwords, so repr() leaves them out.
@@ -184,26 +184,26 @@ class Common:
     report_exchange: str = "report_exchange"
     smtp_server: str = ""
     mail_from: str = ""
-    smtp: Smtp = Smtp()
-    lockd: Lockd = Lockd()
+    smtp: SmtpSettings = SmtpSettings()
+    lockd: LockdSettings = LockdSettings()
 
     @classmethod
-    def of(cls, values: Mapping[str, Any], folder: Path) -> "Common":
+    def of(cls, values: Mapping[str, Any], folder: Path) -> "CommonSettings":
         """Reads and validates the settings.
 
         `folder` holds the job database unless jobs_uri is set. Raises BadSetting.
         """
         return cls(
-            jobs_uri=text(values, "jobs_uri") or f"sqlite:///{folder.absolute()}/jobs.db",
-            broker_uri=";".join(map(encoded, _FAILOVER.split(text(values, "broker_uri")))),
-            at_once=count(values, "at_once", 0, 0, 10_000),
-            outage_max=seconds(values, "outage_max", 86_400, 0, 30 * 86_400),
-            report_server=";".join(map(encoded, _FAILOVER.split(text(values, "report_server")))),
-            report_exchange=text(values, "report_exchange", "report_exchange"),
-            smtp_server=text(values, "smtp_server"),
-            mail_from=text(values, "mail_from"),
-            smtp=Smtp.of(values),
-            lockd=Lockd.of(values),
+            jobs_uri=get_text(values, "jobs_uri") or f"sqlite:///{folder.absolute()}/jobs.db",
+            broker_uri=";".join(map(encode_credentials, _FAILOVER.split(get_text(values, "broker_uri")))),
+            at_once=get_int(values, "at_once", 0, 0, 10_000),
+            outage_max=get_seconds(values, "outage_max", 86_400, 0, 30 * 86_400),
+            report_server=";".join(map(encode_credentials, _FAILOVER.split(get_text(values, "report_server")))),
+            report_exchange=get_text(values, "report_exchange", "report_exchange"),
+            smtp_server=get_text(values, "smtp_server"),
+            mail_from=get_text(values, "mail_from"),
+            smtp=SmtpSettings.of(values),
+            lockd=LockdSettings.of(values),
         )
 
 
@@ -211,11 +211,11 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
     try:
         with path.open("rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-            content = saved.text(file.read())
+            content = files.text(file.read())
         found = load(content) or {}
     except OSError as error:
         raise BadSetting(f"{path}: {error.strerror}") from error
-    except saved.BadFile as error:
+    except files.BadFile as error:
         raise BadSetting(f"{path} {error}") from None
     if not isinstance(found, dict):
         raise BadSetting(f"{path} must contain settings such as `staging_uri: mysql://...`")
@@ -223,14 +223,14 @@ def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:
         if name not in names:
             near = difflib.get_close_matches(str(name), names, n=1)
             raise BadSetting(
-                f"{path}: unknown setting {name}; " + (f"did you mean {near[0]}?" if near else _known(names))
+                f"{path}: unknown setting {name}; " + (f"did you mean {near[0]}?" if near else _list_names(names))
             )
     if mode & (stat.S_IROTH | stat.S_IWOTH) and (_PASSWORD.search(content) or has_password(found)):
         raise BadSetting(
-            f"{path} contains a password and is accessible to every user (mode {mode:04o}); {saved.how_to_close(path)}"
+            f"{path} contains a password and is accessible to every user (mode {mode:04o}); {files.how_to_close(path)}"
         )
     return {name: value for name, value in found.items() if value not in (None, "")}
 
 
-def _known(names: Mapping[str, str]) -> str:
+def _list_names(names: Mapping[str, str]) -> str:
     return f"the settings are {', '.join(sorted(names))}"

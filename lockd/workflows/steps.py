@@ -93,7 +93,7 @@ class Step(NamedTuple):
     """One step of a workflow. Its name is stored with running jobs, so it must never change."""
 
     name: str
-    act: Callable[[Run], None]
+    action: Callable[[Run], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class Workflow:
 
     kind: str
     steps: tuple[Step, ...]
-    failed: Callable[[Run, str], None] | None = None
+    rollback: Callable[[Run, str], None] | None = None
     """Undoes the unfinished work of a job that has failed, or was cancelled or deleted, and receives the reason.
 
     The job's locks are still held. Like a step, it is restarted after a crash or a transient error.

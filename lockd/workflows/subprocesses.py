@@ -15,13 +15,13 @@ from lockd.workflows import reaper
 from lockd.workflows.steps import Failed
 
 # A command is terminated after this long without a keepalive. It must be less than the TTL of the job's locks.
-SILENCE_S: Final = 6.0
-_LOOK_FIRST_S: Final = 0.05
-_LOOK_S: Final = 1.0
+KEEPALIVE_TIMEOUT_S: Final = 6.0
+_POLL_MIN_S: Final = 0.05
+_POLL_MAX_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class CommandResult:
     """The exit status of a command, and the last 64 KiB of each of its output streams.
 
     A negative status is the signal that ended the command, such as -9 for SIGKILL.
@@ -32,38 +32,45 @@ class Ended:
     stderr: str
 
 
-def run(command: Sequence[str], input: str, environment: Mapping[str, str], pause: Callable[[float], object]) -> Ended:
+def run(
+    command: Sequence[str], input: str, environment: Mapping[str, str], pause: Callable[[float], object]
+) -> CommandResult:
     """Runs a command to completion, with `environment` added to this process's own. Raises Failed if it cannot start.
 
     `pause` is called to sleep between polls. If it raises, the command is terminated and the exception propagates.
     """
-    request = {"command": list(command), "environment": dict(environment), "input": input, "silence": SILENCE_S}
+    request = {
+        "command": list(command),
+        "environment": dict(environment),
+        "input": input,
+        "silence": KEEPALIVE_TIMEOUT_S,
+    }
     with tempfile.TemporaryFile() as result:
         program = [sys.executable, "-I", "-S", reaper.__file__]
         process = subprocess.Popen(
             program, stdin=subprocess.PIPE, stdout=result, stderr=subprocess.STDOUT, start_new_session=True
         )
         try:
-            _tell(process, json.dumps(request).encode() + b"\n")
-            wait = _LOOK_FIRST_S
+            _send(process, json.dumps(request).encode() + b"\n")
+            wait = _POLL_MIN_S
             while process.poll() is None:
                 pause(wait)
-                wait = min(wait * 1.5, _LOOK_S)
-                _tell(process, b".")
+                wait = min(wait * 1.5, _POLL_MAX_S)
+                _send(process, b".")
         finally:
-            _end(process)
+            _terminate(process)
         result.seek(0)
-        return _ended(result.read(), command[0])
+        return _parse_result(result.read(), command[0])
 
 
-def _tell(process: "subprocess.Popen[bytes]", data: bytes) -> None:
+def _send(process: "subprocess.Popen[bytes]", data: bytes) -> None:
     assert process.stdin
     with suppress(BrokenPipeError):  # the reaper has exited
         process.stdin.write(data)
         process.stdin.flush()
 
 
-def _end(process: "subprocess.Popen[bytes]") -> None:
+def _terminate(process: "subprocess.Popen[bytes]") -> None:
     assert process.stdin
     with suppress(BrokenPipeError):
         process.stdin.close()
@@ -76,7 +83,7 @@ def _end(process: "subprocess.Popen[bytes]") -> None:
             os.killpg(process.pid, signal.SIGKILL)
 
 
-def _ended(result: bytes, name: str) -> Ended:
+def _parse_result(result: bytes, name: str) -> CommandResult:
     text = result.decode(errors="replace")
     try:
         found: Any = json.loads(text)
@@ -86,4 +93,4 @@ def _ended(result: bytes, name: str) -> Ended:
         ) from None
     if "error" in found:
         raise Failed(f"{name} cannot be started: {found['error']}")
-    return Ended(found["status"], found["stdout"], found["stderr"])
+    return CommandResult(found["status"], found["stdout"], found["stderr"])

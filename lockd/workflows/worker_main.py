@@ -7,30 +7,32 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from lockd.workflows.jobs import Jobs, Workers
+from lockd.workflows.jobs import Jobs, WorkerPool
 from lockd.workflows.reports import Reports
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
 
 if TYPE_CHECKING:
-    from lockd.workflows.jobs.broker import Announcer
+    from lockd.workflows.jobs.broker import BrokerNotifier
 
 log = structlog.get_logger("lockd.workflows")
 
 
-def workers_of_service(jobs: Jobs, workflow: Workflow, common: Common, reports: Reports) -> "Workers | Announcer":
+def workers_of_service(
+    jobs: Jobs, workflow: Workflow, common: CommonSettings, reports: Reports
+) -> "WorkerPool | BrokerNotifier":
     """Returns the component that gets a service's jobs run: a BrokerNotifier if there is a broker, or else a pool.
 
     It has not been started. Both types have start(), stop(timeout), `is_alive` and `problem`.
     """
     if common.broker_uri:
-        from lockd.workflows.jobs.broker import Announcer
+        from lockd.workflows.jobs.broker import BrokerNotifier
 
-        return Announcer(jobs, [workflow], common)
-    return Workers(jobs, [workflow], common, tell=reports.tell)
+        return BrokerNotifier(jobs, [workflow], common)
+    return WorkerPool(jobs, [workflow], common, prepare_report=reports.prepare)
 
 
-def work_until_stopped(jobs: Jobs, workflow: Workflow, common: Common) -> None:
+def run_worker(jobs: Jobs, workflow: Workflow, common: CommonSettings) -> None:
     """Runs a separate worker until SIGTERM or Ctrl-C. Call it in the main thread.
 
     Without a broker, the worker polls the job database.
@@ -39,24 +41,24 @@ def work_until_stopped(jobs: Jobs, workflow: Workflow, common: Common) -> None:
         log.warning(
             "this worker sees only the jobs of its own machine, because they are in SQLite; set jobs_uri to "
             "the service's PostgreSQL, MySQL or MariaDB database",
-            jobs=jobs.database.shown,
+            jobs=jobs.database.safe_uri,
         )
     reports = Reports(jobs.database, common)
     reports.start()
     try:
         if common.broker_uri:
-            from lockd.workflows.jobs.broker import work_for_broker
+            from lockd.workflows.jobs.broker import run_with_broker
 
-            has_ended = work_for_broker(jobs, workflow, common, tell=reports.tell)
+            has_ended = run_with_broker(jobs, workflow, common, prepare_report=reports.prepare)
         else:
-            has_ended = _work(Workers(jobs, [workflow], common, tell=reports.tell))
+            has_ended = _run_until_signal(WorkerPool(jobs, [workflow], common, prepare_report=reports.prepare))
         if not has_ended:
             log.warning("a step did not stop in time; another worker will resume its job")
     finally:
         reports.stop()
 
 
-def _work(workers: Workers) -> bool:
+def _run_until_signal(workers: WorkerPool) -> bool:
     ends = threading.Event()
 
     def end(_number: int, _frame: FrameType | None) -> None:

@@ -24,7 +24,7 @@ def mariadb() -> Iterator[Address]:
         with create_engine(url, poolclass=NullPool).begin() as root:
             root.execute(text(f"CREATE USER ada@'127.0.0.1' IDENTIFIED BY '{PASSWORD}'"))
             root.execute(text("GRANT ALL ON *.* TO ada@'127.0.0.1' WITH GRANT OPTION"))
-        yield Address.of_place(f"mysql://ada:{PASSWORD}@127.0.0.1:{port}/")
+        yield Address.of_location(f"mysql://ada:{PASSWORD}@127.0.0.1:{port}/")
 
 
 @pytest.fixture(scope="session")

@@ -34,4 +34,4 @@ def running() -> Iterator[Address]:
         subprocess.run([*common, "--initialize-insecure"], check=True, capture_output=True)
         network = ["--bind-address=127.0.0.1", f"--port={port}", f"--socket={folder}/s", "--mysqlx=OFF"]
         with serving([*common, *network, "--sync-binlog=0"], Path(folder), answers):
-            yield Address.of_place(f"mysql://root@127.0.0.1:{port}/")
+            yield Address.of_location(f"mysql://root@127.0.0.1:{port}/")

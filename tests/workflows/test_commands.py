@@ -18,7 +18,7 @@ wait = threading.Event().wait
 SLEEPERS = "sleep 1000 & setsid sleep 1000 & echo $! > {}; "
 
 
-def run(script: str, pause=wait, **environment: str) -> subprocesses.Ended:
+def run(script: str, pause=wait, **environment: str) -> subprocesses.CommandResult:
     return subprocesses.run(["sh", "-c", script], '{"type": "new"}', environment, pause)
 
 
@@ -28,7 +28,7 @@ def gone(file: Path) -> bool:
 
 def test_a_command_gets_the_event_and_its_output_is_kept():
     ended = run("cat; echo $EVENT >&2; exit 3", EVENT="é")
-    assert ended == subprocesses.Ended(3, '{"type": "new"}', "é\n")
+    assert ended == subprocesses.CommandResult(3, '{"type": "new"}', "é\n")
 
 
 def test_the_end_of_a_long_output_is_kept():

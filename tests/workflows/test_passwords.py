@@ -12,7 +12,7 @@ from sqlalchemy import make_url
 from lockd import logs
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown
-from lockd.workflows.passwords import encoded, has_password, hidden
+from lockd.workflows.passwords import encode_credentials, has_password, hidden
 from tests.support.cluster import free_port
 
 
@@ -66,9 +66,9 @@ def test_fields_named_like_a_password_are_masked() -> None:
 @given(st.text("aZ1 @:/?#&[]ü", min_size=1, max_size=12))
 def test_any_password_is_masked_and_can_be_encoded(password: str) -> None:
     url = f"postgresql://ann@corp:{password}@db1:5432/jobs"
-    parsed = make_url(encoded(url))
+    parsed = make_url(encode_credentials(url))
     assert (parsed.username, parsed.password, parsed.host) == ("ann@corp", password, "db1")
-    assert encoded(encoded(url)) == encoded(url)
+    assert encode_credentials(encode_credentials(url)) == encode_credentials(url)
     if "://" not in f":{password}":
         assert hidden(url) == "postgresql://ann@corp:***@db1:5432/jobs"
 

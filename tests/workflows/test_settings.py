@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows import settings
-from lockd.workflows.settings import BadSetting, Common, Lockd, gather
+from lockd.workflows.settings import BadSetting, CommonSettings, LockdSettings, gather
 
 NAMES = {**settings.NAMES, "staging_uri": "where databases go", "allowed_divisions": "a list"}
 
@@ -48,13 +48,13 @@ def test_a_file_with_a_password_is_private(tmp_path: Path) -> None:
 
 
 def test_what_both_services_have(tmp_path: Path) -> None:
-    common = Common.of({"lockd_endpoints": "a:1, b:2", "lockd_cacert": "/ca", "outage_max": "90"}, tmp_path)
+    common = CommonSettings.of({"lockd_endpoints": "a:1, b:2", "lockd_cacert": "/ca", "outage_max": "90"}, tmp_path)
     assert common.jobs_uri == f"sqlite:///{tmp_path}/jobs.db"
     assert common.outage_max == 90.0
-    assert common.lockd == Lockd(endpoints=("a:1", "b:2"), cacert="/ca")
-    assert Common.of({}, tmp_path).lockd.given() == {}
+    assert common.lockd == LockdSettings(endpoints=("a:1", "b:2"), cacert="/ca")
+    assert CommonSettings.of({}, tmp_path).lockd.client_kwargs() == {}
     assert "s3cret" not in repr(
-        Common.of({"broker_uri": "amqp://a:s3cret@b/", "jobs_uri": "mysql://a:s3cret@b/c"}, tmp_path)
+        CommonSettings.of({"broker_uri": "amqp://a:s3cret@b/", "jobs_uri": "mysql://a:s3cret@b/c"}, tmp_path)
     )
 
 
@@ -68,4 +68,4 @@ def test_what_both_services_have(tmp_path: Path) -> None:
 )
 def test_a_value_that_cannot_be_names_its_bounds(tmp_path: Path, values: dict[str, object], message: str) -> None:
     with pytest.raises(BadSetting, match=message):
-        Common.of(values, tmp_path)
+        CommonSettings.of(values, tmp_path)

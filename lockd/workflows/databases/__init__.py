@@ -13,13 +13,13 @@ from lockd.workflows.databases.address import Address, BadAddress
 from lockd.workflows.databases.connections import connected, drop, exists, meta, tables
 from lockd.workflows.databases.swap import (
     copy,
+    finalize,
     fingerprint_of,
-    is_placed,
+    is_swapped_in,
     replace,
     restore,
     restore_all,
-    settle,
-    side,
+    scratch,
     verify_external,
 )
 
@@ -30,14 +30,14 @@ __all__ = [
     "copy",
     "drop",
     "exists",
+    "finalize",
     "fingerprint_of",
-    "is_placed",
+    "is_swapped_in",
     "meta",
     "replace",
     "restore",
     "restore_all",
-    "settle",
-    "side",
+    "scratch",
     "tables",
     "verify_external",
 ]

@@ -30,7 +30,7 @@ _SCHEMES: dict[str, Engine] = {
     "sqlite": "sqlite",
     "sqlite+pysqlite": "sqlite",
 }
-_OF_THE_SERVER = frozenset({"information_schema", "mysql", "performance_schema", "sys"})
+_SYSTEM_DATABASES = frozenset({"information_schema", "mysql", "performance_schema", "sys"})
 _LOOPBACK = re.compile(r"localhost|::1|127(\.\d{1,3}){3}")
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}|[0-9A-Fa-f:.]{2,45}")
 _PASSWORD_OPTION = re.compile(r"^\d+/.*[?&]\w+=")
@@ -70,7 +70,7 @@ class Address:
         return address
 
     @classmethod
-    def of_place(cls, uri: str, what: str = "uri") -> Self:
+    def of_location(cls, uri: str, what: str = "uri") -> Self:
         """Parses the URI of a server or of a folder of SQLite files, for use with with_name(). Raises BadAddress."""
         address = cls.parse(uri, what)
         if address.engine == "sqlite":
@@ -93,7 +93,7 @@ class Address:
         return replace(self, name=name, path=str(folder / f"{name}{ending or '.db'}"))
 
     @property
-    def place(self) -> Self:
+    def location(self) -> Self:
         """The address of the server or folder that contains this database."""
         if self.engine == "mysql" or not self.name:
             return replace(self, name="")
@@ -103,7 +103,7 @@ class Address:
     def uri(self) -> str:
         """The URI including the password. Use it only to connect, and never log or display it."""
         if self.engine == "sqlite":
-            return self.shown
+            return self.safe_uri
         user = quote(self.user, safe="")
         if self.password:
             user += ":" + quote(self.password, safe="")
@@ -111,7 +111,7 @@ class Address:
         return f"mysql://{user}{'@' if user else ''}{_server(self.host, self.port)}/{self.name}{options}"
 
     @property
-    def shown(self) -> str:
+    def safe_uri(self) -> str:
         """The URI without the password, which is safe to log and display."""
         if self.engine == "sqlite":
             return f"sqlite:///{self.path}"
@@ -131,7 +131,7 @@ class Address:
         return f"mysql://{_server(host, self.port)}/{self.name.lower()}"  # only some servers are case-sensitive
 
     def __str__(self) -> str:
-        return self.shown
+        return self.safe_uri
 
     @classmethod
     def parse(cls, uri: str, what: str = "uri") -> Self:
@@ -160,14 +160,14 @@ class Address:
 
     @classmethod
     def _mysql(cls, rest: str, what: str) -> Self:
-        credentials, at, place = rest.rpartition("@")  # a password may have an @ that is not written as %40
+        credentials, at, server = rest.rpartition("@")  # a password may have an @ that is not written as %40
         user, _, password = credentials.partition(":")
         if not at:
             user, password = "", ""
         if "/" in user or _PASSWORD_OPTION.search(password):  # the last @ belongs to the path or the query
             raise BadAddress(f"{what} has an @ after the host; it must have the form {_FORMS}")
         try:
-            parts = urlsplit(f"mysql://{place}")
+            parts = urlsplit(f"mysql://{server}")
             host, port = parts.hostname or "", parts.port or MYSQL_PORT
         except ValueError:
             raise BadAddress(f"{what} has no HOST:PORT/DATABASE after the @; a port must be 1 to 65535") from None
@@ -196,7 +196,7 @@ def _checked_name(name: str, what: str) -> str:
             f"{what} is invalid: a database name must have 1 to {MYSQL_NAME_MAX} characters, no space and none of"
             " . / \\ ? # % `"
         )
-    if name.lower() in _OF_THE_SERVER:
+    if name.lower() in _SYSTEM_DATABASES:
         raise BadAddress(f"{what} names {name}, which is a system database")
     return name
 

@@ -21,9 +21,9 @@ from lockd.workflows.steps import Failed, TryAgain
 
 CONNECT_S = 10
 BUSY_S = 30.0  # A write waits this long for other writers of the same SQLite file.
-SQLITE_BESIDE = ("-wal", "-shm", "-journal")  # These files exist beside a SQLite file while it is in use.
+SQLITE_JOURNALS = ("-wal", "-shm", "-journal")  # These files exist beside a SQLite file while it is in use.
 
-_WORDS = {  # These explain the error codes whose own messages are unclear.
+_EXPLANATIONS = {  # These explain the error codes whose own messages are unclear.
     1044: "the user may not use this database",
     1045: "user or password is wrong",
     1049: "there is no such database",
@@ -36,7 +36,7 @@ _DISCONNECTED = (0, 1040, 1053, 1080, 1152, 1158, 1159, 1160, 1161, 1203, 1226, 
 _FULL = (1021, 1041, 1114)
 _LOCKED = (1205, 1213, 1290, 1836)  # The last two mean that the server is read-only.
 _ALREADY_EXISTS = (1007, 1050, 1304, 1359, 1537)  # An earlier attempt may still be creating the same thing.
-_MAY_PASS = frozenset({*_DISCONNECTED, *_FULL, *_LOCKED, *_ALREADY_EXISTS})
+_TRANSIENT = frozenset({*_DISCONNECTED, *_FULL, *_LOCKED, *_ALREADY_EXISTS})
 _CLIENT_CODES = range(2000, 3000)
 
 
@@ -60,7 +60,7 @@ def exists(address: Address) -> bool:
     """Returns whether the database exists."""
     if address.engine == "sqlite":
         return os.path.isfile(address.path)
-    with connected(address.place) as connection:
+    with connected(address.location) as connection:
         query = text("SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = :name")
         return bool(connection.scalar(query, {"name": address.name}))
 
@@ -94,10 +94,10 @@ def drop(address: Address, check: Callable[[], None] = lambda: None) -> bool:
         return False
     check()
     if address.engine == "sqlite":
-        with _trouble(address):
+        with _translating_errors(address):
             remove_database(address.path)
         return True
-    with connected(address.place, write=True) as connection:
+    with connected(address.location, write=True) as connection:
         connection.execute(text(f"DROP DATABASE IF EXISTS {quoted(address.name)}"))
     return True
 
@@ -109,7 +109,7 @@ def remove(path: str) -> None:
 
 def remove_database(path: str) -> None:
     """Removes a SQLite file and its journal files, if they exist."""
-    for ending in (*SQLITE_BESIDE, ""):  # The file goes last, so that no journal is left without it.
+    for ending in (*SQLITE_JOURNALS, ""):  # The file goes last, so that no journal is left without it.
         remove(path + ending)
 
 
@@ -125,7 +125,7 @@ def connected(address: Address, *, write: bool = False) -> Iterator[Connection]:
         creator=lambda: raw_connection(address, write=write),
         poolclass=NullPool,
     )
-    with _trouble(address), engine.begin() as connection:
+    with _translating_errors(address), engine.begin() as connection:
         if address.engine == "sqlite":  # An explicit BEGIN gives all reads one snapshot.
             connection.exec_driver_sql("BEGIN IMMEDIATE" if write else "BEGIN")
         yield connection
@@ -165,23 +165,23 @@ def quoted(name: str) -> str:
 
 
 @contextmanager
-def _trouble(address: Address) -> Iterator[None]:
+def _translating_errors(address: Address) -> Iterator[None]:
     """Raises the errors of the drivers as TryAgain or Failed."""
     try:
         yield
     except DBAPIError as error:
-        raise trouble_of(address, error.orig or error) from None
+        raise translate_error(address, error.orig or error) from None
     except OSError as error:
         raise TryAgain(f"{address}: {error.strerror or error}") from None
 
 
-def trouble_of(address: Address, error: BaseException) -> Failed | TryAgain:
+def translate_error(address: Address, error: BaseException) -> Failed | TryAgain:
     """Translates a driver's error into TryAgain if it may be temporary, and into Failed otherwise."""
     message = str(error.args[-1]) if error.args else type(error).__name__
     if address.engine == "sqlite":
-        may_pass = any(word in message for word in ("locked", "busy", "disk", "unable to open"))
-        return (TryAgain if may_pass else Failed)(f"{address}: {message}")
+        is_transient = any(word in message for word in ("locked", "busy", "disk", "unable to open"))
+        return (TryAgain if is_transient else Failed)(f"{address}: {message}")
     code = error.args[0] if isinstance(error.args[0], int) else 0
-    if code in _WORDS:
-        message = f"{_WORDS[code]} ({message})"
-    return (TryAgain if code in _MAY_PASS or code in _CLIENT_CODES else Failed)(f"{address}: {message}")
+    if code in _EXPLANATIONS:
+        message = f"{_EXPLANATIONS[code]} ({message})"
+    return (TryAgain if code in _TRANSIENT or code in _CLIENT_CODES else Failed)(f"{address}: {message}")

@@ -33,9 +33,9 @@ SECONDS_MAX = 7 * 86_400.0
 GROUPS = ("core", "corelike", "rnaseq", "cdna", "otherfeatures", "variation", "funcgen", "compara", "ancestral")
 """The database types, and `corelike`, which stands for rnaseq, cdna and otherfeatures."""
 
-_WAYS = ("no_rows", "value", "command")
-_BOUNDS = ("equals", "at_least", "at_most")
-_FIELDS = ("name", "groups", "expects", "seconds", *_WAYS, *_BOUNDS)
+_KINDS = ("no_rows", "value", "command")
+_COMPARISONS = ("equals", "at_least", "at_most")
+_FIELDS = ("name", "groups", "expects", "seconds", *_KINDS, *_COMPARISONS)
 
 
 class BadDatachecks(Failed, ValueError):
@@ -77,7 +77,7 @@ def read(path: str | Path) -> tuple[Datacheck, ...]:
         raise BadDatachecks(f"{path}: {error}") from None
     if not isinstance(found, list) or not found:
         raise BadDatachecks(f"{path} must be a list of datachecks, each beginning with - name: …")
-    checks = tuple(_Reader(path, place, each).datacheck() for place, each in enumerate(found, 1))
+    checks = tuple(_Reader(path, position, each).datacheck() for position, each in enumerate(found, 1))
     names = [check.name for check in checks]
     for name in names:
         if names.count(name) > 1:
@@ -88,20 +88,20 @@ def read(path: str | Path) -> tuple[Datacheck, ...]:
 class _Reader:
     """Validates one entry of the datacheck file and converts it to a Datacheck."""
 
-    def __init__(self, path: Path, place: int, given: Any) -> None:
+    def __init__(self, path: Path, position: int, given: Any) -> None:
         self._path = path
         self._given: Mapping[str, Any] = given if isinstance(given, dict) else {}
-        self._called = str(self._given.get("name") or f"number {place}")
+        self._label = str(self._given.get("name") or f"number {position}")
 
     def datacheck(self) -> Datacheck:
         if unknown := [name for name in self._given if name not in _FIELDS]:
             raise self._bad(f"{unknown[0]} is not a field; the fields are {', '.join(_FIELDS)}")
-        ways = [way for way in _WAYS if way in self._given]
-        if len(ways) != 1:
-            raise self._bad(f"it must have exactly one of {', '.join(_WAYS)}, but has {' and '.join(ways) or 'none'}")
-        bounds = [bound for bound in _BOUNDS if bound in self._given]
-        if bool(bounds) != (ways == ["value"]):
-            raise self._bad(f"value requires at least one of {', '.join(_BOUNDS)}, and these require value")
+        kinds = [kind for kind in _KINDS if kind in self._given]
+        if len(kinds) != 1:
+            raise self._bad(f"it must have exactly one of {', '.join(_KINDS)}, but has {' and '.join(kinds) or 'none'}")
+        comparisons = [comparison for comparison in _COMPARISONS if comparison in self._given]
+        if bool(comparisons) != (kinds == ["value"]):
+            raise self._bad(f"value requires at least one of {', '.join(_COMPARISONS)}, and these require value")
         return Datacheck(
             name=self._text("name"),
             expects=self._text("expects").rstrip("."),
@@ -164,5 +164,5 @@ class _Reader:
             raise self._bad(f"seconds is {value:g}; it must be more than 0 and at most {SECONDS_MAX:.0f}")
         return value
 
-    def _bad(self, why: str) -> BadDatachecks:
-        return BadDatachecks(f"{self._path}, datacheck {self._called}: {why}")
+    def _bad(self, reason: str) -> BadDatachecks:
+        return BadDatachecks(f"{self._path}, datacheck {self._label}: {reason}")

@@ -11,7 +11,7 @@ from sqlalchemy.exc import DBAPIError, ResourceClosedError
 from lockd.escape import escaped
 from lockd.workflows import subprocesses
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import connected, trouble_of
+from lockd.workflows.databases.connections import connected, translate_error
 from lockd.workflows.databases.datacheck_file import BadDatachecks, Datacheck, read
 from lockd.workflows.steps import TryAgain
 from lockd_client._config.strict_yaml import number
@@ -21,8 +21,8 @@ __all__ = ["BadDatachecks", "Datacheck", "problems", "read"]
 SHOWN = 3  # the most rows that a message quotes
 COUNTED = 1000  # the most rows that are counted
 TEXT_MAX = 300  # characters of a value or of a command's output
-LOOK_EVERY = 10_000  # SQLite instructions between two checks of the timeout
-TOOK_TOO_LONG = (1969, 3024, "interrupted")  # the timeout errors of MariaDB, MySQL and SQLite
+TIMEOUT_CHECK_EVERY = 10_000  # SQLite instructions between two checks of the timeout
+TIMEOUT_ERRORS = (1969, 3024, "interrupted")  # the timeout errors of MariaDB, MySQL and SQLite
 
 
 def problems(
@@ -46,24 +46,24 @@ def problems(
 def _problem(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
     """Runs one datacheck and describes its failure. Returns an empty string if it passes."""
     if datacheck.command:
-        return _of_command(address, datacheck, check)
+        return _check_command(address, datacheck, check)
     with connected(address) as connection:
-        _bound(connection, datacheck.seconds)
+        _restrict(connection, datacheck.seconds)
         connection.execution_options(no_parameters=True)  # a % in the query is not a placeholder
         try:
             if datacheck.no_rows:
-                return _of_rows(connection, datacheck.no_rows)
-            return _of_value(connection, datacheck)
+                return _check_rows(connection, datacheck.no_rows)
+            return _check_value(connection, datacheck)
         except ResourceClosedError:
             return "the query fails: the statement returns no result set"
         except DBAPIError as error:
-            trouble = trouble_of(address, error.orig or error)
-            if isinstance(trouble, TryAgain):
-                raise trouble from None
-            return _of_error(error, datacheck)
+            translated = translate_error(address, error.orig or error)
+            if isinstance(translated, TryAgain):
+                raise translated from None
+            return _describe_error(error, datacheck)
 
 
-def _of_rows(connection: Connection, query: str) -> str:
+def _check_rows(connection: Connection, query: str) -> str:
     result = connection.execution_options(stream_results=True).exec_driver_sql(query)
     rows = result.fetchmany(COUNTED + 1)
     result.close()
@@ -71,11 +71,11 @@ def _of_rows(connection: Connection, query: str) -> str:
         return ""
     names = list(result.keys())
     count = f"more than {COUNTED} offending rows" if len(rows) > COUNTED else f"{len(rows)} offending rows"
-    such = "; ".join(", ".join(f"{n} {_short(v)}" for n, v in zip(names, row, strict=True)) for row in rows[:SHOWN])
-    return f"found {'1 offending row' if len(rows) == 1 else count}, such as {such}"
+    examples = "; ".join(", ".join(f"{n} {_short(v)}" for n, v in zip(names, row, strict=True)) for row in rows[:SHOWN])
+    return f"found {'1 offending row' if len(rows) == 1 else count}, such as {examples}"
 
 
-def _of_value(connection: Connection, datacheck: Datacheck) -> str:
+def _check_value(connection: Connection, datacheck: Datacheck) -> str:
     row = connection.exec_driver_sql(datacheck.value).first()
     value = row[0] if row else None
     if _fits(value, datacheck):
@@ -120,7 +120,7 @@ def _amount(value: Any) -> float | None:
         return None
 
 
-def _of_command(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
+def _check_command(address: Address, datacheck: Datacheck, check: Callable[[], None]) -> str:
     """Runs a datacheck's command. Returns "" if it exits with 0, and otherwise its output as the reason."""
     end = time.monotonic() + datacheck.seconds
 
@@ -133,36 +133,36 @@ def _of_command(address: Address, datacheck: Datacheck, check: Callable[[], None
     program, *arguments = datacheck.command
     if "/" in program:
         program = os.path.join(datacheck.folder, program)
-    told = {"DATABASE": address.name, "DATABASE_URI": address.shown}
+    environment = {"DATABASE": address.name, "DATABASE_URI": address.safe_uri}
     try:
-        ended = subprocesses.run([program, *arguments], address.uri + "\n", told, pause)
+        result = subprocesses.run([program, *arguments], address.uri + "\n", environment, pause)
     except TimeoutError:
         return f"{datacheck.command[0]} did not finish within {datacheck.seconds:g} s"
-    if ended.status == 0:
+    if result.status == 0:
         return ""
-    said = (ended.stdout.strip() or ended.stderr.strip()).replace(address.uri, address.shown)
+    output = (result.stdout.strip() or result.stderr.strip()).replace(address.uri, address.safe_uri)
     if address.password:
-        said = said.replace(address.password, "***")
-    return _short(" ".join(said.split())) or f"{datacheck.command[0]} exited with {ended.status} and no output"
+        output = output.replace(address.password, "***")
+    return _short(" ".join(output.split())) or f"{datacheck.command[0]} exited with {result.status} and no output"
 
 
-def _bound(connection: Connection, seconds: float) -> None:
+def _restrict(connection: Connection, seconds: float) -> None:
     """Sets the query timeout of a connection, and makes it read-only on MySQL. On SQLite it already is."""
     dialect: Any = connection.dialect
     if dialect.name == "sqlite":
         end = time.monotonic() + seconds
         driver: Any = connection.connection.driver_connection
-        driver.set_progress_handler(lambda: time.monotonic() > end, LOOK_EVERY)
+        driver.set_progress_handler(lambda: time.monotonic() > end, TIMEOUT_CHECK_EVERY)
         return
     connection.exec_driver_sql("SET SESSION TRANSACTION READ ONLY")
     limit = f"max_statement_time = {seconds:f}" if dialect.is_mariadb else f"max_execution_time = {seconds * 1000:.0f}"
     connection.exec_driver_sql(f"SET SESSION {limit}")
 
 
-def _of_error(error: DBAPIError, datacheck: Datacheck) -> str:
+def _describe_error(error: DBAPIError, datacheck: Datacheck) -> str:
     """Describes why a datacheck's query failed, for example because of a timeout or a missing table."""
     arguments: Sequence[Any] = error.orig.args if error.orig else ()
-    if arguments and arguments[0] in TOOK_TOO_LONG:
+    if arguments and arguments[0] in TIMEOUT_ERRORS:
         return f"the query did not finish within {datacheck.seconds:g} s"
     return f"the query fails: {_short(arguments[-1] if arguments else error)}"
 

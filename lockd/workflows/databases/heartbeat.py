@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 
-class Pulse:
+class Heartbeat:
     """Calls `check` and reports progress, at most once every `every` seconds. `check` raises to stop the work."""
 
     def __init__(

@@ -31,7 +31,7 @@ from sqlalchemy import (
 from sqlalchemy.schema import CreateTable
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import connected, exists, tables, trouble_of
+from lockd.workflows.databases.connections import connected, exists, tables, translate_error
 
 _TABLES = MetaData()
 _WIDE: Any = {"mysql_charset": "utf8mb4", "mysql_engine": "InnoDB"}
@@ -114,13 +114,13 @@ def load(
         values = {
             "token": token,
             "loaded": datetime.now(UTC).replace(tzinfo=None, microsecond=0),
-            "place": database.place.resource,
+            "place": database.location.resource,
             "name": database.name,
             "family": family,
             "type": type_,
             "release": release,
             "division": division,
-            "source": source.shown if source else "",
+            "source": source.safe_uri if source else "",
             "contact": contact,
             "comment": comment,
         }
@@ -266,7 +266,7 @@ def _related(connection: Connection, database: Address, release: int, species: s
 
 def _latest(connection: Connection, database: Address) -> dict[str, Any]:
     """Returns the latest record for each name of the database's family on its server or in its folder."""
-    place, family = database.place.resource, family_of(database.name)[0]
+    place, family = database.location.resource, family_of(database.name)[0]
     query = select(_LOADS).where(_LOADS.c.place == place, _LOADS.c.family == family).order_by(_LOADS.c.load_id)
     return {row.name: row for row in connection.execute(query) if row.place == place}  # MySQL's = ignores case
 
@@ -288,7 +288,7 @@ def _genomes(connection: Connection, load_id: int) -> list[Genome]:
 
 
 def _is_of(database: Address) -> Any:
-    return (_LOADS.c.place == database.place.resource) & (_LOADS.c.name == database.name)
+    return (_LOADS.c.place == database.location.resource) & (_LOADS.c.name == database.name)
 
 
 def _remove(connection: Connection, token: str) -> None:
@@ -303,7 +303,7 @@ def _writing(store: Address) -> Iterator[Connection]:
         try:
             os.close(os.open(store.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666))
         except OSError as error:
-            raise trouble_of(store, error) from None
+            raise translate_error(store, error) from None
     with connected(store, write=True) as connection:
         for table in (_LOADS, _GENOMES):
             connection.execute(CreateTable(table, if_not_exists=True))

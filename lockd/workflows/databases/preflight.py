@@ -54,8 +54,8 @@ def check_copy(source: Address, target: Address, options: CopyOptions = CopyOpti
     if source.engine == "sqlite":
         size = sum(os.path.getsize(path) for path in (source.path, f"{source.path}-wal") if os.path.exists(path))
         return Preflight(list(_file_problems(target, size)), (), copy.count_tables(source), size)
-    side = swap.side(target, "0" * swap.OWNER_LENGTH)
-    found = preflight.inspect(source, target, side, options.definer, needs_client=not options.is_external)
+    scratch = swap.scratch(target, "0" * swap.OWNER_LENGTH)
+    found = preflight.inspect(source, target, scratch, options.definer, needs_client=not options.is_external)
     tables = found.schema.tables.values()
     return Preflight(found.problems, found.warnings, len(tables), sum(table.size for table in tables))
 

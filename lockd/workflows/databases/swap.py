@@ -21,12 +21,12 @@ from typing import Protocol
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.fingerprint import Fingerprint
-from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql import copy as mysql_copy
 from lockd.workflows.databases.mysql import preflight, schema, swap
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, Preflight, check_copy, pairing_problem
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
-from lockd.workflows.databases.sqlite import swap as sqlite_places
+from lockd.workflows.databases.sqlite import swap as sqlite_swap
 
 PROGRESS_EVERY_S = 3.0
 DEFAULT_OPTIONS = CopyOptions()
@@ -38,8 +38,8 @@ Progress = Callable[[float], None]
 def fingerprint_of(database: Address, check: Check = lambda: None, threads: int = DEFAULT_THREADS) -> Fingerprint:
     """Reads all definitions and rows of a database, and returns its fingerprint."""
     if database.engine == "sqlite":
-        return sqlite_copy.fingerprint(database, Pulse(check))
-    return schema.fingerprint(database, threads, Pulse(check))
+        return sqlite_copy.fingerprint(database, Heartbeat(check))
+    return schema.fingerprint(database, threads, Heartbeat(check))
 
 
 def copy(
@@ -63,14 +63,14 @@ def copy(
     if problem := pairing_problem(source, target):
         Preflight([problem]).raise_for_problems(source, target)
     restore_all(target, check)
-    pulse = Pulse(check, progress, every)
+    heartbeat = Heartbeat(check, progress, every)
     if source.engine == "sqlite":
         check_copy(source, target, options).raise_for_problems(source, target)
-        sqlite_copy.copy(source, target, side(target, token), expected or fingerprint_of(source, check), pulse)
+        sqlite_copy.copy(source, target, scratch(target, token), expected or fingerprint_of(source, check), heartbeat)
     else:
-        job = plan_mysql_copy(source, target, token, expected, options, pulse)
+        job = plan_mysql_copy(source, target, token, expected, options, heartbeat)
         job.fill()
-        pulse.beat(1.0)
+        heartbeat.beat(1.0)
         job.verify()
     progress(1.0)
 
@@ -82,70 +82,75 @@ def verify_external(
 
     The target will get the source's views, routines, triggers and events, whichever ones that service has created.
     """
-    job = plan_mysql_copy(source, target, token, expected, options, Pulse(check))
-    swap.mark_unverified(job.side)
+    job = plan_mysql_copy(source, target, token, expected, options, Heartbeat(check))
+    swap.mark_unverified(job.scratch)
     job.try_objects()
     job.verify()
 
 
 def plan_mysql_copy(
-    source: Address, target: Address, token: str, expected: Fingerprint | None, options: CopyOptions, pulse: Pulse
+    source: Address,
+    target: Address,
+    token: str,
+    expected: Fingerprint | None,
+    options: CopyOptions,
+    heartbeat: Heartbeat,
 ) -> mysql_copy.Copy:
     """Runs the preflight checks, and returns a copy that is ready to be filled and verified."""
-    beside = side(target, token)
+    beside = scratch(target, token)
     found = preflight.inspect(source, target, beside, options.definer, needs_client=not options.is_external)
     Preflight(found.problems).raise_for_problems(source, target)
-    expected = expected or fingerprint_of(source, pulse.check, options.threads)
-    return mysql_copy.Copy(source, beside, found.schema, found.objects, expected, options.threads, pulse)
+    expected = expected or fingerprint_of(source, heartbeat.check, options.threads)
+    return mysql_copy.Copy(source, beside, found.schema, found.objects, expected, options.threads, heartbeat)
 
 
-def side(target: Address, token: str) -> Address:
+def scratch(target: Address, token: str) -> Address:
     """Returns the database beside the target in which the copy is made.
 
     A caller that fills it without copy() must call restore_all() before, and verify_external() afterwards.
     """
-    return _places(target).side(target, _id(token))
+    return _engine(target).scratch(target, _id(token))
 
 
 def replace(target: Address, token: str, check: Check = lambda: None) -> None:
     """Makes the copy in scratch() the target. Does nothing if that has already happened."""
-    _places(target).replace(target, _id(token), check)
+    _engine(target).replace(target, _id(token), check)
 
 
-def is_placed(target: Address, token: str) -> bool:
+def is_swapped_in(target: Address, token: str) -> bool:
     """Returns whether replace() has swapped the copy in, and neither finalize() nor restore() has followed."""
-    return _places(target).is_placed(target, _id(token))
+    return _engine(target).is_swapped_in(target, _id(token))
 
 
-def settle(target: Address, token: str, check: Check = lambda: None) -> None:
+def finalize(target: Address, token: str, check: Check = lambda: None) -> None:
     """Drops the former content of a target that was replaced. Does nothing if it was not replaced."""
-    _places(target).settle(target, _id(token), check)
+    _engine(target).finalize(target, _id(token), check)
 
 
 def restore(target: Address, token: str, check: Check = lambda: None) -> None:
     """Drops the copy and undoes replace(). A target that did not exist before is dropped too."""
-    _places(target).restore(target, _id(token), check)
+    _engine(target).restore(target, _id(token), check)
 
 
 def restore_all(target: Address, check: Check = lambda: None) -> None:
     """Does what restore() does, for every token that has left something beside this target."""
-    for owner in _places(target).owners(target):
-        _places(target).restore(target, owner, check)
+    for owner in _engine(target).owners(target):
+        _engine(target).restore(target, owner, check)
 
 
-class _Places(Protocol):
+class _Engine(Protocol):
     """The functions that each engine's module provides. An owner is the result of _id()."""
 
-    def side(self, target: Address, owner: str) -> Address: ...
+    def scratch(self, target: Address, owner: str) -> Address: ...
     def owners(self, target: Address) -> list[str]: ...
     def replace(self, target: Address, owner: str, check: Check) -> None: ...
-    def is_placed(self, target: Address, owner: str) -> bool: ...
-    def settle(self, target: Address, owner: str, check: Check) -> None: ...
+    def is_swapped_in(self, target: Address, owner: str) -> bool: ...
+    def finalize(self, target: Address, owner: str, check: Check) -> None: ...
     def restore(self, target: Address, owner: str, check: Check) -> None: ...
 
 
-def _places(target: Address) -> _Places:
-    return sqlite_places if target.engine == "sqlite" else swap
+def _engine(target: Address) -> _Engine:
+    return sqlite_swap if target.engine == "sqlite" else swap
 
 
 def _id(token: str) -> str:

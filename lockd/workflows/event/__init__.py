@@ -13,7 +13,17 @@ portable     converts JSON to values that protobuf and every database can hold
 from lockd.workflows.event import settings
 from lockd.workflows.event.service import Events
 from lockd.workflows.event.settings import Settings
-from lockd.workflows.event.values import EventJob, Rejected, Runs, State, shown
+from lockd.workflows.event.values import AlreadyRunning, EventJob, Rejected, State, view_of
 from lockd.workflows.event.workflow import build_workflow
 
-__all__ = ["EventJob", "Events", "Rejected", "Runs", "Settings", "State", "build_workflow", "settings", "shown"]
+__all__ = [
+    "AlreadyRunning",
+    "EventJob",
+    "Events",
+    "Rejected",
+    "Settings",
+    "State",
+    "build_workflow",
+    "settings",
+    "view_of",
+]

@@ -23,7 +23,7 @@ _SUBSTITUTION: Final = re.compile(r"#[0-9A-Za-z_:\x80-\U0010ffff]++#|#expr\(|\)e
 Path = tuple[str | int, ...]
 
 
-def checked(given: Mapping[str, Any], depth_max: int = DEPTH_MAX) -> dict[str, Any]:
+def validate(given: Mapping[str, Any], depth_max: int = DEPTH_MAX) -> dict[str, Any]:
     """Validates an event and returns it in a normal form that is the same for every API. Raises Rejected.
 
     The time that this takes is limited by EVENT_MAX, however large the event is.

@@ -30,7 +30,7 @@ PROCESS_MAX: Final = 63
 TYPE_MAX: Final = 200
 
 _PROCESS: Final = re.compile(rf"[A-Za-z0-9_][A-Za-z0-9_.+-]{{0,{PROCESS_MAX - 1}}}")
-_OF_HIVE: Final = ("analysis", "hive_uri")
+_HIVE_FIELDS: Final = ("analysis", "hive_uri")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ def load(event_lookup: Path, process_lookup: Path) -> Lookups:
     """Reads and validates both lookup files. Raises ConfigError if one of them is invalid."""
     types = dict(_types(_read(event_lookup, "the event types"), event_lookup.name))
     processes = dict(_processes(_read(process_lookup, "the processes"), process_lookup.name))
-    _refuse_circles(types, processes, process_lookup.name)
+    _refuse_cycles(types, processes, process_lookup.name)
     return Lookups(types, processes, tuple(_warnings(types, processes, event_lookup.name, process_lookup.name)))
 
 
@@ -103,7 +103,7 @@ def _types(content: Mapping[str, Any], source: str) -> Iterator[tuple[str, tuple
 def _names(value: Any, name: str, what: str, source: str) -> tuple[str, ...]:
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
         raise ConfigError(name, f'must be a list of {what}, such as ["a", "b"]', source)
-    repeated = next((each for place, each in enumerate(value) if each in value[:place]), None)
+    repeated = next((each for index, each in enumerate(value) if each in value[:index]), None)
     if repeated is not None:
         raise ConfigError(name, f"has {repeated!r} twice", source)
     return tuple(value)
@@ -122,10 +122,10 @@ def _processes(content: Mapping[str, Any], source: str) -> Iterator[tuple[str, P
 def _process(name: str, entry: Mapping[str, Any], source: str) -> Process:
     events = _names(entry.get("events", []), f"{name}.events", "event types", source)
     if "command" in entry:
-        if both := [other for other in _OF_HIVE if other in entry]:
+        if both := [other for other in _HIVE_FIELDS if other in entry]:
             raise ConfigError(name, f"has a command and {both[0]}; use one or the other", source)
         return Process(name, command=_command(entry["command"], f"{name}.command", source), events=events)
-    for wanted in _OF_HIVE:
+    for wanted in _HIVE_FIELDS:
         if not isinstance(entry.get(wanted), str) or not entry[wanted].strip():
             what = "is missing" if wanted not in entry else "must be a non-empty string"
             raise ConfigError(
@@ -153,18 +153,18 @@ def _command(value: Any, name: str, source: str) -> tuple[str, ...]:
     return tuple(words)
 
 
-def _refuse_circles(types: Mapping[str, tuple[str, ...]], processes: Mapping[str, Process], source: str) -> None:
+def _refuse_cycles(types: Mapping[str, tuple[str, ...]], processes: Mapping[str, Process], source: str) -> None:
     """Raises ConfigError if follow-up events form a cycle, since they would then trigger each other forever."""
     done: set[str] = set()
 
-    def visit(type: str, way: tuple[str, ...]) -> None:
-        if type in way:
-            circle = " -> ".join((*way[way.index(type) :], type))
-            raise ConfigError("events", f"{circle}: these events would trigger each other forever", source)
+    def visit(type: str, path: tuple[str, ...]) -> None:
+        if type in path:
+            cycle = " -> ".join((*path[path.index(type) :], type))
+            raise ConfigError("events", f"{cycle}: these events would trigger each other forever", source)
         if type not in done:
             for name in types.get(type, ()):
                 for following in processes[name].events if name in processes else ():
-                    visit(following, (*way, type))
+                    visit(following, (*path, type))
             done.add(type)
 
     for type in types:

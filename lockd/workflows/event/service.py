@@ -12,29 +12,39 @@ from typing import Any, Final, Literal
 
 from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive
-from lockd.workflows.event import submit as starting
-from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, checked, processes_of
+from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, processes_of, validate
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
 from lockd.workflows.event.settings import Settings
-from lockd.workflows.event.values import KIND, EventJob, Rejected, Runs, State, lock_of, name_of, of_others, shown
+from lockd.workflows.event.submit import create_jobs, hive_of, jobs_of_event, jobs_of_request
+from lockd.workflows.event.values import (
+    KIND,
+    AlreadyRunning,
+    EventJob,
+    Rejected,
+    State,
+    lock_of,
+    name_of,
+    view_of,
+    view_of_foreign,
+)
 from lockd.workflows.jobs import Job, Jobs, UnknownJob, WrongState
 from lockd.workflows.jobs.tables import ID_MAX as TASK_MAX
 from lockd.workflows.jobs.values import FINAL
-from lockd.workflows.jobs.values import State as Stage
+from lockd.workflows.jobs.values import State as EngineState
 from lockd.workflows.steps import Failed, TryAgain
 from lockd_client import LockdClient, LockdError
 
 IfRunning = Literal["wait", "refuse"]
 ID_MAX: Final = TASK_MAX - PROCESS_MAX - 1
-OTHERS_MAX: Final = 100
+FOREIGN_MAX: Final = 100
 MARIADB_DEPTH_MAX: Final = 29  # its JSON columns refuse 32 levels, and an event is stored inside another object
 RESET_FAILED: Final = "reset_failed"  # the key in a job's memory by which a retry asks its worker to reset eHive jobs
-UNFINISHED: Final = frozenset(Stage) - FINAL
+UNFINISHED: Final = frozenset(EngineState) - FINAL
 
 _ID: Final = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,17}")  # an id that fits into eHive's job table
 _RETRY_REQUEST: Final = "retry_request"  # the key in a job's memory for the request_id of its latest retry
-_IN_VAIN: Final = (Stage.FAILED, Stage.CANCELLED)
+_UNSUCCESSFUL: Final = (EngineState.FAILED, EngineState.CANCELLED)
 # for ids that are derived from an event's content
 _NAMESPACE: Final = uuid.UUID("5d0e6a38-2f0c-4f4d-9f37-6d1b1c0f7a52")
 
@@ -70,7 +80,7 @@ class Events:
 
         Raises Rejected, AlreadyRunning, or IdConflict if `id` belongs to a different event.
         """
-        event = checked(given, self.depth_max)
+        event = validate(given, self.depth_max)
         processes = processes_of(event, self.settings.lookups)
         if any(process.hive for process in processes):
             check_for_ehive(event)
@@ -78,18 +88,18 @@ class Events:
             raise Rejected("id", f"is {id[: 2 * ID_MAX]!r}; it must have 1 to {ID_MAX} letters, digits and ._@:+-")
         if if_running not in ("wait", "refuse"):
             raise Rejected("if_running", f"is {if_running!r}; it must be wait or refuse")
-        present = starting.of_request(self.jobs, id, event) if id else ()
-        made = id or str(uuid.uuid4())
-        if not present and event.get("event_id") is not None:
-            made, present = self._of_event_id(event, processes)
-        if not present and processes:
-            with self._alone(event, processes) if if_running == "refuse" else nullcontext():
-                present = starting.start(self.jobs, made, event, processes, request=id)
-        return tuple(map(shown, present))
+        existing = jobs_of_request(self.jobs, id, event) if id else ()
+        event_id = id or str(uuid.uuid4())
+        if not existing and event.get("event_id") is not None:
+            event_id, existing = self._find_by_event_id(event, processes)
+        if not existing and processes:
+            with self._unless_running(event, processes) if if_running == "refuse" else nullcontext():
+                existing = create_jobs(self.jobs, event_id, event, processes, request=id)
+        return tuple(map(view_of, existing))
 
     def locks(self, given: Mapping[str, Any]) -> tuple[str, ...]:
         """Returns the names of the locks that an event's jobs will take. Raises Rejected if the event is invalid."""
-        event = checked(given)
+        event = validate(given)
         return _locks(event, processes_of(event, self.settings.lookups))
 
     def get(self, process: str, id: str) -> EventJob:
@@ -98,21 +108,21 @@ class Events:
         Raises UnknownJob if there is neither.
         """
         if found := self._newest(process, id):
-            return self.shown(found)
+            return self.view(found)
         hive = self._process(process).hive
         if hive is None or not _NUMBER.fullmatch(id):
             raise _unknown(process, id)
         try:
-            return self._foreign(process, int(id), ehive.look(hive, int(id)))
+            return self._foreign(process, int(id), ehive.read_state(hive, int(id)))
         except ehive.NoSuchJob:
             raise _unknown(process, id) from None
 
-    def shown(self, job: Job) -> EventJob:
+    def view(self, job: Job) -> EventJob:
         """Returns a stored job as callers see it. The jobs that it waits for are named like `dump_dna 21`."""
-        found = shown(job)
-        return replace(found, waits_for=tuple(map(self._named, found.waits_for)))
+        found = view_of(job)
+        return replace(found, waits_for=tuple(map(self._owner_name, found.waits_for)))
 
-    def others(self, process: str, *, before: int = 0, limit: int = OTHERS_MAX) -> tuple[EventJob, ...]:
+    def foreign_jobs(self, process: str, *, before: int = 0, limit: int = FOREIGN_MAX) -> tuple[EventJob, ...]:
         """Returns the jobs that other programs created, among the newest 100 eHive jobs of a process, newest first.
 
         If `before` is not 0, only smaller ids are included. Raises UnknownJob, or Failed if the pipeline cannot be
@@ -121,10 +131,10 @@ class Events:
         hive, analysis = self._process(process).hive, self._process(process).analysis
         if hive is None:
             return ()
-        numbers = (id for id in ehive.newest(hive, analysis, OTHERS_MAX) if not before or id < before)
+        numbers = (id for id in ehive.newest(hive, analysis, FOREIGN_MAX) if not before or id < before)
         wanted = list(islice((id for id in numbers if self._newest(process, str(id)) is None), limit))
-        found = ehive.look_at(hive, wanted)
-        return tuple(self._foreign(process, id, seen) for id, seen in found.items())
+        found = ehive.read_states(hive, wanted)
+        return tuple(self._foreign(process, id, remote) for id, remote in found.items())
 
     def retry(self, process: str, id: str, *, by: str = "", request_id: str = "") -> EventJob:
         """Queues a failed job again. Its worker takes the lock first, and then resets the jobs that failed in eHive.
@@ -139,13 +149,13 @@ class Events:
             self.get(process, id)
             raise WrongState(f"{process} {id} was not started by an event; reset it with eHive's beekeeper.pl")
         if request_id and job.memory.get(_RETRY_REQUEST) == request_id:
-            return self.shown(job)
-        state = shown(job).state
+            return self.view(job)
+        state = view_of(job).state
         if state is not State.FAILED:
             raise WrongState(f"{process} {id} has not failed; only a failed job can be retried")
         if not job.state.is_final:
             raise WrongState(f"{process} {id} still has jobs in eHive that may run; retry it when they have ended")
-        return self.shown(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, request_id)))
+        return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=partial(_rewind, request_id)))
 
     def delete(self, process: str, id: str) -> None:
         """Deletes one job, but not its descendants in eHive.
@@ -154,30 +164,30 @@ class Events:
         """
         found = self._newest(process, id)
         if found is None:
-            self._delete_of_others(process, id)
+            self._delete_foreign(process, id)
             return
         try:
-            if hive := starting.hive_of(found.spec, self.settings.lookups):
-                _forget(hive, id)
+            if hive := hive_of(found.spec, self.settings.lookups):
+                _remove_from_ehive(hive, id)
         except ehive.NoSuchJob:
             pass
         except Failed as error:  # the job's pipeline is no longer configured, or cannot be read
             if not found.state.is_final:
-                raise Runs(str(error)) from None
+                raise AlreadyRunning(str(error)) from None
         self.jobs.delete(KIND, found.id)
 
-    def _delete_of_others(self, process: str, id: str) -> None:
+    def _delete_foreign(self, process: str, id: str) -> None:
         known = self._process(process)
         if known.hive is None or not _NUMBER.fullmatch(id):
             raise _unknown(process, id)
         try:
-            if ehive.look(known.hive, int(id)).analysis != known.analysis:
+            if ehive.read_state(known.hive, int(id)).analysis != known.analysis:
                 raise _unknown(process, id)
-            _forget(known.hive, id)
+            _remove_from_ehive(known.hive, id)
         except ehive.NoSuchJob:
             raise _unknown(process, id) from None
 
-    def _foreign(self, process: str, id: int, seen: ehive.Seen) -> EventJob:
+    def _foreign(self, process: str, id: int, remote: ehive.JobState) -> EventJob:
         """Converts an eHive job that another program created.
 
         Several processes may share a pipeline. The job belongs to those that run its analysis, whichever process the
@@ -187,11 +197,11 @@ class Events:
         owners = [
             each.name
             for each in self.settings.lookups.processes.values()
-            if hive and each.hive and each.hive.resource == hive.resource and each.analysis == seen.analysis
+            if hive and each.hive and each.hive.resource == hive.resource and each.analysis == remote.analysis
         ]
-        return of_others(process, str(id), seen, owners)
+        return view_of_foreign(process, str(id), remote, owners)
 
-    def _named(self, owner: str) -> str:
+    def _owner_name(self, owner: str) -> str:
         kind, _, task = owner.partition(":")
         if kind != KIND:
             return owner
@@ -211,22 +221,22 @@ class Events:
         page = self.jobs.list(kind=KIND, labels={"process": process, "job": id}, limit=1)
         return page.jobs[0] if page.jobs else None
 
-    def _of_event_id(self, event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, tuple[Job, ...]]:
+    def _find_by_event_id(self, event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, tuple[Job, ...]]:
         """Returns the id that is derived from an event with an `event_id`, and the jobs that already exist under it.
 
         An id whose jobs have failed or were deleted is skipped, so that the event can run again.
         """
-        made = str(uuid.uuid5(_NAMESPACE, json.dumps(event, sort_keys=True)))
+        event_id = str(uuid.uuid5(_NAMESPACE, json.dumps(event, sort_keys=True)))
         for number in count(2):
-            found = starting.of_event(self.jobs, made, event, processes)
-            is_whole = len(found) == len(processes)
-            if not found or (is_whole and not any(job.state in _IN_VAIN for job in found)):
-                return made, found
-            made = f"{made.partition('.')[0]}.{number}"
+            found = jobs_of_event(self.jobs, event_id, event, processes)
+            is_complete = len(found) == len(processes)
+            if not found or (is_complete and not any(job.state in _UNSUCCESSFUL for job in found)):
+                return event_id, found
+            event_id = f"{event_id.partition('.')[0]}.{number}"
         raise AssertionError  # count() is endless
 
     @contextmanager
-    def _alone(self, event: Mapping[str, Any], processes: Sequence[Process]) -> Iterator[None]:
+    def _unless_running(self, event: Mapping[str, Any], processes: Sequence[Process]) -> Iterator[None]:
         """Raises AlreadyRunning if any of the processes is running or queued for this genome.
 
         Their locks are held during the `with` block, to exclude other submissions with if_running="refuse". The jobs
@@ -243,10 +253,12 @@ class Events:
             for process in processes:
                 labels = {"process": process.name, "genome": event["genome"]}
                 if others := self.jobs.list(kind=KIND, labels=labels, states=UNFINISHED, limit=1).jobs:
-                    raise Runs(f"{process.name} is already running for {event['genome']}: job {name_of(others[0])[1]}")
+                    raise AlreadyRunning(
+                        f"{process.name} is already running for {event['genome']}: job {name_of(others[0])[1]}"
+                    )
             if not is_free:
-                held = [f"{each.name} is held by {self._named(each.owner)}" for each in holders]
-                raise Runs("; ".join(held) or "another event was submitted at the same moment")
+                held = [f"{each.name} is held by {self._owner_name(each.owner)}" for each in holders]
+                raise AlreadyRunning("; ".join(held) or "another event was submitted at the same moment")
             yield
         finally:
             if is_free:
@@ -268,11 +280,11 @@ def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str,
     return tuple(lock_of(process.name, event["genome"]) for process in processes)
 
 
-def _forget(hive: Address, id: str) -> None:
+def _remove_from_ehive(hive: Address, id: str) -> None:
     try:
-        ehive.forget(hive, int(id))
-    except ehive.InHand as error:
-        raise Runs(str(error)) from None
+        ehive.remove(hive, int(id))
+    except ehive.JobInProgress as error:
+        raise AlreadyRunning(str(error)) from None
 
 
 def _unknown(process: str, id: str) -> UnknownJob:

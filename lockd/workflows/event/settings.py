@@ -10,7 +10,7 @@ from lockd.config.values import ConfigError
 from lockd.workflows.credentials import ServiceCredentials
 from lockd.workflows.event import lookups
 from lockd.workflows.event.lookups import Lookups
-from lockd.workflows.settings import BadSetting, count, text
+from lockd.workflows.settings import BadSetting, get_int, get_text
 
 NAMES: Final[Mapping[str, str]] = {
     "event_lookup_file": "JSON file with the processes that each type of event starts (default: event_lookup.json)",
@@ -34,14 +34,14 @@ class Settings:
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "Settings":
         """Validates the settings and reads the lookup files. Raises BadSetting."""
-        event_uri = text(values, "event_uri")
+        event_uri = get_text(values, "event_uri")
         if event_uri and not event_uri.startswith(("http://", "https://")):
             raise BadSetting("event_uri must begin with http:// or https://")  # the value may contain a password
         try:
             found = lookups.load(_file(values, "event_lookup"), _file(values, "process_lookup"))
         except ConfigError as error:
             raise BadSetting(str(error)) from None
-        at_once = count(values, "commands_at_once", os.cpu_count() or 1, 1, 1000)
+        at_once = get_int(values, "commands_at_once", os.cpu_count() or 1, 1, 1000)
         credentials = ServiceCredentials.of(values)
         return cls(lookups=found, event_uri=event_uri, commands_at_once=at_once, credentials=credentials)
 
@@ -51,4 +51,4 @@ class Settings:
 
 
 def _file(values: Mapping[str, Any], name: str) -> Path:
-    return Path(text(values, f"{name}_file") or text(values, name) or f"{name}.json")
+    return Path(get_text(values, f"{name}_file") or get_text(values, name) or f"{name}.json")

@@ -18,14 +18,14 @@ from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive
 from lockd.workflows.event.lookups import Lookups, Process
 from lockd.workflows.event.values import KIND, Rejected
-from lockd.workflows.jobs import DatabaseDown, Job, Jobs, OtherJob, Submission, UnknownJob
+from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Submission, UnknownJob
 from lockd.workflows.steps import Failed, TryAgain
 
 _MAIL: Final = re.compile(r"[^\s@,;<>]{1,64}@[^\s@,;<>]{1,255}")
 _log: Final = structlog.get_logger("lockd.event")
 
 
-def start(
+def create_jobs(
     jobs: Jobs, id: str, event: Mapping[str, Any], processes: Sequence[Process], request: str | None = None
 ) -> tuple[Job, ...]:
     """Creates the jobs of the event with this `id`, and returns them in the order of `processes`.
@@ -37,55 +37,55 @@ def start(
     for process in processes:
         if process.hive:
             by_hive[process.hive].append(process)
-    shown = {process.name: id for process in processes}
-    made: list[tuple[Address, Sequence[int]]] = []
+    job_ids = {process.name: id for process in processes}
+    created: list[tuple[Address, Sequence[int]]] = []
     try:
         for hive, group in by_hive.items():
             ehive.check(hive, [process.analysis for process in group])
         for hive, group in by_hive.items():
             inputs = [(process.analysis, _input(event, at)) for at, process in enumerate(group)]
             numbers = ehive.add(hive, inputs)
-            made.append((hive, numbers))
-            shown |= {process.name: str(number) for process, number in zip(group, numbers, strict=True)}
+            created.append((hive, numbers))
+            job_ids |= {process.name: str(number) for process, number in zip(group, numbers, strict=True)}
         found = {"request": request} if request else {}
-        wanted = [_submission(id, event, process, shown[process.name], found) for process in processes]
+        wanted = [_submission(id, event, process, job_ids[process.name], found) for process in processes]
         return jobs.submit_all(KIND, wanted)
     except DatabaseDown:
         # The commit may have succeeded. If this query fails too, the eHive jobs stay behind, blocked and harmless.
-        if present := of_event(jobs, id, event, processes):
-            return present
-        _withdraw(made)
+        if existing := jobs_of_event(jobs, id, event, processes):
+            return existing
+        _withdraw(created)
         raise
-    except OtherJob:  # a concurrent call with the same id may have won
-        _withdraw(made)
-        return of_event(jobs, id, event, processes)
+    except IdConflict:  # a concurrent call with the same id may have won
+        _withdraw(created)
+        return jobs_of_event(jobs, id, event, processes)
     except Failed as error:
-        _withdraw(made)
+        _withdraw(created)
         raise Rejected("type", f"{event['type']} cannot be started: {error}") from None
     except BaseException:
-        _withdraw(made)
+        _withdraw(created)
         raise
 
 
-def of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iterable[Process]) -> tuple[Job, ...]:
+def jobs_of_event(jobs: Jobs, id: str, event: Mapping[str, Any], processes: Iterable[Process]) -> tuple[Job, ...]:
     """Returns the existing jobs of the event with this id. Raises IdConflict if they belong to a different event."""
     found = []
     for process in processes:
         with suppress(UnknownJob):
             found.append(jobs.get(KIND, _task(id, process)))
     if any(job.spec.get("event") != event for job in found):
-        raise OtherJob(f"a different event already has the id {id}")
+        raise IdConflict(f"a different event already has the id {id}")
     return tuple(found)
 
 
-def of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple[Job, ...]:
+def jobs_of_request(jobs: Jobs, request: str, event: Mapping[str, Any]) -> tuple[Job, ...]:
     """Returns the jobs that were submitted with a caller's id.
 
     Raises IdConflict if they belong to a different event.
     """
     found = jobs.list(kind=KIND, labels={"request": request}).jobs[::-1]
     if any(job.spec.get("event") != event for job in found):
-        raise OtherJob(f"a different event already has the id {request}")
+        raise IdConflict(f"a different event already has the id {request}")
     return found
 
 
@@ -106,9 +106,9 @@ def _task(id: str, process: Process) -> str:
     return f"{id}:{process.name}"
 
 
-def _input(event: Mapping[str, Any], place: int) -> Mapping[str, Any]:
+def _input(event: Mapping[str, Any], index: int) -> Mapping[str, Any]:
     """Returns the input of an eHive job. Its timestamp is unique, because eHive merges jobs with identical inputs."""
-    now = datetime.now(UTC) + timedelta(microseconds=place)
+    now = datetime.now(UTC) + timedelta(microseconds=index)
     return {"event": event, "timestamp": now.isoformat(timespec="microseconds")}
 
 
@@ -131,8 +131,8 @@ def _submission(
     )
 
 
-def _withdraw(made: Iterable[tuple[Address, Sequence[int]]]) -> None:
-    for hive, ids in made:
+def _withdraw(created: Iterable[tuple[Address, Sequence[int]]]) -> None:
+    for hive, ids in created:
         try:
             ehive.withdraw(hive, ids)
         except (Failed, TryAgain) as error:  # they are blocked, so they do no harm

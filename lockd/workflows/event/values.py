@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
 
-from lockd.workflows.event.ehive import Seen
+from lockd.workflows.event.ehive import JobState
 from lockd.workflows.event.portable import portable
 from lockd.workflows.jobs import Job
-from lockd.workflows.jobs import State as Stage
+from lockd.workflows.jobs import State as EngineState
 from lockd.workflows.passwords import hidden
 
 KIND: Final = "event"
@@ -39,7 +39,7 @@ class Rejected(ValueError):
         self.reason = reason
 
 
-class Runs(ValueError):
+class AlreadyRunning(ValueError):
     """The request was refused because a process is still running."""
 
 
@@ -67,7 +67,7 @@ class EventJob:
     locks: tuple[str, ...] = (ALL_LOCKS,)
 
 
-def shown(job: Job) -> EventJob:
+def view_of(job: Job) -> EventJob:
     """Returns a job of this service as callers see it. A damaged job is named by its labels."""
     process, id = name_of(job)
     genome = job.labels.get("genome")
@@ -99,27 +99,27 @@ def lock_of(process: str, genome: str) -> str:
     return f"{ALL_LOCKS}{process}:{genome}"
 
 
-def of_others(process: str, id: str, seen: Seen, owners: Sequence[str]) -> EventJob:
+def view_of_foreign(process: str, id: str, remote: JobState, owners: Sequence[str]) -> EventJob:
     """Converts an eHive job that this service did not create. `owners` are the processes that run its analysis."""
-    input = _as_object(seen.input, "input") or {}
+    input = _as_object(remote.input, "input") or {}
     event = _as_object(input.get("event", input), "event") or {}
     genome = event.get("genome")
     return EventJob(
         process=process,
         id=id,
         event=_displayable(event, "event"),
-        state=State[seen.status.name],
-        message=hidden(seen.message),
-        progress_complete=seen.complete,
-        progress_total=seen.total,
-        output=_displayable(seen.output, "output"),
-        created=_moment(input.get("timestamp")),
-        completed=_moment(seen.completed),
+        state=State[remote.status.name],
+        message=hidden(remote.message),
+        progress_complete=remote.complete,
+        progress_total=remote.total,
+        output=_displayable(remote.output, "output"),
+        created=_unix_time(input.get("timestamp")),
+        completed=_unix_time(remote.completed),
         locks=tuple(lock_of(owner, genome if isinstance(genome, str) else "") for owner in owners) or (ALL_LOCKS,),
     )
 
 
-def _moment(value: Any) -> float | None:
+def _unix_time(value: Any) -> float | None:
     """Converts a Unix time or an ISO date, in UTC by default, to a Unix time. Returns None for anything else."""
     if isinstance(value, int | float):
         return value if 0 < value < LATEST else None
@@ -127,7 +127,7 @@ def _moment(value: Any) -> float | None:
         found = datetime.fromisoformat(value)
     except (TypeError, ValueError):
         return None
-    return _moment((found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp())
+    return _unix_time((found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp())
 
 
 def _displayable(value: Any, name: str) -> Any:
@@ -141,10 +141,10 @@ def _as_object(value: Any, name: str) -> Any:
 
 def _state(job: Job) -> State:
     match job.state:
-        case Stage.QUEUED:
+        case EngineState.QUEUED:
             return State.SUBMITTED
-        case Stage.SUCCEEDED:
+        case EngineState.SUCCEEDED:
             return State.COMPLETE
-        case Stage.FAILED | Stage.CANCELLED | Stage.WAITING:
+        case EngineState.FAILED | EngineState.CANCELLED | EngineState.WAITING:
             return State(job.state)
     return State(job.memory.get("state", State.SUBMITTED))

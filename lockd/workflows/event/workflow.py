@@ -21,67 +21,67 @@ from lockd.workflows.event.portable import portable
 from lockd.workflows.event.service import RESET_FAILED, UNFINISHED, Events
 from lockd.workflows.event.submit import hive_of
 from lockd.workflows.event.values import KIND, Rejected, State, lock_of, name_of
-from lockd.workflows.jobs import OtherJob
+from lockd.workflows.jobs import IdConflict
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, Step, Workflow
 
 AT_ONCE: Final = 1000  # jobs per process; nearly all of them only wait for eHive or for locks
 OUTPUT_MAX: Final = 1_000_000  # bytes as JSON
-LOOK_FIRST_S: Final = 0.5
-LOOK_S: Final = 30.0
-REST_S: Final = 300.0
+POLL_MIN_S: Final = 0.5
+POLL_MAX_S: Final = 30.0
+GIVE_UP_S: Final = 300.0
 """After a failure, the job waits this long for eHive to claim its remaining ready jobs before it gives them up."""
-TURN_S: Final = 5.0
-PLACE_S: Final = 1.0  # how often a command that waits for a free slot checks whether it must stop
+RECHECK_S: Final = 5.0
+SLOT_POLL_S: Final = 1.0  # how often a command that waits for a free slot checks whether it must stop
 _NAMESPACE: Final = uuid.UUID("0c3a1f0e-6f1b-4b44-9d0a-1f3c5d2b7e90")  # for the ids of follow-up events
 
 
 def build_workflow(events: Events) -> Workflow:
-    places = threading.BoundedSemaphore(events.settings.commands_at_once)
-    steps = (Step("process", partial(_process, events, places)), Step("events", partial(_follow_up, events)))
+    slots = threading.BoundedSemaphore(events.settings.commands_at_once)
+    steps = (Step("process", partial(_process, events, slots)), Step("events", partial(_follow_up, events)))
     return Workflow(KIND, steps, at_once=AT_ONCE)
 
 
-def _process(events: Events, places: threading.Semaphore, run: Run) -> None:
-    process = _known(events, run)
-    _take_turn(events, run)
+def _process(events: Events, slots: threading.Semaphore, run: Run) -> None:
+    process = _process_of(events, run)
+    _wait_for_earlier_runs(events, run)
     note = ""
     if process.command:
-        while not places.acquire(timeout=PLACE_S):
+        while not slots.acquire(timeout=SLOT_POLL_S):
             run.check()
         try:
             _run_command(process, run)
         finally:
-            places.release()
+            slots.release()
     elif reused := _run_in_ehive(events, run).reused:
         note = f"; eHive reused {reused} of its jobs from an earlier run with the same input"
     run.report(f"{process.name} has succeeded{note}")
 
 
-def _known(events: Events, run: Run) -> Process:
+def _process_of(events: Events, run: Run) -> Process:
     name = run.spec["process"]
     if name not in events.settings.lookups.processes:
         raise Failed(f"the process {name} is no longer in the process lookup file")
     return events.settings.lookups.processes[name]
 
 
-def _take_turn(events: Events, run: Run) -> None:
+def _wait_for_earlier_runs(events: Events, run: Run) -> None:
     """Blocks until this job is the only one that may run its process for its genome."""
     process, genome = run.spec["process"], run.spec["event"]["genome"]
     name = lock_of(process, genome)
     run.lock(exclusive=[name])
-    told = None
-    while (other := _under_way(events, run, process, genome)) is not None:
-        if other != told:
-            told = other
+    reported = None
+    while (other := _running_job(events, run, process, genome)) is not None:
+        if other != reported:
+            reported = other
             run.report(f"Waiting for job {other}, which is still running {process} for {genome}")
         run.unlock(name)  # the other job needs the lock to resume
-        run.pause(TURN_S)
+        run.pause(RECHECK_S)
         run.lock(exclusive=[name])
     run.remember(under_way=True)
 
 
-def _under_way(events: Events, run: Run, process: str, genome: str) -> str | None:
+def _running_job(events: Events, run: Run, process: str, genome: str) -> str | None:
     """Returns the id of another job that has started this process for this genome and has not ended, if any."""
     before = 0
     while True:
@@ -106,53 +106,53 @@ def _run_command(process: Process, run: Run) -> None:
     }
     run.remember(state=State.RUNNING)
     run.report(f"{process.name} is running")
-    ended = subprocesses.run(process.command, event, environment, run.pause)
-    output = {"exit_status": ended.status, "stdout": ended.stdout, "stderr": ended.stderr}
+    result = subprocesses.run(process.command, event, environment, run.pause)
+    output = {"exit_status": result.status, "stdout": result.stdout, "stderr": result.stderr}
     run.remember(under_way=False, output=output)
-    if ended.status:
-        said = (ended.stderr.strip() or ended.stdout.strip()).rpartition("\n")[2]
-        how = f"signal {-ended.status}" if ended.status < 0 else f"exit status {ended.status}"
-        raise Failed(f"{process.name} ended with {how}{': ' if said else ''}{hidden(said)[:1000]}")
+    if result.status:
+        last_line = (result.stderr.strip() or result.stdout.strip()).rpartition("\n")[2]
+        how = f"signal {-result.status}" if result.status < 0 else f"exit status {result.status}"
+        raise Failed(f"{process.name} ended with {how}{': ' if last_line else ''}{hidden(last_line)[:1000]}")
 
 
-def _run_in_ehive(events: Events, run: Run) -> ehive.Seen:
+def _run_in_ehive(events: Events, run: Run) -> ehive.JobState:
     """Starts the eHive job, follows it to its end, and returns its last state. Raises Failed if it has failed."""
     hive, id = hive_of(run.spec, events.settings.lookups), int(run.spec["job"])
     assert hive
     try:
         _start_in_ehive(hive, id, run)
-        last, changed, wait = None, time.monotonic(), LOOK_FIRST_S
+        last, changed, wait = None, time.monotonic(), POLL_MIN_S
         while True:
-            seen = ehive.look(hive, id)
-            if seen != last:
-                _tell(run, seen, last)
-                last, changed, wait = seen, time.monotonic(), LOOK_FIRST_S
-            is_left = not seen.waiting or time.monotonic() - changed > REST_S
-            if seen.status is ehive.Status.COMPLETE or (
-                seen.status is ehive.Status.FAILED and not seen.working and is_left
+            remote = ehive.read_state(hive, id)
+            if remote != last:
+                _report_state(run, remote, last)
+                last, changed, wait = remote, time.monotonic(), POLL_MIN_S
+            is_abandoned = not remote.waiting or time.monotonic() - changed > GIVE_UP_S
+            if remote.status is ehive.Status.COMPLETE or (
+                remote.status is ehive.Status.FAILED and not remote.working and is_abandoned
             ):
                 break
             run.pause(wait)
-            wait = min(wait * 1.5, LOOK_S)
+            wait = min(wait * 1.5, POLL_MAX_S)
     except ehive.NoSuchJob:
-        run.pause(TURN_S)  # a deletion removes the eHive job first, so give it time to cancel this job too
+        run.pause(RECHECK_S)  # a deletion removes the eHive job first, so give it time to cancel this job too
         raise
-    output = portable(seen.output, events.depth_max)
+    output = portable(remote.output, events.depth_max)
     size = len(json.dumps(output))
     if size > OUTPUT_MAX:
         output = None
         run.report(f"its output has {size} bytes and is stored only in eHive's table result", "WARN")
     run.remember(under_way=False, output=output)
-    if seen.status is ehive.Status.FAILED:
-        raise Failed(seen.message)
-    return seen
+    if remote.status is ehive.Status.FAILED:
+        raise Failed(remote.message)
+    return remote
 
 
 def _start_in_ehive(hive: Address, id: int, run: Run) -> None:
     try:
         check_for_ehive(run.spec["event"])
     except Rejected as error:  # an earlier release accepted the event
-        if run.recall(RESET_FAILED) or ehive.look(hive, id).status is ehive.Status.SUBMITTED:
+        if run.recall(RESET_FAILED) or ehive.read_state(hive, id).status is ehive.Status.SUBMITTED:
             ehive.withdraw(hive, [id])
             raise Failed(str(error)) from None
     if run.recall(RESET_FAILED):
@@ -163,20 +163,22 @@ def _start_in_ehive(hive: Address, id: int, run: Run) -> None:
     ehive.start(hive, id)
 
 
-def _tell(run: Run, seen: ehive.Seen, last: ehive.Seen | None) -> None:
+def _report_state(run: Run, remote: ehive.JobState, last: ehive.JobState | None) -> None:
     """Stores the eHive job's progress, and adds a report if its status or message has changed."""
-    run.progress(seen.complete, seen.total)
-    if seen.status is ehive.Status.COMPLETE or (last and (seen.status, seen.message) == (last.status, last.message)):
+    run.progress(remote.complete, remote.total)
+    if remote.status is ehive.Status.COMPLETE or (
+        last and (remote.status, remote.message) == (last.status, last.message)
+    ):
         return
-    if seen.status is ehive.Status.FAILED:
-        run.report(f"{seen.message}; {seen.working + seen.waiting} of its other jobs may still run", "WARN")
+    if remote.status is ehive.Status.FAILED:
+        run.report(f"{remote.message}; {remote.working + remote.waiting} of its other jobs may still run", "WARN")
     else:
-        run.report(seen.message or f"job {run.spec['job']} of {seen.analysis} is {seen.status} in eHive")
-    run.remember(state=State[seen.status.name])
+        run.report(remote.message or f"job {run.spec['job']} of {remote.analysis} is {remote.status} in eHive")
+    run.remember(state=State[remote.status.name])
 
 
 def _follow_up(events: Events, run: Run) -> None:
-    for type in _known(events, run).events:
+    for type in _process_of(events, run).events:
         event: dict[str, Any] = {**run.spec["event"], "type": type}
         id = str(uuid.uuid5(_NAMESPACE, f"{run.job_id} {type}"))  # a retry submits the same id, so it is not run twice
         try:
@@ -184,7 +186,7 @@ def _follow_up(events: Events, run: Run) -> None:
                 post(events.settings.event_uri, event, id, events.settings.credentials)
             else:
                 events.submit(event, id=id)
-        except (Rejected, OtherJob) as error:
+        except (Rejected, IdConflict) as error:
             run.report(f"The follow-up event {type} was refused: {error}", "WARN")
         else:
             run.report(f"Submitted the follow-up event {type}")

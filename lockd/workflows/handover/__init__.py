@@ -11,7 +11,7 @@ ensembl_services    calls Ensembl's services, which may perform some of the step
 
 from lockd.workflows.handover.dry_run import Forecast, dry_run
 from lockd.workflows.handover.errors import Forbidden, Rejected
-from lockd.workflows.handover.resume import rewound
+from lockd.workflows.handover.resume import rewind
 from lockd.workflows.handover.settings import NAMES, Settings
 from lockd.workflows.handover.submission import check, is_repeat, locks
 from lockd.workflows.handover.workflow import build_workflow
@@ -27,5 +27,5 @@ __all__ = [
     "dry_run",
     "is_repeat",
     "locks",
-    "rewound",
+    "rewind",
 ]

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 
 from lockd.workflows.databases import Address, exists, tables
-from lockd.workflows.databases.connections import SQLITE_BESIDE
+from lockd.workflows.databases.connections import SQLITE_JOURNALS
 from lockd.workflows.handover.errors import Forbidden, Rejected
 from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
@@ -35,14 +35,14 @@ def check_prefixes(prefixes: Sequence[str], field: str, database: Address) -> No
 
 def check_allowed(settings: Settings, field: str, database: Address) -> None:
     """Raises Rejected unless allowed_sources (for SOURCE) or allowed_targets (for TARGET) permits the database."""
-    setting, places = (
+    setting, locations = (
         ("allowed_sources", settings.sources) if field == SOURCE else ("allowed_targets", settings.targets)
     )
-    if not places:
+    if not locations:
         return
     if field == TARGET:
-        places = (*places, *settings.known_places)
-    prefixes = list(dict.fromkeys(place.resource.rstrip("/") + "/" for place in places))
+        locations = (*locations, *settings.known_locations)
+    prefixes = list(dict.fromkeys(location.resource.rstrip("/") + "/" for location in locations))
     if not is_covered(prefixes, database):
         raise Rejected(field, f"is outside of this service's {setting}: {', '.join(prefixes)}")
 
@@ -55,7 +55,7 @@ def check_not_own(settings: Settings, database: Address) -> None:
     if any(is_same_database(database, own) for own in settings.own_state):
         raise Failed(f"{database} holds this service's own state, so it cannot be a source or a target")
     name = os.path.realpath(database.path) if database.engine == "sqlite" else database.name
-    if _WORK_IN_PROGRESS.search(name) or (database.engine == "sqlite" and name.endswith(SQLITE_BESIDE)):
+    if _WORK_IN_PROGRESS.search(name) or (database.engine == "sqlite" and name.endswith(SQLITE_JOURNALS)):
         raise Failed(f"{database} has a name that is reserved for the working data of lockd or SQLite")
     if database.engine == "sqlite" and os.path.exists(name) and not os.path.isfile(name):
         raise Failed(f"{database} is not a regular file")

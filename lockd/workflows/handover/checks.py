@@ -8,9 +8,9 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected, exists, meta, tables
 from lockd.workflows.handover.access import SOURCE, TARGET, check_allowed, check_not_own, check_prefixes, is_covered
-from lockd.workflows.handover.errors import Rejected, as_answer
+from lockd.workflows.handover.errors import Rejected, rejecting
 from lockd.workflows.handover.names import BadName, DatabaseName
-from lockd.workflows.handover.servers import spelled_as_known
+from lockd.workflows.handover.servers import with_known_host
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import check_target, requested_target, staging_target
@@ -36,7 +36,7 @@ def fields_of(given: Mapping[str, Any]) -> dict[str, str]:
     return fields
 
 
-def checked(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> dict[str, Any]:
+def build_spec(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] = ()) -> dict[str, Any]:
     """Returns the spec of the job for a request. No database is opened before it has been authorized.
 
     Raises Rejected.
@@ -48,21 +48,21 @@ def checked(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str
         check_allowed(settings, field, database)
         return database
 
-    with as_answer(SOURCE):
+    with rejecting(SOURCE):
         authorized(SOURCE, Address.parse(fields[SOURCE], "it"))
         source = Address.of(fields[SOURCE], "it")
     requested = authorized(TARGET, requested_target(source, fields[TARGET])) if fields[TARGET] else None
-    with as_answer(SOURCE):
-        source = spelled_as_known(settings, source)
+    with rejecting(SOURCE):
+        source = with_known_host(settings, source)
         check_prefixes(prefixes, SOURCE, source)
         if not exists(source):
             raise Failed(f"{source} does not exist")
         check_not_own(settings, source)
         name = _name(settings, source)
         check_source(settings, source, name)
-        grch37 = name.of_grch37 or (name.type == "compara" and _compares_grch37(source))
-    staging = settings.secondary_staging if grch37 or name.of_bacteria else settings.staging
-    target = authorized(TARGET, spelled_as_known(settings, requested) if requested else staging_target(source, staging))
+        grch37 = name.is_grch37 or (name.type == "compara" and _compares_grch37(source))
+    staging = settings.secondary_staging if grch37 or name.is_bacteria else settings.staging
+    target = authorized(TARGET, with_known_host(settings, requested) if requested else staging_target(source, staging))
     check_target(settings, source, target)
     _check_services(settings, source)
     spec = {
@@ -99,7 +99,9 @@ def check_access(settings: Settings, plan: Plan, target: Address | None = None) 
 
 def _is_on_known_server(settings: Settings, source: Address) -> bool:
     """Returns True if the source may have been submitted under an allowed alias, which with_known_host() replaced."""
-    return source.engine == "mysql" and any(place.resource == source.place.resource for place in settings.known_places)
+    return source.engine == "mysql" and any(
+        location.resource == source.location.resource for location in settings.known_locations
+    )
 
 
 def _field(given: Mapping[str, Any], name: str, needed: bool = True) -> str:
@@ -136,12 +138,12 @@ def check_source(settings: Settings, source: Address, name: DatabaseName) -> Non
     That is the setting ens_release or, if it is not set, the release in the database's name. Only in the latter case
     may the database lack a schema_version. Raises TryAgain if the source is unreachable.
     """
-    said = meta(source, "schema_version")[:1] if "meta" in tables(source) else []
+    values = meta(source, "schema_version")[:1] if "meta" in tables(source) else []
     wanted = settings.release or name.release
-    if not said and settings.release is None:
+    if not values and settings.release is None:
         return
-    if said != [str(wanted)]:
-        has = f"schema_version {said[0]}" if said else "no schema_version"
+    if values != [str(wanted)]:
+        has = f"schema_version {values[0]}" if values else "no schema_version"
         raise Failed(f"{source} has {has} in its table meta; the release being handed over is {wanted}")
 
 
@@ -165,18 +167,18 @@ def _division(settings: Settings, source: Address, target: Address, name: Databa
     source's. The result is empty if the division is unknown and allowed_divisions is not set.
     """
     division = name.division
-    with as_answer("src_uri"):
+    with rejecting("src_uri"):
         in_core = name.type in ("variation", "funcgen")
-        places = (target.with_name(name.core), source.with_name(name.core)) if in_core else (source,)
-        for place in places if not division else ():
-            if not is_covered(prefixes, place):
+        locations = (target.with_name(name.core), source.with_name(name.core)) if in_core else (source,)
+        for location in locations if not division else ():
+            if not is_covered(prefixes, location):
                 continue
-            if exists(place) and "meta" in tables(place) and (said := meta(place, "species.division")):
-                division = said[0].removeprefix("Ensembl").lower() or "vertebrates"
+            if exists(location) and "meta" in tables(location) and (values := meta(location, "species.division")):
+                division = values[0].removeprefix("Ensembl").lower() or "vertebrates"
                 break
     if settings.divisions and division not in settings.divisions:
-        what = f"belongs to the division {division}" if division else f"has no species.division in {places[0]}"
-        if not division and not is_covered(prefixes, places[0]):
+        what = f"belongs to the division {division}" if division else f"has no species.division in {locations[0]}"
+        if not division and not is_covered(prefixes, locations[0]):
             what = f"belongs to the division of {name.core}, which is outside of your token's prefixes"
         raise Rejected("src_uri", f"{name.text} {what}; this service accepts {', '.join(settings.divisions)}")
     return division

@@ -21,12 +21,12 @@ from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, TryAgain
 
 CONNECT_S = 10.0
-ANSWER_S = 60.0
-ANSWER_MAX = 64 * 2**20  # bytes; a list of thousands of jobs takes several MiB
+RESPONSE_S = 60.0
+RESPONSE_MAX = 64 * 2**20  # bytes; a list of thousands of jobs takes several MiB
 REASON_MAX = 500  # characters of a service's error message
 
 FIRST_WAIT_S = 0.5
-SLOWER = 1.5  # each polling interval is this many times longer than the previous one
+BACKOFF_FACTOR = 1.5  # each polling interval is this many times longer than the previous one
 
 SERVER_ERRORS_MAX = 4  # submissions answered with status 500 before the job counts as refused
 REFUSALS_MAX = 5  # consecutive refused polls before a job counts as gone
@@ -53,32 +53,32 @@ class Service:
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class PollLimits:
     """The longest interval between two polls of a remote job, and the longest time that the job may take."""
 
     retry_wait_s: float
     service_max_s: float
 
 
-def finished(
+def run_remote_job(
     run: Run,
     key: str,
     service: Service,
     request: Mapping[str, Any],
-    is_it: Callable[[Mapping[str, Any]], bool],
+    matches: Callable[[Mapping[str, Any]], bool],
     has_ended: Callable[[Mapping[str, Any]], bool],
-    bounds: Bounds,
+    limits: PollLimits,
 ) -> Mapping[str, Any]:
     """Submits a request unless an earlier attempt has, and returns the remote job once it has succeeded or failed.
 
     The remote job's id is remembered under `key`. `matches` recognizes this request's job in the service's list. Raises
     Failed, TryAgain or Stopped.
     """
-    id, since = _submitted(run, key, service, request, is_it)
+    id, since = _submit_once(run, key, service, request, matches)
     wait, refusals = FIRST_WAIT_S, 0
     while True:
         try:
-            job = ask(service, "GET", f"{service.jobs}/{quote(str(id), safe='')}")
+            job = call(service, "GET", f"{service.jobs}/{quote(str(id), safe='')}")
         except Failed:  # the job may well be running: a proxy answers 404 while its backend is being replaced
             refusals += 1
             if refusals == REFUSALS_MAX:
@@ -89,13 +89,13 @@ def finished(
                 raise TryAgain(f"{service.name} returned no status for its job {id}")
             if has_ended(job):
                 return job
-        if time.time() - since > bounds.service_max_s:
-            raise Failed(f"{service.name} has not finished its job {id} within {bounds.service_max_s / 3600:g} hours")
-        run.pause(min(wait, bounds.retry_wait_s))
-        wait *= SLOWER
+        if time.time() - since > limits.service_max_s:
+            raise Failed(f"{service.name} has not finished its job {id} within {limits.service_max_s / 3600:g} hours")
+        run.pause(min(wait, limits.retry_wait_s))
+        wait *= BACKOFF_FACTOR
 
 
-def forgotten(*keys: str) -> dict[str, Any]:
+def reset_jobs(*keys: str) -> dict[str, Any]:
     """Returns the values to pass to Run.remember() so that run_remote_job() submits the jobs with these keys again."""
     return dict.fromkeys(keys) | {f"{key}_asked": False for key in keys} | {f"{key}_errors": 0 for key in keys}
 
@@ -111,25 +111,25 @@ def shared_uri(address: Address, user: str = "") -> str:
 
     Ensembl's services show the input of every job to anyone who asks.
     """
-    return replace(address, user=user or address.user).shown
+    return replace(address, user=user or address.user).safe_uri
 
 
-def _submitted(
+def _submit_once(
     run: Run,
     key: str,
     service: Service,
     request: Mapping[str, Any],
-    is_it: Callable[[Mapping[str, Any]], bool],
+    matches: Callable[[Mapping[str, Any]], bool],
 ) -> tuple[Any, float]:
     """Submits the job unless an earlier attempt has, and returns its id and the time of the submission."""
     if known := run.recall(key):
         return known["id"], known["since"]
     id, earlier = None, run.recall(f"{key}_earlier", [])
     if run.recall(f"{key}_asked", False):  # an earlier attempt may have submitted it, and lost the answer
-        listed = _listed(service, is_it) if earlier is not None else None
+        listed = _matching_ids(service, matches) if earlier is not None else None
         id = next((each for each in listed or () if each not in earlier), None)
     elif run.recall(key, False) is None:  # after reset_jobs(), the jobs listed so far look the same but are outdated
-        run.remember(**{f"{key}_earlier": _listed(service, is_it)})
+        run.remember(**{f"{key}_earlier": _matching_ids(service, matches)})
     if id is None:
         run.remember(**{f"{key}_asked": True})
         run.check()
@@ -145,7 +145,7 @@ def _submitted(
 
 def _post(run: Run, key: str, service: Service, request: Mapping[str, Any]) -> Any:
     try:
-        return ask(service, "POST", service.jobs, request)
+        return call(service, "POST", service.jobs, request)
     except ServerError as error:
         errors = run.recall(f"{key}_errors", 0) + 1
         if errors >= SERVER_ERRORS_MAX:
@@ -154,19 +154,19 @@ def _post(run: Run, key: str, service: Service, request: Mapping[str, Any]) -> A
         raise
 
 
-def _listed(service: Service, is_it: Callable[[Mapping[str, Any]], bool]) -> list[Any] | None:
+def _matching_ids(service: Service, matches: Callable[[Mapping[str, Any]], bool]) -> list[Any] | None:
     """Returns the ids of the matching jobs in the service's list, or None if the service has no list."""
     try:
-        answer = ask(service, "GET", service.jobs)
+        answer = call(service, "GET", service.jobs)
     except Failed:
         return None
     jobs = answer.get("results") if isinstance(answer, dict) else answer
     if not isinstance(jobs, list):
         return None
-    return [job.get("job_id", job.get("id")) for job in jobs if isinstance(job, dict) and is_it(job)]
+    return [job.get("job_id", job.get("id")) for job in jobs if isinstance(job, dict) and matches(job)]
 
 
-def ask(service: Service, method: str, url: str, body: Mapping[str, Any] | None = None) -> Any:
+def call(service: Service, method: str, url: str, body: Mapping[str, Any] | None = None) -> Any:
     """Sends a request and returns the decoded JSON answer.
 
     Raises TryAgain if the service is unreachable or reports a temporary error, and Failed if it refuses the request.
@@ -186,7 +186,9 @@ def ask(service: Service, method: str, url: str, body: Mapping[str, Any] | None 
     if response.is_client_error and response.status_code not in _BUSY and _DATABASE_ERROR not in text:
         raise Failed(reason)
     if response.is_redirect:
-        raise Failed(f"{service.name} at {hidden(url)} has moved to {words(response.headers.get('Location', '?'))}")
+        raise Failed(
+            f"{service.name} at {hidden(url)} has moved to {clean_message(response.headers.get('Location', '?'))}"
+        )
     raise (ServerError if response.status_code == httpx.codes.INTERNAL_SERVER_ERROR else TryAgain)(reason)
 
 
@@ -201,7 +203,7 @@ def _send(
     try:
         with (
             httpx.Client(
-                timeout=httpx.Timeout(ANSWER_S, connect=CONNECT_S),
+                timeout=httpx.Timeout(RESPONSE_S, connect=CONNECT_S),
                 follow_redirects=method == "GET" and not authorization,
                 verify=service.credentials.tls_context() if url.lower().startswith("https:") else _default_tls(),
                 trust_env=not is_local(url),  # a request to this machine must not go through a proxy
@@ -234,18 +236,18 @@ def _read(response: httpx.Response) -> str:
     content = bytearray()
     for part in response.iter_bytes():
         content += part
-        if len(content) > ANSWER_MAX:
-            raise httpx.DecodingError(f"its answer has more than {ANSWER_MAX // 2**20} MiB")
+        if len(content) > RESPONSE_MAX:
+            raise httpx.DecodingError(f"its answer has more than {RESPONSE_MAX // 2**20} MiB")
     return content.decode(errors="replace")
 
 
 def _reason(answer: Any, text: str) -> str:
     if isinstance(answer, dict):
         answer = answer.get("error") or answer.get("detail") or answer
-    return words(json.dumps(answer) if isinstance(answer, dict | list) else str(answer or text or "nothing"))
+    return clean_message(json.dumps(answer) if isinstance(answer, dict | list) else str(answer or text or "nothing"))
 
 
-def words(text: str) -> str:
+def clean_message(text: str) -> str:
     """Prepares a service's message for a report: it masks passwords, joins the lines and limits the length."""
     line = " ".join(hidden(text).split())
     return line if len(line) <= REASON_MAX else f"{line[:REASON_MAX]}…"

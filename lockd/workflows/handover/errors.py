@@ -20,7 +20,7 @@ class Forbidden(Rejected):
 
 
 @contextmanager
-def as_answer(field: str) -> Iterator[None]:
+def rejecting(field: str) -> Iterator[None]:
     """Raises database errors inside the `with` block as Rejected, naming the request field that caused them."""
     try:
         yield

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 SPECIES_TYPES = ("core", "rnaseq", "cdna", "otherfeatures", "variation", "funcgen")
 TYPES = (*SPECIES_TYPES, "compara", "ancestral")
 
-_OF_SPECIES = re.compile(
+_SINGLE_SPECIES = re.compile(
     rf"(?P<species>[A-Za-z0-9_]+)_(?P<type>{'|'.join(SPECIES_TYPES)})"
     r"(_(?P<genomes_release>\d{1,6}))?_(?P<release>\d{1,6})_(?P<assembly>\d{1,6})",
     re.ASCII,
 )
-_OF_MANY = re.compile(
+_MULTI_SPECIES = re.compile(
     r"ensembl_((?P<compara>compara)(_(?P<division>[a-z]+)(_homology)?)?|ancestral(_(?P<ancestral_division>[a-z]+))?)"
     r"(_(?P<genomes_release>\d{1,6}))?_(?P<release>\d{1,6})",
     re.ASCII,
@@ -48,7 +48,7 @@ class DatabaseName:
     @classmethod
     def parse(cls, text: str) -> "DatabaseName":
         """Splits a database name into its parts. Raises BadName if it is not an Ensembl name."""
-        if found := _OF_SPECIES.fullmatch(text):
+        if found := _SINGLE_SPECIES.fullmatch(text):
             return cls(
                 text=text,
                 type=found["type"],
@@ -57,7 +57,7 @@ class DatabaseName:
                 species=found["species"],
                 assembly=found["assembly"],
             )
-        if found := _OF_MANY.fullmatch(text):
+        if found := _MULTI_SPECIES.fullmatch(text):
             return cls(
                 text=text,
                 type="compara" if found["compara"] else "ancestral",
@@ -68,11 +68,11 @@ class DatabaseName:
         raise BadName(f"{text} is not the name of an Ensembl database: {_FORMS}")
 
     @property
-    def of_bacteria(self) -> bool:
+    def is_bacteria(self) -> bool:
         return "bacteria" in (self.species or self.division)
 
     @property
-    def of_grch37(self) -> bool:
+    def is_grch37(self) -> bool:
         """True for a database of GRCh37, the older human assembly that Ensembl still maintains.
 
         This is always False for a compara database, whose name does not show the assembly.

@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from lockd.workflows.handover.ensembl_services import forgotten
+from lockd.workflows.handover.ensembl_services import reset_jobs
 from lockd.workflows.handover.steps import copy, datachecks, metadata
 from lockd.workflows.handover.steps.drop_superseded import RETRY_PREFIXES
 from lockd.workflows.jobs import Job, WrongState
 
 
-def rewound(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> Job:
+def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) -> Job:
     """Returns the job as it should resume; see Jobs.retry().
 
     Until its metadata are loaded, a handover that ends is rolled back, so it resumes at the copy. The copy step repeats
@@ -25,7 +25,7 @@ def rewound(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = ()) ->
                 f"the target of handover {job.id} already has the new content, so its datachecks cannot be repeated. "
                 "Retry it without a recheck, or submit the database again"
             )
-        return replace(job, memory=memory | forgotten(copy.DISPATCH))
-    memory |= forgotten(datachecks.KEY, copy.COPY, metadata.KEY)
+        return replace(job, memory=memory | reset_jobs(copy.DISPATCH))
+    memory |= reset_jobs(datachecks.KEY, copy.COPY, metadata.KEY)
     done = () if recheck or not memory.get(datachecks.CHECKED) else job.done[:1]
     return replace(job, memory=memory, done=done, progress_complete=len(done))

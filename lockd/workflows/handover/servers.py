@@ -26,18 +26,18 @@ def is_same_database(one: Address, other: Address) -> bool:
     return one.name.lower() == other.name.lower() and _identity(one) == _identity(other)
 
 
-def spelled_as_known(settings: Settings, address: Address) -> Address:
+def with_known_host(settings: Settings, address: Address) -> Address:
     """Returns the address with the host name that the settings use for its server, so that it has one lock name."""
-    others = [place for place in settings.known_places if place.engine == "mysql"]
-    if address.engine != "mysql" or any(place.resource == address.place.resource for place in others):
+    others = [location for location in settings.known_locations if location.engine == "mysql"]
+    if address.engine != "mysql" or any(location.resource == address.location.resource for location in others):
         return address
-    for place in others:
+    for location in others:
         with suppress(Failed, TryAgain):  # an unrelated server that is down must not fail this handover
-            if _identity(place) == _identity(address):
-                return replace(address, host=place.host, port=place.port)
+            if _identity(location) == _identity(address):
+                return replace(address, host=location.host, port=location.port)
     return address
 
 
 def _identity(address: Address) -> tuple[Any, ...]:
-    with connected(address.place) as connection:
+    with connected(address.location) as connection:
         return tuple(connection.execute(text("SELECT @@hostname, @@port, @@datadir, @@server_id")).one())

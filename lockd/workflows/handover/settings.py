@@ -11,8 +11,8 @@ from lockd.workflows.credentials import ServiceCredentials
 from lockd.workflows.databases import Address, BadAddress, datachecks
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions
 from lockd.workflows.handover.names import SPECIES_TYPES, TYPES
-from lockd.workflows.passwords import encoded
-from lockd.workflows.settings import BadSetting, count, seconds, text
+from lockd.workflows.passwords import encode_credentials
+from lockd.workflows.settings import BadSetting, get_int, get_seconds, get_text
 
 NAMES: Final[Mapping[str, str]] = {
     "ens_release": "release being handed over, such as 100 (default: the release in the database's name)",
@@ -44,7 +44,7 @@ RETRY_WAIT_S = 60.0
 SERVICE_MAX_S = 72 * 3600.0
 COPY_JOB_USER = "ensprod"
 
-ONE_METADATA = (
+LOCAL_METADATA_WARNING = (
     "meta_uri is not set, so metadata are stored in a local file; workers on several machines need a shared "
     "database, such as mysql://USER:PASSWORD@HOST/DATABASE"
 )
@@ -91,9 +91,11 @@ class Settings:
     credentials: ServiceCredentials = ServiceCredentials()
 
     @property
-    def known_places(self) -> tuple[Address, ...]:
+    def known_locations(self) -> tuple[Address, ...]:
         """The servers and folders that are configured for staging and dispatch."""
-        return tuple(place for place in (self.staging, self.secondary_staging, *self.dispatch.values()) if place)
+        return tuple(
+            location for location in (self.staging, self.secondary_staging, *self.dispatch.values()) if location
+        )
 
     @property
     def own_state(self) -> tuple[Address, ...]:
@@ -106,73 +108,73 @@ class Settings:
 
         `folder` holds lockd's own metadata database, unless meta_uri or jobs_uri names another one.
         """
-        checks, metadata = text(values, "dc_uri"), text(values, "meta_uri")
-        shares_jobs = text(values, "jobs_uri").startswith("postgresql")
+        checks, metadata = get_text(values, "dc_uri"), get_text(values, "meta_uri")
+        shares_jobs = get_text(values, "jobs_uri").startswith("postgresql")
         return cls(
-            release=count(values, "ens_release", 0, 1, 999_999) if values.get("ens_release") else None,
-            staging=_place(values, "staging_uri"),
-            secondary_staging=_place(values, "secondary_staging_uri") or _place(values, "staging_uri"),
+            release=get_int(values, "ens_release", 0, 1, 999_999) if values.get("ens_release") else None,
+            staging=_location(values, "staging_uri"),
+            secondary_staging=_location(values, "secondary_staging_uri") or _location(values, "staging_uri"),
             types=_types(values),
-            divisions=tuple(division.lower() for division in _listed(values, "allowed_divisions")),
+            divisions=tuple(division.lower() for division in _get_list(values, "allowed_divisions")),
             datachecks=_url(checks, "dc_uri") if _is_url(checks) else "",
             datachecks_file="" if _is_url(checks) else _datachecks(checks),
-            copies=_url(text(values, "copy_uri"), "copy_uri"),
+            copies=_url(get_text(values, "copy_uri"), "copy_uri"),
             copy_options=_copy_options(values),
             metadata=_url(metadata, "meta_uri") if _is_url(metadata) else "",
-            metadata_store=_metadata_store("" if _is_url(metadata) else metadata, text(values, "jobs_uri"), folder),
-            events=_url(text(values, "event_uri"), "event_uri"),
-            sources=_allowed_places(values, "allowed_sources"),
-            targets=_allowed_places(values, "allowed_targets"),
-            job_store=_job_store(text(values, "jobs_uri"), folder),
-            read_only_user=text(values, "read_only_user"),
+            metadata_store=_metadata_store("" if _is_url(metadata) else metadata, get_text(values, "jobs_uri"), folder),
+            events=_url(get_text(values, "event_uri"), "event_uri"),
+            sources=_allowed_locations(values, "allowed_sources"),
+            targets=_allowed_locations(values, "allowed_targets"),
+            job_store=_job_store(get_text(values, "jobs_uri"), folder),
+            read_only_user=get_text(values, "read_only_user"),
             credentials=ServiceCredentials.of(values),
             dispatch=_dispatch(values),
-            dispatch_species=_listed(values, "dispatch_species"),
-            copy_user=text(values, "copy_job_user", COPY_JOB_USER),
-            copy_email=text(values, "production_email"),
-            retry_wait_s=seconds(values, "retry_wait", RETRY_WAIT_S, 0.1, 3600),
-            warnings=(ONE_METADATA,) if shares_jobs and not metadata else (),
-            service_max_s=seconds(values, "service_max", SERVICE_MAX_S, 60, 10 * 86_400),
+            dispatch_species=_get_list(values, "dispatch_species"),
+            copy_user=get_text(values, "copy_job_user", COPY_JOB_USER),
+            copy_email=get_text(values, "production_email"),
+            retry_wait_s=get_seconds(values, "retry_wait", RETRY_WAIT_S, 0.1, 3600),
+            warnings=(LOCAL_METADATA_WARNING,) if shares_jobs and not metadata else (),
+            service_max_s=get_seconds(values, "service_max", SERVICE_MAX_S, 60, 10 * 86_400),
         )
 
 
 def _copy_options(values: Mapping[str, Any]) -> CopyOptions:
-    definer = text(values, "copy_definer")
+    definer = get_text(values, "copy_definer")
     if definer and not re.fullmatch(r"[^@'`\"\s]+@[^@'`\"\s]+", definer):
         raise BadSetting("copy_definer must have the form USER@HOST without quotes, such as handed_over@localhost")
-    threads = count(values, "copy_threads", DEFAULT_THREADS, 1, 64)
-    return CopyOptions(threads=threads, definer=definer, is_external=bool(text(values, "copy_uri")))
+    threads = get_int(values, "copy_threads", DEFAULT_THREADS, 1, 64)
+    return CopyOptions(threads=threads, definer=definer, is_external=bool(get_text(values, "copy_uri")))
 
 
-def _listed(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
+def _get_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
     """Returns a setting that is given either as a YAML list or as a comma-separated string."""
     value = values.get(name, "")
-    parts = [str(part) for part in value] if isinstance(value, list | tuple) else text(values, name).split(",")
+    parts = [str(part) for part in value] if isinstance(value, list | tuple) else get_text(values, name).split(",")
     return tuple(part.strip() for part in parts if part.strip())
 
 
 def _types(values: Mapping[str, Any]) -> tuple[str, ...]:
-    found = _listed(values, "allowed_database_types")
-    if strange := set(found) - set(TYPES):
-        raise BadSetting(f"allowed_database_types has {', '.join(sorted(strange))}; the types are {', '.join(TYPES)}")
+    found = _get_list(values, "allowed_database_types")
+    if unknown := set(found) - set(TYPES):
+        raise BadSetting(f"allowed_database_types has {', '.join(sorted(unknown))}; the types are {', '.join(TYPES)}")
     return found or TYPES
 
 
-def _place(values: Mapping[str, Any], name: str) -> Address | None:
-    uri = text(values, name)
-    return Address.of_place(uri, name) if uri else None
+def _location(values: Mapping[str, Any], name: str) -> Address | None:
+    uri = get_text(values, name)
+    return Address.of_location(uri, name) if uri else None
 
 
-def _allowed_places(values: Mapping[str, Any], name: str) -> tuple[Address, ...]:
-    places = tuple(Address.of_place(uri, name) for uri in _listed(values, name))
-    if name in values and not places:  # an empty list would otherwise mean the opposite of what it says
+def _allowed_locations(values: Mapping[str, Any], name: str) -> tuple[Address, ...]:
+    locations = tuple(Address.of_location(uri, name) for uri in _get_list(values, name))
+    if name in values and not locations:  # an empty list would otherwise mean the opposite of what it says
         raise BadSetting(f"{name} is empty; list servers and folders, or remove the setting to allow any")
-    return places
+    return locations
 
 
 def _job_store(uri: str, folder: Path) -> Address | None:
     try:
-        return Address.parse(encoded(uri).partition("?")[0] or f"sqlite:///{folder.absolute()}/jobs.db")
+        return Address.parse(encode_credentials(uri).partition("?")[0] or f"sqlite:///{folder.absolute()}/jobs.db")
     except BadAddress:
         return None
 
@@ -180,13 +182,13 @@ def _job_store(uri: str, folder: Path) -> Address | None:
 def _dispatch(values: Mapping[str, Any]) -> dict[str, Address]:
     value = values.get("dispatch_targets", {})
     if not isinstance(value, Mapping):
-        value = dict(_pair(part) for part in _listed(values, "dispatch_targets"))
+        value = dict(_pair(part) for part in _get_list(values, "dispatch_targets"))
     # The keys are not quoted in the error, because a comma may have split a password.
     if not set(value) <= set(SPECIES_TYPES):
         raise BadSetting(
             f"dispatch_targets accepts the types {', '.join(SPECIES_TYPES)}; write a comma in a URI as %2C"
         )
-    return {of_type: Address.of_place(uri, f"dispatch_targets, {of_type}") for of_type, uri in value.items()}
+    return {of_type: Address.of_location(uri, f"dispatch_targets, {of_type}") for of_type, uri in value.items()}
 
 
 def _pair(part: str) -> tuple[str, str]:
@@ -227,7 +229,7 @@ def _url(uri: str, name: str) -> str:
     """Validates a service's URL and returns it without trailing slashes. An empty one is returned unchanged."""
     if not uri:
         return ""
-    uri = encoded(uri)
+    uri = encode_credentials(uri)
     try:
         parts = urlsplit(uri)
         fits = _is_url(uri) and bool(parts.hostname) and (parts.port or 1) > 0 and not re.search(r"[\s?#]", uri)

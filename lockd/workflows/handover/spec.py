@@ -30,10 +30,12 @@ class Plan:
         source, target = Address.parse(spec["src_uri"], "src_uri"), Address.parse(spec["tgt_uri"], "tgt_uri")
         name = DatabaseName.parse(source.name)
         has_metadata = not spec["GRCh37"]
-        place = settings.dispatch.get(name.type) if has_metadata else None
-        if place and settings.dispatch_species and name.species not in settings.dispatch_species:
-            place = None
-        dispatch = place.with_name(source.name, like=source) if place and place.engine == source.engine else None
+        location = settings.dispatch.get(name.type) if has_metadata else None
+        if location and settings.dispatch_species and name.species not in settings.dispatch_species:
+            location = None
+        dispatch = (
+            location.with_name(source.name, like=source) if location and location.engine == source.engine else None
+        )
         if dispatch and dispatch.resource in (source.resource, target.resource):
             dispatch = None  # that database is already the source or the target
         return cls(source, target, name, has_metadata, dispatch, tuple(spec.get("prefixes", ())))
@@ -51,4 +53,4 @@ class Plan:
     @property
     def locks(self) -> tuple[str, ...]:
         """The names of the locks on the source and the targets."""
-        return tuple(place.resource for place in (self.source, self.target, self.dispatch) if place)
+        return tuple(location.resource for location in (self.source, self.target, self.dispatch) if location)

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from lockd.workflows.databases import Address
-from lockd.workflows.handover.checks import checked, fields_of
-from lockd.workflows.handover.errors import as_answer
+from lockd.workflows.handover.checks import build_spec, fields_of
+from lockd.workflows.handover.errors import rejecting
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import requested_target
@@ -21,7 +21,7 @@ def check(settings: Settings, given: Mapping[str, Any], prefixes: Sequence[str] 
     of the caller's access token. Raises Rejected.
     """
     fields = fields_of(given)
-    spec = checked(settings, given, prefixes)
+    spec = build_spec(settings, given, prefixes)
     plan = Plan.of(settings, spec)
     labels = {
         "contact": spec["contact"],
@@ -43,13 +43,13 @@ def is_repeat(settings: Settings, given: Mapping[str, Any], job: Job) -> bool:
     if job.damage or any(job.spec[name] != fields[name] for name in ("contact", "comment")):
         return False
     plan, source = Plan.of(settings, job.spec), Address.parse(fields["src_uri"])
-    if source.shown != plan.source.shown:
+    if source.safe_uri != plan.source.safe_uri:
         return False
     if fields["tgt_uri"]:
         targets = [requested_target(source, fields["tgt_uri"])]
     else:
-        places = (settings.staging, settings.secondary_staging)
-        targets = [place.with_name(source.name, like=source) for place in places if place]
+        locations = (settings.staging, settings.secondary_staging)
+        targets = [location.with_name(source.name, like=source) for location in locations if location]
     return any(target.resource == plan.target.resource for target in targets)
 
 
@@ -62,6 +62,6 @@ def _fingerprint(fields: Mapping[str, str]) -> str:
     """Identifies a request as it was written. The job's spec cannot, because host aliases are resolved in it."""
     parts = [fields["contact"], fields["comment"]]
     for name in ("src_uri", "tgt_uri"):
-        with as_answer(name):
-            parts.append(Address.parse(fields[name], "it").shown if fields[name] else "")
+        with rejecting(name):
+            parts.append(Address.parse(fields[name], "it").safe_uri if fields[name] else "")
     return hashlib.sha256(json.dumps(parts).encode()).hexdigest()

@@ -7,7 +7,7 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.handover.access import check_not_own
-from lockd.workflows.handover.errors import Rejected, as_answer
+from lockd.workflows.handover.errors import Rejected, rejecting
 from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.steps import TryAgain
@@ -20,10 +20,10 @@ def requested_target(source: Address, uri: str) -> Address:
 
     No database is opened. Raises Rejected.
     """
-    with as_answer("tgt_uri"):
+    with rejecting("tgt_uri"):
         address = Address.parse(uri, "it")
         if uri.endswith("/") or os.path.isdir(address.path):
-            return Address.of_place(uri, "it").with_name(source.name, like=source)
+            return Address.of_location(uri, "it").with_name(source.name, like=source)
         return Address.of(uri, "it")
 
 
@@ -33,7 +33,7 @@ def staging_target(source: Address, staging: Address | None) -> Address:
         raise Rejected("tgt_uri", "is missing, and this service has no staging_uri")
     if staging.engine != source.engine:
         raise Rejected("tgt_uri", f"is missing, and staging_uri, {staging}, uses another database engine than {source}")
-    with as_answer("tgt_uri"):
+    with rejecting("tgt_uri"):
         return staging.with_name(source.name, like=source)
 
 
@@ -44,13 +44,13 @@ def check_target(settings: Settings, source: Address, target: Address) -> None:
     for field, address in (("src_uri", source), ("tgt_uri", target)):
         if len(address.resource.encode()) > LOCK_NAME_MAX:
             raise Rejected(field, f"is too long for a lock name; the limit is {LOCK_NAME_MAX} bytes")
-    with as_answer("tgt_uri"):
+    with rejecting("tgt_uri"):
         if is_same_database(source, target):
             raise Rejected("tgt_uri", f"{target} is the source itself")
         if target.engine == "mysql":
-            with connected(target.place) as connection:
+            with connected(target.location) as connection:
                 connection.execute(text("SELECT 1"))
-        elif not os.path.isdir(target.place.path):
-            raise Rejected("tgt_uri", f"there is no folder {target.place.path}")
+        elif not os.path.isdir(target.location.path):
+            raise Rejected("tgt_uri", f"there is no folder {target.location.path}")
         with suppress(TryAgain):  # a target that is busy now is checked again before the copy
             check_not_own(settings, target)

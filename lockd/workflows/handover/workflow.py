@@ -9,7 +9,7 @@ from lockd.workflows.handover.checks import check_access
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.steps.announce import send_events
-from lockd.workflows.handover.steps.copy import DISPATCH, copy_to_target, dispatch, give_back
+from lockd.workflows.handover.steps.copy import DISPATCH, copy_to_target, dispatch, roll_back
 from lockd.workflows.handover.steps.datachecks import check_data
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.handover.steps.metadata import LOADED, keep_if_loaded, load_metadata, roll_back_target
@@ -68,15 +68,15 @@ _STEPS: Mapping[str, Callable[[Settings, Run], None]] = {
 
 def build_workflow(settings: Settings) -> Workflow:
     steps = tuple(Step(name, partial(act, settings)) for name, act in _STEPS.items())
-    return Workflow(KIND, steps, failed=partial(_give_back, settings))
+    return Workflow(KIND, steps, rollback=partial(_roll_back, settings))
 
 
-def _give_back(settings: Settings, run: Run, _reason: str) -> None:
+def _roll_back(settings: Settings, run: Run, _reason: str) -> None:
     """Rolls a handover back. Its target gets its former content back, unless the metadata have already been loaded."""
     plan = Plan.of(settings, run.spec)
     keep_if_loaded(settings, run, plan)
     roll_back_target(settings, run, plan)
     if plan.dispatch:
-        give_back(settings, run, DISPATCH, plan.source, plan.dispatch)
+        roll_back(settings, run, DISPATCH, plan.source, plan.dispatch)
     if run.recall(LOADED, False):
         run.report(f"{plan.target} keeps its new content, because its metadata are loaded", "WARN")

@@ -10,25 +10,25 @@ broker            wakes workers on other machines through RabbitMQ
 """
 
 from lockd.workflows.jobs.database import Database, DatabaseDown, WrongDatabase
-from lockd.workflows.jobs.pool import Workers
-from lockd.workflows.jobs.store import RETRIES, Jobs, OtherJob, Seen, UnknownJob, WrongState
+from lockd.workflows.jobs.pool import WorkerPool
+from lockd.workflows.jobs.store import RETRIES, IdConflict, Jobs, JobUpdate, UnknownJob, WrongState
 from lockd.workflows.jobs.values import Job, Level, Page, Report, State, Submission
 
 __all__ = [
     "RETRIES",
     "Database",
     "DatabaseDown",
+    "IdConflict",
     "Job",
+    "JobUpdate",
     "Jobs",
     "Level",
-    "OtherJob",
     "Page",
     "Report",
-    "Seen",
     "State",
     "Submission",
     "UnknownJob",
-    "Workers",
+    "WorkerPool",
     "WrongDatabase",
     "WrongState",
 ]

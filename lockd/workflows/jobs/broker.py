@@ -23,19 +23,19 @@ from kombu.entity import Exchange, Queue
 from kombu.exceptions import KombuError
 from kombu.exceptions import OperationalError as BrokerDown
 
-from lockd.workflows.jobs.claims import Said
-from lockd.workflows.jobs.pool import STOP_S, Workers
-from lockd.workflows.jobs.retry import delay, told
+from lockd.workflows.jobs.claims import NewReport
+from lockd.workflows.jobs.pool import STOP_S, WorkerPool
+from lockd.workflows.jobs.retry import backoff_delay, describe_error
 from lockd.workflows.jobs.store import Jobs
 from lockd.workflows.jobs.values import Job
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
 
 TASK = "lockd.work"
-FINDS_EVERY_S = 10.0  # how often a worker polls for jobs whose message was lost
+SEARCH_INTERVAL_S = 10.0  # how often a worker polls for jobs whose message was lost
 MESSAGES_MAX = 100  # the most workers that one burst of submissions wakes
 EXPIRES_S = 3600  # RabbitMQ discards older messages, since polling has found their jobs by then
-REST_MAX_S = 10.0
+BACKOFF_MAX_S = 10.0
 
 log = structlog.get_logger("lockd.workflows")
 
@@ -58,19 +58,21 @@ def application(broker_uri: str, kinds: Sequence[str]) -> Celery:
     return app
 
 
-def work_for_broker(jobs: Jobs, workflow: Workflow, common: Common, *, tell: Callable[[Job, Said], Said]) -> bool:
+def run_with_broker(
+    jobs: Jobs, workflow: Workflow, common: CommonSettings, *, prepare_report: Callable[[Job, NewReport], NewReport]
+) -> bool:
     """Runs jobs until SIGTERM or Ctrl-C, and wakes up whenever the broker announces one. Call it in the main thread.
 
     Returns False if some steps did not stop in time, like WorkerPool.stop().
     """
-    workers = Workers(jobs, [workflow], common, tell=tell, finds_every=FINDS_EVERY_S)
+    workers = WorkerPool(jobs, [workflow], common, prepare_report=prepare_report, search_interval=SEARCH_INTERVAL_S)
     app = application(common.broker_uri, [workflow.kind])
 
     def stop(**_: object) -> None:
         # Stopping takes locks that the interrupted thread may hold, so it must not run in the signal handler.
         threading.Thread(target=workers.stop, name="stop").start()
 
-    signal.signal(signal.SIGTERM, _end)  # until Celery installs its own handler
+    signal.signal(signal.SIGTERM, _exit)  # until Celery installs its own handler
     app.task(name=TASK)(workers.wake)
     setup_logging.connect(_leave_logs_alone)
     worker_shutting_down.connect(stop, weak=False)
@@ -85,7 +87,7 @@ def work_for_broker(jobs: Jobs, workflow: Workflow, common: Common, *, tell: Cal
     return has_ended
 
 
-def _end(_number: int, _frame: FrameType | None) -> None:
+def _exit(_number: int, _frame: FrameType | None) -> None:
     sys.exit(0)
 
 
@@ -94,17 +96,17 @@ def _leave_logs_alone(**_: object) -> None:
     logging.getLogger("celery").setLevel(logging.WARNING)
 
 
-class Announcer:
+class BrokerNotifier:
     """Sends a message to the broker for each new job. It replaces the WorkerPool in a service with remote workers."""
 
-    def __init__(self, jobs: Jobs, workflows: Sequence[Workflow], common: Common) -> None:
+    def __init__(self, jobs: Jobs, workflows: Sequence[Workflow], common: CommonSettings) -> None:
         self._app = application(common.broker_uri, [workflow.kind for workflow in workflows])
         self._new: Counter[str] = Counter()
         self._changed = threading.Condition()
-        self._stops = False
-        self._trouble = ""
-        self._thread = threading.Thread(target=self._run, name="lockd-announcer", daemon=True)
-        jobs.on_submit(self._hear)
+        self._stopping = False
+        self._problem = ""
+        self._thread = threading.Thread(target=self._run, name="lockd-broker-notifier", daemon=True)
+        jobs.on_submit(self._on_submit)
 
     def start(self) -> None:
         self._thread.start()
@@ -114,20 +116,20 @@ class Announcer:
         return self._thread.is_alive()
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """The reason why messages cannot be sent to the broker, or an empty string if they can."""
-        return self._trouble
+        return self._problem
 
     def stop(self, timeout: float = STOP_S) -> bool:
         with self._changed:
-            self._stops = True
+            self._stopping = True
             self._changed.notify_all()
         if self._thread.is_alive():
             self._thread.join(timeout)
         self._app.close()
         return not self._thread.is_alive()
 
-    def _hear(self, job: Job) -> None:
+    def _on_submit(self, job: Job) -> None:
         with self._changed:
             self._new[job.kind] = min(self._new[job.kind] + 1, MESSAGES_MAX)
             self._changed.notify_all()
@@ -136,21 +138,21 @@ class Announcer:
         tries = 0
         while True:
             with self._changed:
-                self._changed.wait_for(lambda: self._stops or self._new.total())
-                if self._stops:
+                self._changed.wait_for(lambda: self._stopping or self._new.total())
+                if self._stopping:
                     return
                 kind = next(iter(+self._new))
             try:
                 self._app.send_task(TASK, queue=kind, expires=EXPIRES_S, retry=False)
             except (BrokerDown, KombuError, AMQPError, MessageNacked, OSError) as error:
                 tries += 1
-                trouble = f"RabbitMQ does not accept messages, so workers find new jobs late: {told(error)}"
-                if not self._trouble:
-                    log.warning(trouble)
-                self._trouble = trouble
+                problem = f"RabbitMQ does not accept messages, so workers find new jobs late: {describe_error(error)}"
+                if not self._problem:
+                    log.warning(problem)
+                self._problem = problem
                 with self._changed:
-                    self._changed.wait_for(lambda: self._stops, min(delay(tries), REST_MAX_S))
+                    self._changed.wait_for(lambda: self._stopping, min(backoff_delay(tries), BACKOFF_MAX_S))
             else:
-                tries, self._trouble = 0, ""
+                tries, self._problem = 0, ""
                 with self._changed:
                     self._new[kind] -= 1

@@ -13,13 +13,13 @@ from sqlalchemy import Connection, insert, select, update
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
-from lockd.workflows.jobs.store import BEGUN, MAIL, add_report, changed, milliseconds, remove
+from lockd.workflows.jobs.store import MAIL, STARTED, add_report, change_columns, now_ms, remove
 from lockd.workflows.jobs.values import Job, Level, State
 
 _jobs = tables.jobs
 
 
-class Ref(NamedTuple):
+class JobRef(NamedTuple):
     """Identifies a job well enough for a worker to take its lock."""
 
     number: int
@@ -27,7 +27,7 @@ class Ref(NamedTuple):
     id: str
 
 
-class Taken(Exception):
+class ClaimLost(Exception):
     """This worker can no longer change the job, because it was removed, has ended or belongs to another worker."""
 
 
@@ -39,47 +39,47 @@ class Cancelled(Exception):
 class Delivery:
     """A message to queue for sending in the same transaction as its report. `channel` is `amqp` or MAIL."""
 
-    way: str
+    channel: str
     content: Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class NewReport:
     """A report that has not been stored yet, with the messages to send once it has."""
 
     level: Level
     message: str
     deliveries: Sequence[Delivery] = ()
 
-    def without_mail(self) -> "Said":
-        return replace(self, deliveries=[each for each in self.deliveries if each.way != MAIL])
+    def without_mail(self) -> "NewReport":
+        return replace(self, deliveries=[each for each in self.deliveries if each.channel != MAIL])
 
 
-def queued(database: Database, kind: str, limit: int, without: Collection[int]) -> list[Ref]:
+def queued(database: Database, kind: str, limit: int, without: Collection[int]) -> list[JobRef]:
     """Returns the oldest queued jobs of a kind, except those whose numbers are in `without`."""
     return _refs(database, kind, (State.QUEUED,), without, limit)
 
 
-def begun(database: Database, kind: str, without: Collection[int]) -> list[Ref]:
+def started(database: Database, kind: str, without: Collection[int]) -> list[JobRef]:
     """Returns the jobs that a worker is running, or was running when it died, except those in `without`.
 
     The query needs no limit, because the workers' capacity limits the number of such jobs.
     """
-    return _refs(database, kind, BEGUN, without)
+    return _refs(database, kind, STARTED, without)
 
 
 def _refs(
     database: Database, kind: str, states: Collection[State], without: Collection[int], limit: int | None = None
-) -> list[Ref]:
+) -> list[JobRef]:
     query = select(_jobs.c.number, _jobs.c.kind, _jobs.c.id).where(_jobs.c.kind == kind, _jobs.c.state.in_(states))
     query = query.where(~HAS_ENDED)
     if without:
         query = query.where(_jobs.c.number.not_in(without))
     with database.reading() as connection:
-        return [Ref(*row) for row in connection.execute(query.order_by(_jobs.c.number).limit(limit))]
+        return [JobRef(*row) for row in connection.execute(query.order_by(_jobs.c.number).limit(limit))]
 
 
-def lost_to(database: Database, tokens: Mapping[int, int]) -> dict[int, bool]:
+def jobs_to_stop(database: Database, tokens: Mapping[int, int]) -> dict[int, bool]:
     """Returns the jobs that their workers must stop, given each job's number and its worker's fencing token.
 
     The value is True if the job was cancelled or deleted, and False if it is gone or belongs to another worker.
@@ -119,12 +119,14 @@ class Claim:
         mine = (_jobs.c.number == self.number) & (_jobs.c.fence == highest)
         with self._database.writing() as connection:
             if not connection.execute(update(_jobs).where(mine, ~HAS_ENDED).values(fence=self.token)).rowcount:
-                raise Taken
+                raise ClaimLost
             row = connection.execute(select(*COLUMNS, _jobs.c.failure).where(_jobs.c.number == self.number)).one()
         self._revision = row.revision
         return job_of(row), row.failure
 
-    def write(self, values: Mapping[str, Any], said: Sequence[Said] = (), *, also_cancelled: bool = False) -> bool:
+    def write(
+        self, values: Mapping[str, Any], reports: Sequence[NewReport] = (), *, also_cancelled: bool = False
+    ) -> bool:
         """Updates the job and stores the reports in one transaction. It is safe to repeat after DatabaseDown.
 
         With `also_cancelled`, the write also applies to a job that has been cancelled or deleted. A deleted job stays
@@ -132,26 +134,28 @@ class Claim:
 
         Raises ClaimLost, Cancelled or DatabaseDown.
         """
-        wanted = (dict(values), tuple(said))
+        wanted = (dict(values), tuple(reports))
         in_doubt, self._in_doubt = self._in_doubt, wanted
-        if said:
-            values = {**values, "message": said[-1].message}
+        if reports:
+            values = {**values, "message": reports[-1].message}
         with self._database.writing() as connection:
-            row = self._own(connection)
+            row = self._locked_row(connection)
             is_deleted = row.state == State.CANCELLED and not row.has_ended
             is_done = in_doubt == wanted and row.revision == self._revision + 1 and not is_deleted
             if row.has_ended and not is_done:
-                raise Taken
+                raise ClaimLost
             if _must_stop(row) and not also_cancelled:
                 raise Cancelled
             if is_deleted:
                 values = {name: value for name, value in values.items() if name not in ("state", "ended_ms")}
-                said = [each.without_mail() for each in said]
+                reports = [each.without_mail() for each in reports]
             if not is_done:
-                connection.execute(update(_jobs).where(_jobs.c.number == self.number).values(**values, **changed()))
-                for each in said:
+                connection.execute(
+                    update(_jobs).where(_jobs.c.number == self.number).values(**values, **change_columns())
+                )
+                for each in reports:
                     add_report(connection, self.number, each.level, each.message)
-                    deliver(connection, each.deliveries, self.number)
+                    enqueue_deliveries(connection, each.deliveries, self.number)
             revision = row.revision if is_done else row.revision + 1
         self._revision, self._in_doubt = revision, None
         return is_deleted
@@ -159,39 +163,39 @@ class Claim:
     def remove(self) -> None:
         """Removes the rows of a deleted job after its rollback. Raises ClaimLost or DatabaseDown."""
         with self._database.writing() as connection:
-            self._own(connection)
+            self._locked_row(connection)
             remove(connection, self.number)
 
-    def _own(self, connection: Connection) -> Any:
+    def _locked_row(self, connection: Connection) -> Any:
         """Returns the job's row, locked until the transaction ends. Raises ClaimLost if the fencing token differs."""
         query = select(_jobs.c.fence, _jobs.c.revision, _jobs.c.state, _jobs.c.failure, HAS_ENDED.label("has_ended"))
         row = connection.execute(query.where(_jobs.c.number == self.number).with_for_update()).one_or_none()
         if row is None or row.fence != self.token:
-            raise Taken
+            raise ClaimLost
         return row
 
 
-def seen_token(database: Database, number: int) -> int:
+def last_token(database: Database, number: int) -> int:
     """Returns the fencing token of the last worker that claimed the job. Raises ClaimLost if the job is gone."""
     with database.reading() as connection:
         token = connection.scalar(select(_jobs.c.fence).where(_jobs.c.number == number))
     if token is None:
-        raise Taken
+        raise ClaimLost
     return int(token)
 
 
-def deliver(connection: Connection, deliveries: Sequence[Delivery], number: int = 0) -> None:
+def enqueue_deliveries(connection: Connection, deliveries: Sequence[Delivery], number: int = 0) -> None:
     """Adds messages to the outbox. `number` identifies the job that they are about, or is 0 if there is none."""
     for each in deliveries:
-        content = {**each.content, "job": number} if each.way == MAIL else dict(each.content)
-        row = {"way": each.way, "content": content, "created_ms": milliseconds()}
+        content = {**each.content, "job": number} if each.channel == MAIL else dict(each.content)
+        row = {"way": each.channel, "content": content, "created_ms": now_ms()}
         connection.execute(insert(tables.deliveries).values(row))
 
 
-def tell_queued(database: Database, refs: Sequence[Ref], message: str) -> None:
+def warn_queued(database: Database, refs: Sequence[JobRef], message: str) -> None:
     """Adds a warning to queued jobs that explains why they have not started, unless it is already their message."""
     with database.writing() as connection:
         for ref in refs:
             waits = (_jobs.c.number == ref.number) & (_jobs.c.state == State.QUEUED) & (_jobs.c.message != message)
-            if connection.execute(update(_jobs).where(waits).values(message=message, **changed())).rowcount:
+            if connection.execute(update(_jobs).where(waits).values(message=message, **change_columns())).rowcount:
                 add_report(connection, ref.number, Level.WARN, message)

@@ -8,17 +8,17 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any
 
-from lockd.workflows.jobs.claims import Cancelled, Claim, Said, Taken
+from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport
 from lockd.workflows.jobs.database import DatabaseDown
-from lockd.workflows.jobs.locks import Circle, Hand, Lost
-from lockd.workflows.jobs.retry import delay
+from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
+from lockd.workflows.jobs.retry import backoff_delay
 from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Stopped
 from lockd_client.errors import LockdError
 
 MESSAGE_MAX = 4000  # characters
-DATABASE_REST_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
+DATABASE_BACKOFF_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
 SLOT_POLL_S = 0.2  # how often a job that is due for another attempt asks for a free slot
 CRASHES = "crashes"  # the key in a job's memory for the count that crashes.py keeps
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
@@ -27,7 +27,7 @@ STABLE_S = 60.0  # a run that is still polling after this long has got past what
 class Halt(Enum):
     """The reason why a worker must stop running a job. The value becomes the message of the Stopped exception."""
 
-    STOPS = "this worker is shutting down"
+    SHUTDOWN = "this worker is shutting down"
     DELETED = "the job was cancelled or deleted"
     LOST = "another worker has taken over the job, or a lock was lost"
 
@@ -53,7 +53,12 @@ class JobRun:
     """
 
     def __init__(
-        self, job: Job, claim: Claim, hand: Hand, tell: Callable[[Job, Said], Said], resume: Callable[["JobRun"], bool]
+        self,
+        job: Job,
+        claim: Claim,
+        locks: JobLocks,
+        prepare_report: Callable[[Job, NewReport], NewReport],
+        resume: Callable[["JobRun"], bool],
     ) -> None:
         """Creates the run of a job that has been claimed.
 
@@ -62,16 +67,16 @@ class JobRun:
         """
         self._resume = resume
         self.phase = Phase.ACTIVE
-        self._job, self._claim, self._hand, self._tell = job, claim, hand, tell
+        self._job, self._claim, self._locks, self._prepare_report = job, claim, locks, prepare_report
         self._memory = dict(job.memory)
         self._halts: set[Halt] = set()
-        self._ignores: set[Halt] = set()
+        self._ignored: set[Halt] = set()
         self._halted = threading.Condition()
-        self._wants: dict[str, bool] = {}  # the locks that the run is waiting for, each with whether it is shared
+        self._wanted: dict[str, bool] = {}  # the locks that the run is waiting for, each with whether it is shared
         self._owners: tuple[str, ...] = ()  # the owners that block those locks, as last stored with the job
-        self._showing = threading.Lock()  # during a wait, another thread writes to the job too
+        self._refreshing = threading.Lock()  # during a wait, another thread writes to the job too
         self._started = time.monotonic()
-        self.moved = time.monotonic()
+        self.last_progress = time.monotonic()
         """The monotonic time when a step last made progress. Progress restarts the `outage_max` timeout."""
 
     # ---- methods for steps
@@ -92,10 +97,10 @@ class JobRun:
         if memory != self._memory:
             self.write({"memory": memory})
             self._memory = memory
-            self.moved = time.monotonic()
+            self.last_progress = time.monotonic()
 
     def report(self, message: str, level: str = "INFO") -> None:
-        self.write({}, [self.said(message, Level(level))])
+        self.write({}, [self.new_report(message, Level(level))])
 
     def status(self, message: str) -> None:
         self.write({"message": hidden(message)[:MESSAGE_MAX]})
@@ -107,38 +112,38 @@ class JobRun:
         names = dict.fromkeys(shared, True) | dict.fromkeys(exclusive, False)
         self.check()
         try:
-            wanted = self._hand.keep(names)
+            wanted = self._locks.keep(names)
             if not wanted:
                 return
-            if not self._hand.take(wanted, blocking=False):
+            if not self._locks.acquire(wanted, blocking=False):
                 self._wait_for(wanted)
-        except Lost as error:
+        except LocksLost as error:
             self.check()
             raise Stopped(str(error)) from error
-        except Circle as error:
+        except Deadlock as error:
             raise Failed(f"waiting for its locks would cause a deadlock: {error}") from error
         self.check()
 
     def unlock(self, *names: str) -> None:
         try:
-            self._hand.free(names)
-        except Lost as error:
+            self._locks.release(names)
+        except LocksLost as error:
             raise Stopped(str(error)) from error
 
     def check(self) -> None:
         with self._halted:
-            halts = self._halts - self._ignores
+            halts = self._halts - self._ignored
         if halts:
             raise Stopped("; ".join(halt.value for halt in halts))
         try:
-            self._hand.check()
-        except Lost as error:
+            self._locks.check()
+        except LocksLost as error:
             raise Stopped(str(error)) from error
 
     def pause(self, seconds: float) -> None:
         self.wait(seconds)
-        self.moved = time.monotonic()
-        if self.recall(CRASHES) and self.moved - self._started >= STABLE_S:
+        self.last_progress = time.monotonic()
+        if self.recall(CRASHES) and self.last_progress - self._started >= STABLE_S:
             self.remember(**{CRASHES: None})
 
     # ---- methods for the executor
@@ -146,7 +151,7 @@ class JobRun:
     def wait(self, seconds: float) -> None:
         """Sleeps like pause(), but does not count as progress. Raises Stopped as soon as the run is halted."""
         with self._halted:
-            self._halted.wait_for(lambda: self._halts - self._ignores, seconds)
+            self._halted.wait_for(lambda: self._halts - self._ignored, seconds)
         self.check()
 
     def back_off(self, seconds: float) -> None:
@@ -160,7 +165,7 @@ class JobRun:
         finally:
             self.phase = Phase.ACTIVE
 
-    def write(self, values: Mapping[str, Any], said: Sequence[Said] = ()) -> bool:
+    def write(self, values: Mapping[str, Any], reports: Sequence[NewReport] = ()) -> bool:
         """Updates the job, and retries for as long as the job database is down. Raises Stopped.
 
         Returns True if the job has been deleted. That can only happen during a rollback; before it, a deletion stops
@@ -170,81 +175,81 @@ class JobRun:
         tries = 0
         while True:
             try:
-                return self._claim.write(values, said, also_cancelled=Halt.DELETED in self._ignores)
+                return self._claim.write(values, reports, also_cancelled=Halt.DELETED in self._ignored)
             except DatabaseDown:
                 tries += 1
-                self.wait(min(delay(tries), DATABASE_REST_MAX_S))
+                self.wait(min(backoff_delay(tries), DATABASE_BACKOFF_MAX_S))
             except Cancelled:
                 self.halt(Halt.DELETED)
                 self.check()
-            except Taken as error:
+            except ClaimLost as error:
                 self.halt(Halt.LOST)
                 raise Stopped(Halt.LOST.value) from error
 
-    def said(self, message: str, level: Level) -> Said:
+    def new_report(self, message: str, level: Level) -> NewReport:
         """Builds a report with its passwords masked, and logs it. Pass the result to write() to store it."""
-        return self._tell(self._job, Said(level, storable(message)))
+        return self._prepare_report(self._job, NewReport(level, storable(message)))
 
-    def undoes(self) -> None:
+    def begin_rollback(self) -> None:
         """Starts the rollback, during which a cancellation or deletion no longer stops the run."""
-        self._ignores.add(Halt.DELETED)
+        self._ignored.add(Halt.DELETED)
 
     @property
     def was_cancelled(self) -> bool:
         """True if the job was cancelled or deleted, and nothing else keeps this worker from rolling it back."""
         return self._halts == {Halt.DELETED}
 
-    def free_all(self) -> None:
+    def release_all(self) -> None:
         """Releases all locks that the steps took, but not the job's own lock. Raises Stopped."""
         with suppress(LockdError):  # the client keeps retrying in the background
-            self.unlock(*self._hand.held_by_steps)
+            self.unlock(*self._locks.held_by_steps)
 
     # ---- methods for other threads
 
     @property
     def is_waiting(self) -> bool:
         """True while the job needs no slot: it waits for locks, or for its next attempt."""
-        return bool(self._wants) or self.phase is Phase.BACKING_OFF
+        return bool(self._wanted) or self.phase is Phase.BACKING_OFF
 
-    def halt(self, why: Halt) -> None:
+    def halt(self, reason: Halt) -> None:
         """Asks the run to stop. The job's thread raises Stopped at its next check()."""
         with self._halted:
-            self._halts.add(why)
+            self._halts.add(reason)
             self._halted.notify_all()
 
     def interrupt(self) -> None:
         """Ends a wait for locks after halt(), by closing the session. This releases all of the job's locks."""
         with self._halted:
-            is_in_vain = bool(self._wants) and bool(self._halts - self._ignores)
-        if is_in_vain:
-            self._hand.close()
+            must_interrupt = bool(self._wanted) and bool(self._halts - self._ignored)
+        if must_interrupt:
+            self._locks.close()
 
-    def show_waits(self) -> None:
+    def refresh_waits(self) -> None:
         """Updates the job's list of the owners that it is waiting for. Raises DatabaseDown or LockdError."""
-        with self._showing:
-            if not self._wants:
+        with self._refreshing:
+            if not self._wanted:
                 return
-            owners = self._hand.in_the_way(self._wants)
+            owners = self._locks.blockers(self._wanted)
             if owners and owners != self._owners:
-                with suppress(Taken, Cancelled):  # Worker.poll() will notice and halt the run
-                    self._claim.write({"waits_for": list(owners)}, [self._waits(self._wants, owners)])
+                with suppress(ClaimLost, Cancelled):  # Worker.poll() will notice and halt the run
+                    self._claim.write({"waits_for": list(owners)}, [self._wait_report(self._wanted, owners)])
                 self._owners = owners
 
     def _wait_for(self, wanted: dict[str, bool]) -> None:
         """Marks the job WAITING and blocks until it has the locks. Raises LocksLost, Deadlock or Stopped."""
-        self._owners = self._hand.in_the_way(wanted)
+        self._owners = self._locks.blockers(wanted)
         waits = {"state": State.WAITING, "waits_for": list(self._owners)}
-        self.write(waits, [self._waits(wanted, self._owners)])
+        self.write(waits, [self._wait_report(wanted, self._owners)])
         with self._halted:
-            self._wants = wanted
+            self._wanted = wanted
         try:
             self.check()
-            self._hand.take(wanted, blocking=True)
+            self._locks.acquire(wanted, blocking=True)
         finally:
-            with self._showing, self._halted:
-                self._wants = {}
+            with self._refreshing, self._halted:
+                self._wanted = {}
         self.write({"state": State.RUNNING, "waits_for": []})
 
-    def _waits(self, wanted: dict[str, bool], owners: Sequence[str]) -> Said:
+    def _wait_report(self, wanted: dict[str, bool], owners: Sequence[str]) -> NewReport:
         held = f", held by {', '.join(owners)}" if owners else ""
-        return self.said(f"Waiting for {', '.join(sorted(wanted))}{held}", Level.INFO)
+        return self.new_report(f"Waiting for {', '.join(sorted(wanted))}{held}", Level.INFO)

@@ -12,7 +12,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, InterfaceE
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from lockd.workflows.jobs import tables
-from lockd.workflows.passwords import encoded, hidden
+from lockd.workflows.passwords import encode_credentials, hidden
 
 DRIVERS = {
     "sqlite": "sqlite",
@@ -22,12 +22,12 @@ DRIVERS = {
     "mariadb": "mariadb+pymysql",
 }
 
-WAIT_S = 30  # the timeout for SQLite's write lock, and for connecting to a server
+TIMEOUT_S = 30  # the timeout for SQLite's write lock, and for connecting to a server
 CONNECTIONS_MAX = 20
 
 # A server whose host has died sends nothing, so without these timeouts a worker would wait for hours.
-_POSTGRESQL = {"connect_timeout": WAIT_S, "keepalives_idle": WAIT_S, "tcp_user_timeout": WAIT_S * 1000}
-_MYSQL = {"connect_timeout": WAIT_S, "read_timeout": 2 * WAIT_S, "write_timeout": 2 * WAIT_S}
+_POSTGRESQL = {"connect_timeout": TIMEOUT_S, "keepalives_idle": TIMEOUT_S, "tcp_user_timeout": TIMEOUT_S * 1000}
+_MYSQL = {"connect_timeout": TIMEOUT_S, "read_timeout": 2 * TIMEOUT_S, "write_timeout": 2 * TIMEOUT_S}
 
 
 class DatabaseDown(ConnectionError):
@@ -46,17 +46,17 @@ class Database:
 
         `address` is a SQLAlchemy URL, such as sqlite:////var/lib/lockd/jobs.db or postgresql://USER:PASSWORD@HOST/NAME.
         """
-        url = _parsed(address)
-        self.shown: str = hidden(url.render_as_string(hide_password=True))
+        url = _parse_url(address)
+        self.safe_uri: str = hidden(url.render_as_string(hide_password=True))
         self._is_sqlite = url.get_backend_name() == "sqlite"
         options: dict[str, Any] = {"hide_parameters": True}  # keeps stored values out of error messages
         if self._is_sqlite:
-            options |= {"connect_args": {"timeout": WAIT_S, "check_same_thread": False}}
+            options |= {"connect_args": {"timeout": TIMEOUT_S, "check_same_thread": False}}
         else:
-            silence = _POSTGRESQL if url.get_backend_name() == "postgresql" else _MYSQL
-            options |= {"connect_args": silence, "isolation_level": "READ COMMITTED"}
+            timeouts = _POSTGRESQL if url.get_backend_name() == "postgresql" else _MYSQL
+            options |= {"connect_args": timeouts, "isolation_level": "READ COMMITTED"}
         self._engine = create_engine(
-            url, pool_size=CONNECTIONS_MAX, max_overflow=0, pool_timeout=WAIT_S, pool_pre_ping=True, **options
+            url, pool_size=CONNECTIONS_MAX, max_overflow=0, pool_timeout=TIMEOUT_S, pool_pre_ping=True, **options
         )
         if self._is_sqlite:
             event.listen(self._engine, "connect", _prepare_sqlite)
@@ -70,20 +70,20 @@ class Database:
     @contextmanager
     def reading(self) -> Iterator[Connection]:
         """Yields a connection for read-only queries. Raises DatabaseDown."""
-        with _translated(self.shown), self._engine.connect() as connection:
+        with _translating_errors(self.safe_uri), self._engine.connect() as connection:
             yield connection.execution_options(lockd_reads=True)
 
     @contextmanager
     def writing(self) -> Iterator[Connection]:
         """Yields a connection in a transaction, which is durable once the `with` block ends. Raises DatabaseDown."""
-        with _translated(self.shown), self._engine.begin() as connection:
+        with _translating_errors(self.safe_uri), self._engine.begin() as connection:
             yield connection
 
     def close(self) -> None:
         self._engine.dispose()
 
     def _prepare(self) -> None:
-        with _translated(self.shown):
+        with _translating_errors(self.safe_uri):
             if self._version() is None:
                 try:
                     self._create()
@@ -93,7 +93,7 @@ class Database:
             version = self._version()
         if version != tables.VERSION:
             raise WrongDatabase(
-                f"{self.shown} was created by another version of lockd: its schema has version {version}, and this "
+                f"{self.safe_uri} was created by another version of lockd: its schema has version {version}, and this "
                 f"lockd supports "
                 f"{tables.VERSION}. Use the newer lockd, or another database."
             )
@@ -110,13 +110,13 @@ class Database:
             return connection.scalar(select(tables.schema.c.version))
 
 
-def _parsed(address: str) -> URL:
+def _parse_url(address: str) -> URL:
     """Parses a database URL and selects the driver that lockd[workflows] installs. Raises WrongDatabase.
 
     For SQLite, this also creates the file and its directory.
     """
     try:
-        url = make_url(encoded(address))
+        url = make_url(encode_credentials(address))
     except (ArgumentError, ValueError):
         raise WrongDatabase(
             "jobs_uri is not a valid URI; use sqlite:////var/lib/lockd/jobs.db, or "
@@ -142,15 +142,15 @@ def _make_private(path: Path) -> None:
 
 
 @contextmanager
-def _translated(shown: str) -> Iterator[None]:
+def _translating_errors(safe_uri: str) -> Iterator[None]:
     try:
         yield
     except (OperationalError, InterfaceError, PoolTimeout) as error:
-        raise DatabaseDown(f"the job database {shown} does not answer: {_reason(error)}") from error
+        raise DatabaseDown(f"the job database {safe_uri} does not answer: {_reason(error)}") from error
     except DBAPIError as error:
         if not error.connection_invalidated:
             raise
-        raise DatabaseDown(f"the connection to the job database {shown} was lost") from error
+        raise DatabaseDown(f"the connection to the job database {safe_uri} was lost") from error
 
 
 def _reason(error: Exception) -> str:

@@ -5,12 +5,12 @@ from collections.abc import Callable
 
 import structlog
 
-from lockd.workflows.jobs.claims import Said
+from lockd.workflows.jobs.claims import NewReport
 from lockd.workflows.jobs.context import JobRun, storable
 from lockd.workflows.jobs.crashes import check_crashes
-from lockd.workflows.jobs.retry import delay, is_permanent, may_pass, place, told
+from lockd.workflows.jobs.retry import backoff_delay, describe_error, error_location, is_permanent, is_transient
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED
-from lockd.workflows.jobs.store import milliseconds
+from lockd.workflows.jobs.store import now_ms
 from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.steps import Failed, Run, Stopped, Workflow
 
@@ -32,7 +32,7 @@ def finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outag
     except Stopped:
         raise
     except Exception as error:  # noqa: BLE001 - raised while recording an outcome, not by a step
-        return _set_aside(run, job, f"its progress could not be recorded: {place(error)}")
+        return _set_aside(run, job, f"its progress could not be recorded: {error_location(error)}")
 
 
 def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outage_max: float) -> bool:
@@ -46,28 +46,31 @@ def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outa
         if failure is None:
             return False
     else:
-        run.undoes()
+        run.begin_rollback()
         try:
             check_crashes(run, job, is_rollback=True)
         except Failed as error:
             return _set_aside(run, job, f"{failure or CANCEL_REQUESTED}. Then {error}", "its rollback is incomplete")
-    run.undoes()
+    run.begin_rollback()
     failure = failure or CANCEL_REQUESTED
-    left = _undo(run, workflow, failure, outage_max)
-    run.free_all()
+    rollback_note = _roll_back(run, workflow, failure, outage_max)
+    run.release_all()
     kind = workflow.kind.capitalize()
     if failure == CANCEL_REQUESTED:
-        state, said = State.CANCELLED, run.said(f"{kind} cancelled.{left}", Level.ERROR if left else Level.WARN)
+        state, report = (
+            State.CANCELLED,
+            run.new_report(f"{kind} cancelled.{rollback_note}", Level.ERROR if rollback_note else Level.WARN),
+        )
     else:
-        state, said = State.FAILED, run.said(f"{kind} failed: {failure}{left}", Level.ERROR)
-    return run.write({"state": state, "waits_for": [], "ended_ms": milliseconds()}, [said])
+        state, report = State.FAILED, run.new_report(f"{kind} failed: {failure}{rollback_note}", Level.ERROR)
+    return run.write({"state": state, "waits_for": [], "ended_ms": now_ms()}, [report])
 
 
 def _attempt(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> str | None:
     """Runs the steps. Returns None if the job succeeded, or else the reason, which it has stored. Raises Stopped."""
     try:
         check_crashes(run, job, is_rollback=False)
-        _do_steps(run, job, workflow, outage_max)
+        _run_steps(run, job, workflow, outage_max)
     except Failed as error:
         failure = storable(str(error)) or "no reason was given"
         run.write({"failure": failure, "state": State.RUNNING, "waits_for": []})
@@ -79,41 +82,41 @@ def _set_aside(run: JobRun, job: Job, reason: str, rollback: str = "nothing was 
     """Marks a job FAILED without calling its workflow or building deliveries, since both need a readable job."""
     message = f"{job.kind.capitalize()} failed: {reason}. It was set aside, and {rollback}"
     log.error(message, kind=job.kind, job=job.id)
-    run.undoes()
-    run.free_all()
-    values = {"state": State.FAILED, "failure": reason, "waits_for": [], "ended_ms": milliseconds()}
-    return run.write(values, [Said(Level.ERROR, message)])
+    run.begin_rollback()
+    run.release_all()
+    values = {"state": State.FAILED, "failure": reason, "waits_for": [], "ended_ms": now_ms()}
+    return run.write(values, [NewReport(Level.ERROR, message)])
 
 
-def _do_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> None:
+def _run_steps(run: JobRun, job: Job, workflow: Workflow, outage_max: float) -> None:
     """Runs the steps that are not done yet, and marks the job SUCCEEDED. Raises Failed or Stopped."""
     done = list(job.done)
     for step in workflow.steps:
         if step.name not in done:
             run.write({"step": step.name, "state": State.RUNNING, "waits_for": []})
-            _insist(run, step.name, step.act, outage_max)
+            _run_with_retries(run, step.name, step.action, outage_max)
             done = [*done, step.name]
             run.write({"done": done})
-    run.free_all()
-    run.write({"state": State.SUCCEEDED, "waits_for": [], "ended_ms": milliseconds()})
+    run.release_all()
+    run.write({"state": State.SUCCEEDED, "waits_for": [], "ended_ms": now_ms()})
 
 
-def _undo(run: JobRun, workflow: Workflow, reason: str, outage_max: float) -> str:
+def _roll_back(run: JobRun, workflow: Workflow, reason: str, outage_max: float) -> str:
     """Runs the workflow's rollback.
 
     Returns a sentence for the final report if that failed, or else "". Raises Stopped.
     """
-    undo = workflow.failed
-    if undo is None:
+    roll_back = workflow.rollback
+    if roll_back is None:
         return ""
     try:
-        _insist(run, "undo", lambda run: undo(run, reason), outage_max)
+        _run_with_retries(run, "undo", lambda run: roll_back(run, reason), outage_max)
     except Failed as error:
         return f" The rollback failed too: {error}"
     return ""
 
 
-def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: float) -> None:
+def _run_with_retries(run: JobRun, name: str, action: Callable[[Run], None], outage_max: float) -> None:
     """Calls a step until it succeeds, with exponential backoff after transient errors. Raises Failed or Stopped.
 
     The step fails if it makes no progress for `outage_max` seconds.
@@ -121,25 +124,25 @@ def _insist(run: JobRun, name: str, act: Callable[[Run], None], outage_max: floa
     tries, since, last = 0, 0.0, ""
     while True:
         try:
-            act(run)
+            action(run)
             return
         except (Failed, Stopped):
             raise
         except Exception as error:  # any other error either fails the job with a reason or is retried
             run.check()  # an error caused by a lost lock or a shutdown is not the step's fault
             if is_permanent(error):
-                raise Failed(told(error)) from error
-            if not may_pass(error):
-                log.error("internal error in a step", step=name, job=run.job_id, error=place(error))
-                raise Failed(f"internal error in the step {name}: {place(error)}") from error
-            now, reason = time.monotonic(), told(error)
-        if not tries or run.moved > since:
+                raise Failed(describe_error(error)) from error
+            if not is_transient(error):
+                log.error("internal error in a step", step=name, job=run.job_id, error=error_location(error))
+                raise Failed(f"internal error in the step {name}: {error_location(error)}") from error
+            now, reason = time.monotonic(), describe_error(error)
+        if not tries or run.last_progress > since:
             tries, since = 0, now
         if now - since >= outage_max:
             raise Failed(f"{reason} (tried for {now - since:.0f} s)")
         tries += 1
-        said = [run.said(f"Retrying {name}: {reason}", Level.WARN)] if reason != last else []
+        report = [run.new_report(f"Retrying {name}: {reason}", Level.WARN)] if reason != last else []
         last = reason
-        run.write({"state": State.RETRYING, "waits_for": []}, said)
-        run.back_off(min(delay(tries), max(0.0, since + outage_max - now)))
+        run.write({"state": State.RETRYING, "waits_for": []}, report)
+        run.back_off(min(backoff_delay(tries), max(0.0, since + outage_max - now)))
         run.write({"state": State.RUNNING})

@@ -17,18 +17,18 @@ from lockd_client.locks import Lock, Session
 from lockd_client.values import Mode
 
 TTL_S = 8.0
-ASK_S = 2.0  # how often check() asks lockd whether the locks are still held
+CHECK_INTERVAL_S = 2.0  # how often check() asks lockd whether the locks are still held
 HOLDERS_MAX = 10  # the most owners that a waiting job lists
-LOOKED_AT_MAX = 1000  # the most holders and waiters of one lock that are searched for this session
+SEARCHED_MAX = 1000  # the most holders and waiters of one lock that are searched for this session
 
 log = structlog.get_logger("lockd.workflows")
 
 
-class Lost(Exception):
+class LocksLost(Exception):
     """One of the job's locks may have passed to another owner, or the job's session was closed."""
 
 
-class Circle(Exception):
+class Deadlock(Exception):
     """Waiting for the requested locks would cause a deadlock. The message describes the cycle."""
 
 
@@ -45,7 +45,7 @@ class _Held:
         return dict(self.lock.names)
 
 
-class Hand:
+class JobLocks:
     """The locks that one run of a job holds in lockd.
 
     Only the job's own thread may acquire and release them, because lockd detects deadlocks by thread. All methods
@@ -64,13 +64,13 @@ class Hand:
         self._session.on_lost(on_lost)
         self._closing = threading.Lock()
         self._is_closed = False
-        self._asked = time.monotonic()
+        self._last_checked = time.monotonic()
 
     @property
     def held_by_steps(self) -> set[str]:
         return {name for held in self._holds[1:] for name in held.needed}
 
-    def take_job(self, name: str) -> int:
+    def acquire_job_lock(self, name: str) -> int:
         """Tries to acquire the job's own lock, which must be the first one. Raises LocksLost.
 
         Returns the fencing token, or 0 if another worker holds the lock.
@@ -84,24 +84,24 @@ class Hand:
         Both dictionaries map a name to whether it is shared. A shared lock cannot be upgraded, so one that is now
         needed exclusively is released here. Raises LocksLost or TryAgain.
         """
-        self._make_sure()
+        self._reconcile()
         missing = dict(names)
         for held in list(self._holds):
             for name, is_shared in held.modes.items():
                 if name in missing and (missing[name] or not is_shared):
                     held.needed.add(name)
                     del missing[name]
-        self.free([name for name, is_shared in missing.items() if not is_shared])
+        self.release([name for name, is_shared in missing.items() if not is_shared])
         return missing
 
-    def take(self, names: dict[str, bool], *, blocking: bool) -> bool:
+    def acquire(self, names: dict[str, bool], *, blocking: bool) -> bool:
         """Acquires all of the locks or none. `names` maps each name to whether it is shared.
 
         Returns False if a lock is taken and `blocking` is false. Raises LocksLost or Deadlock.
         """
         return self._acquire(self._lock(names), blocking=blocking)
 
-    def free(self, names: Collection[str]) -> None:
+    def release(self, names: Collection[str]) -> None:
         """Releases locks. A group that was acquired together stays held until its last name is released.
 
         Raises LocksLost if a lock had already been lost.
@@ -114,7 +114,7 @@ class Hand:
                 try:
                     held.lock.release()
                 except (LockLost, NotOwned) as error:
-                    raise Lost(str(error)) from error
+                    raise LocksLost(str(error)) from error
                 except LockdError:
                     self._doubtful.update(held.modes)
                     raise
@@ -126,15 +126,15 @@ class Hand:
         lockd is asked every CHECK_INTERVAL_S seconds, and the clock decides if it does not answer.
         """
         if self._is_closed:
-            raise Lost("its locks were released")
-        asks = time.monotonic() - self._asked > ASK_S
+            raise LocksLost("its locks were released")
+        is_due = time.monotonic() - self._last_checked > CHECK_INTERVAL_S
         for held in self._holds:
-            if not (held.lock.owned and (not asks or self._is_current(held.lock))):
+            if not (held.lock.owned and (not is_due or self._is_current(held.lock))):
                 raise _lost(held)
-        if asks:
-            self._asked = time.monotonic()
+        if is_due:
+            self._last_checked = time.monotonic()
 
-    def in_the_way(self, names: dict[str, bool]) -> tuple[str, ...]:
+    def blockers(self, names: dict[str, bool]) -> tuple[str, ...]:
         """Returns the owners that hold conflicting locks or, if there are none, those that are ahead in the queue."""
         holders: dict[str, None] = {}
         waiters: dict[str, None] = {}
@@ -163,7 +163,7 @@ class Hand:
         except LockdError as error:
             log.warning("could not release a job's locks; they will expire", owner=self._owner, error=str(error))
 
-    def _make_sure(self) -> None:
+    def _reconcile(self) -> None:
         """Reconciles with lockd after a call whose outcome is unknown. Raises LocksLost or TryAgain.
 
         If lockd granted a lock but the reply was lost, that lock would block the next attempt, so it is released here.
@@ -175,7 +175,7 @@ class Hand:
                 raise _lost(held)
         known = {held.lock.token for held in self._holds}
         for name in sorted(self._doubtful):
-            found = self._client.get(name, limit=LOOKED_AT_MAX)
+            found = self._client.get(name, limit=SEARCHED_MAX)
             if any(waiter.session_id == self._session.id for waiter in found.waiters):
                 raise TryAgain(
                     f"an earlier request for {name} has not been withdrawn yet"
@@ -201,13 +201,13 @@ class Hand:
             if not lock.acquire(blocking):
                 return False
         except (SessionLost, LockLost) as error:
-            raise Lost(str(error)) from error
+            raise LocksLost(str(error)) from error
         except DeadlockError as error:
-            ring = " -> ".join(f"{link.owner} waits for {link.name}" for link in error.cycle)
+            cycle = " -> ".join(f"{link.owner} waits for {link.name}" for link in error.cycle)
             if len(error.cycle) > 1 or any(names & held.modes.keys() for held in self._holds):
-                raise Circle(ring) from error
+                raise Deadlock(cycle) from error
             self._doubtful |= names  # the blocking lock is left over from an earlier attempt
-            raise TryAgain(ring) from error
+            raise TryAgain(cycle) from error
         except LockdError:
             self._doubtful |= names
             raise
@@ -216,6 +216,6 @@ class Hand:
         return True
 
 
-def _lost(held: _Held) -> Lost:
+def _lost(held: _Held) -> LocksLost:
     names = ", ".join(held.modes)
-    return Lost(f"{names} may have been lost: its lease was not renewed in time, or an admin broke it")
+    return LocksLost(f"{names} may have been lost: its lease was not renewed in time, or an admin broke it")

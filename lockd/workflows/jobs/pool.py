@@ -8,55 +8,57 @@ from dataclasses import replace
 import structlog
 
 from lockd.workflows.jobs import claims
-from lockd.workflows.jobs.claims import Ref, Said
+from lockd.workflows.jobs.claims import JobRef, NewReport
 from lockd.workflows.jobs.database import DatabaseDown
-from lockd.workflows.jobs.retry import delay, place, told
+from lockd.workflows.jobs.retry import backoff_delay, describe_error, error_location
 from lockd.workflows.jobs.store import Jobs
 from lockd.workflows.jobs.values import Job
-from lockd.workflows.jobs.worker import Worker, job_locks
-from lockd.workflows.settings import Common
+from lockd.workflows.jobs.worker import Worker, job_lock_prefix
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
 from lockd_client.errors import LockdError, Unavailable
 
-LOOK_S = 1.0  # how often the database is polled; a job submitted in this process starts at once
-LEFT_S = 3.0  # how often the pool searches for jobs whose worker has died
-SHOW_WAITS_S = 5.0
-PASSED_S = 3.0  # how long a job is skipped after another worker turned out to have it
+POLL_S = 1.0  # how often the database is polled; a job submitted in this process starts at once
+ORPHAN_SEARCH_S = 3.0  # how often the pool searches for jobs whose worker has died
+REFRESH_WAITS_S = 5.0
+SKIP_TAKEN_S = 3.0  # how long a job is skipped after another worker turned out to have it
 SKIP_S = 60.0  # how long a job is skipped after an unexpected error outside its steps
-REST_MAX_S = 5.0  # the longest time for which no jobs are started after an error
+BACKOFF_MAX_S = 5.0  # the longest time for which no jobs are started after an error
 WAITING_MAX = 200  # jobs of a kind that wait for locks or for their next attempt, besides those that run
 STOP_S = 30.0
 
 log = structlog.get_logger("lockd.workflows")
 
 
-class Workers:
+class WorkerPool:
     """Runs each job in its own thread, and at most `at_once` jobs of each workflow at a time."""
 
     def __init__(
         self,
         jobs: Jobs,
         workflows: Sequence[Workflow],
-        common: Common,
+        common: CommonSettings,
         *,
-        tell: Callable[[Job, Said], Said],
-        finds_every: float = LOOK_S,
+        prepare_report: Callable[[Job, NewReport], NewReport],
+        search_interval: float = POLL_S,
     ) -> None:
         """Creates a pool that start() starts. Raises InvalidArgument if the lockd settings are invalid.
 
         `prepare_report` is Reports.prepare. The pool searches for new jobs every `search_interval` seconds, and
         whenever wake() is called.
         """
-        self._finds_every = finds_every
+        self._search_interval = search_interval
         workflows = [replace(workflow, at_once=common.at_once or workflow.at_once) for workflow in workflows]
         self._jobs, self._workflows = jobs, workflows
         self._client = common.lockd.client()
-        self._worker = Worker(jobs.database, self._client, workflows, outage_max=common.outage_max, tell=tell)
+        self._worker = Worker(
+            jobs.database, self._client, workflows, outage_max=common.outage_max, prepare_report=prepare_report
+        )
         self._changed = threading.Condition()
         self._threads: dict[int, tuple[str, threading.Thread]] = {}  # maps a job's number to its kind and thread
-        self._passed: dict[int, float] = {}  # maps a job's number to the time until which it is skipped
-        self._stops = self._has_news = False
-        self._tries, self._rests_until, self._trouble = 0, 0.0, ""
+        self._skipped: dict[int, float] = {}  # maps a job's number to the time until which it is skipped
+        self._stopping = self._woken = False
+        self._tries, self._backoff_until, self._problem = 0, 0.0, ""
         self._thread = threading.Thread(target=self._run, name="lockd-workers", daemon=True)
         jobs.on_submit(lambda _job: self.wake())
 
@@ -68,9 +70,9 @@ class Workers:
         return self._thread.is_alive()
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """The reason why no jobs can be started, or an empty string if they can."""
-        return self._trouble
+        return self._problem
 
     def stop(self, timeout: float = STOP_S) -> bool:
         """Stops each running step at its next check(), releases its locks, and queues its job again.
@@ -80,7 +82,7 @@ class Workers:
         """
         deadline = time.monotonic() + timeout
         with self._changed:
-            self._stops = True
+            self._stopping = True
             self._changed.notify_all()
         self._worker.stop()
         with self._changed:
@@ -94,63 +96,63 @@ class Workers:
     def wake(self) -> None:
         """Makes the pool search for new jobs at once."""
         with self._changed:
-            self._has_news = True
+            self._woken = True
             self._changed.notify_all()
 
     # ---- the thread that searches for jobs
 
     def _run(self) -> None:
-        next_find = next_left = next_show = 0.0
-        while not self._stops:
+        next_search = next_orphan_search = next_refresh = 0.0
+        while not self._stopping:
             now = time.monotonic()
             with self._changed:
-                finds, self._has_news = self._has_news or now >= next_find, False
+                searches, self._woken = self._woken or now >= next_search, False
             try:
-                self._worker.look()
-                if now >= self._rests_until:
-                    for workflow in self._workflows if now >= next_left else ():
-                        self._fill(workflow, self._left)
-                    next_left = now + LEFT_S if now >= next_left else next_left
-                    for workflow in self._workflows if finds else ():
+                self._worker.poll()
+                if now >= self._backoff_until:
+                    for workflow in self._workflows if now >= next_orphan_search else ():
+                        self._fill(workflow, self._orphaned)
+                    next_orphan_search = now + ORPHAN_SEARCH_S if now >= next_orphan_search else next_orphan_search
+                    for workflow in self._workflows if searches else ():
                         self._fill(workflow, self._queued)
-                    next_find = now + self._finds_every if finds else next_find
-                    if now >= next_show:
-                        next_show = now + SHOW_WAITS_S
-                        self._worker.show_waits()
+                    next_search = now + self._search_interval if searches else next_search
+                    if now >= next_refresh:
+                        next_refresh = now + REFRESH_WAITS_S
+                        self._worker.refresh_waits()
             except Exception as error:  # noqa: BLE001 - no job would ever start again if this thread ended
-                self._meets(error)
+                self._on_error(error)
             with self._changed:
-                self._changed.wait_for(lambda: self._stops or self._has_news, LOOK_S)
+                self._changed.wait_for(lambda: self._stopping or self._woken, POLL_S)
 
-    def _fill(self, workflow: Workflow, find: Callable[[str, int, set[int]], list[Ref]]) -> None:
+    def _fill(self, workflow: Workflow, find: Callable[[str, int, set[int]], list[JobRef]]) -> None:
         """Starts as many jobs as there are free slots. Raises DatabaseDown or LockdError."""
         now = time.monotonic()
         with self._changed:
-            self._passed = {number: until for number, until in self._passed.items() if until > now}
+            self._skipped = {number: until for number, until in self._skipped.items() if until > now}
             mine = [number for number, (kind, _) in self._threads.items() if kind == workflow.kind]
-            busy = {*mine, *self._passed}
+            busy = {*mine, *self._skipped}
         at_once = workflow.at_once
-        room = min(at_once - len(mine) + self._worker.waiting(), at_once + WAITING_MAX - len(mine))
-        if room > 0:
-            for ref in find(workflow.kind, room, busy):
-                self._begin(ref)
+        slots = min(at_once - len(mine) + self._worker.waiting(), at_once + WAITING_MAX - len(mine))
+        if slots > 0:
+            for ref in find(workflow.kind, slots, busy):
+                self._start_job(ref)
 
-    def _queued(self, kind: str, room: int, busy: set[int]) -> list[Ref]:
-        return claims.queued(self._jobs.database, kind, room, busy)
+    def _queued(self, kind: str, slots: int, busy: set[int]) -> list[JobRef]:
+        return claims.queued(self._jobs.database, kind, slots, busy)
 
-    def _left(self, kind: str, room: int, busy: set[int]) -> list[Ref]:
+    def _orphaned(self, kind: str, slots: int, busy: set[int]) -> list[JobRef]:
         """Returns jobs that were started but whose lock is free, which means that their worker has died."""
-        begun = claims.begun(self._jobs.database, kind, busy)
-        if not begun:
+        started = claims.started(self._jobs.database, kind, busy)
+        if not started:
             return []
-        prefix = job_locks(kind)
+        prefix = job_lock_prefix(kind)
         held = {holder.name.removeprefix(prefix) for holder in self._client.list(prefix)}
-        return [ref for ref in begun if ref.id not in held][:room]
+        return [ref for ref in started if ref.id not in held][:slots]
 
-    def _begin(self, ref: Ref) -> None:
+    def _start_job(self, ref: JobRef) -> None:
         thread = threading.Thread(target=self._work, args=(ref,), name=f"{ref.kind}-{ref.id}", daemon=True)
         with self._changed:
-            if self._stops:
+            if self._stopping:
                 return
             self._threads[ref.number] = ref.kind, thread
         try:
@@ -162,49 +164,49 @@ class Workers:
 
     # ---- the threads that run jobs
 
-    def _work(self, ref: Ref) -> None:
+    def _work(self, ref: JobRef) -> None:
         try:
             if not self._worker.work_on(ref):
-                self._skip(ref, PASSED_S)
-            self._tries, self._trouble = 0, ""
+                self._skip(ref, SKIP_TAKEN_S)
+            self._tries, self._problem = 0, ""
         except (DatabaseDown, LockdError) as error:
-            self._meets(error, ref)
+            self._on_error(error, ref)
         except Exception as error:  # noqa: BLE001 - the job could not even be marked FAILED; let the others run
-            log.error("a job cannot be processed and is skipped for now", job=ref.id, error=place(error))
+            log.error("a job cannot be processed and is skipped for now", job=ref.id, error=error_location(error))
             self._skip(ref, SKIP_S)
         finally:
             self._forget(ref)
 
-    def _skip(self, ref: Ref, seconds: float) -> None:
+    def _skip(self, ref: JobRef, seconds: float) -> None:
         with self._changed:
-            self._passed[ref.number] = time.monotonic() + seconds
+            self._skipped[ref.number] = time.monotonic() + seconds
 
-    def _forget(self, ref: Ref) -> None:
+    def _forget(self, ref: JobRef) -> None:
         with self._changed:
             del self._threads[ref.number]
-            self._has_news = True
+            self._woken = True
             self._changed.notify_all()
 
-    def _meets(self, error: Exception, ref: Ref | None = None) -> None:
+    def _on_error(self, error: Exception, ref: JobRef | None = None) -> None:
         """Backs off from starting jobs after an error, and reports the reason in the log and on the affected job."""
-        if time.monotonic() < self._rests_until:
+        if time.monotonic() < self._backoff_until:
             return
         self._tries += 1
-        self._rests_until = time.monotonic() + min(delay(self._tries), REST_MAX_S)
-        trouble = _explained(error)
-        if trouble != self._trouble:
-            log.warning("cannot start jobs", reason=trouble)
-        self._trouble = trouble
+        self._backoff_until = time.monotonic() + min(backoff_delay(self._tries), BACKOFF_MAX_S)
+        problem = _describe_problem(error)
+        if problem != self._problem:
+            log.warning("cannot start jobs", reason=problem)
+        self._problem = problem
         if ref is not None:
             try:
-                claims.tell_queued(self._jobs.database, [ref], f"Waiting to start: {trouble}")
+                claims.warn_queued(self._jobs.database, [ref], f"Waiting to start: {problem}")
             except DatabaseDown:  # the reason is in the log
                 return
 
 
-def _explained(error: Exception) -> str:
+def _describe_problem(error: Exception) -> str:
     if not isinstance(error, DatabaseDown | LockdError):
-        return f"unexpected error while looking for jobs: {place(error)}"
+        return f"unexpected error while looking for jobs: {error_location(error)}"
     if isinstance(error, Unavailable) and error.reason != "NO_LEADER":
         return f"lockd does not answer at {', '.join(error.endpoints)}; start it with `lockd serve`"
-    return told(error)
+    return describe_error(error)

@@ -32,7 +32,7 @@ class UnknownJob(LookupError):
     """The requested job does not exist. It may have been deleted."""
 
 
-class OtherJob(ValueError):
+class IdConflict(ValueError):
     """A different job has already been submitted with this id."""
 
 
@@ -40,7 +40,7 @@ class WrongState(Exception):
     """The job cannot be retried or cancelled in its current state. The message says why."""
 
 
-class Seen(NamedTuple):
+class JobUpdate(NamedTuple):
     """A job's current state, with the reports that were added since the previous update."""
 
     job: Job
@@ -52,11 +52,11 @@ class Jobs:
 
     def __init__(self, database: Database) -> None:
         self.database = database
-        self._hears: tuple[Callable[[Job], object], ...] = ()
+        self._listeners: tuple[Callable[[Job], object], ...] = ()
 
     def on_submit(self, callback: Callable[[Job], object]) -> None:
         """Registers a callback for each job that this process submits or retries. It must return quickly."""
-        self._hears = (*self._hears, callback)
+        self._listeners = (*self._listeners, callback)
 
     def submit(self, kind: str, submission: Submission) -> Job:
         """Stores a job durably, for a worker to run. Repeating a submission with the same id returns the existing job.
@@ -67,7 +67,7 @@ class Jobs:
 
     def submit_all(self, kind: str, submissions: Sequence[Submission]) -> tuple[Job, ...]:
         """Stores several jobs in one transaction, so that either all or none are submitted. See submit()."""
-        wanted = [_checked(each) for each in submissions]
+        wanted = [_validate(each) for each in submissions]
         for _ in range(TRIES_MAX):
             try:
                 with self.database.writing() as connection:
@@ -77,10 +77,10 @@ class Jobs:
                 continue
             for job in jobs:
                 if job.id in new:
-                    for hear in self._hears:
-                        hear(job)
+                    for listener in self._listeners:
+                        listener(job)
             return jobs
-        raise OtherJob(f"other callers keep submitting {', '.join(each.id for each in wanted)}")
+        raise IdConflict(f"other callers keep submitting {', '.join(each.id for each in wanted)}")
 
     def get(self, kind: str, id: str) -> Job:
         """Returns the job with this id. Raises UnknownJob if there is none."""
@@ -155,7 +155,7 @@ class Jobs:
                 message, ended = f"Cancellation requested{who}", {}
                 if row.fence == 0:
                     message = f"{kind.capitalize()} cancelled{who} before it started"
-                    ended = {"state": State.CANCELLED, "ended_ms": milliseconds()}
+                    ended = {"state": State.CANCELLED, "ended_ms": now_ms()}
                 _update(connection, row.number, failure=CANCEL_REQUESTED, message=message, **ended)
                 add_report(connection, row.number, Level.WARN, message)
             return _get(connection, kind, id)
@@ -195,12 +195,12 @@ class Jobs:
             )
             add_report(connection, job.number, Level.INFO, message)
             job = _get(connection, kind, id)
-        for hear in self._hears:
-            hear(job)
+        for listener in self._listeners:
+            listener(job)
         return job
 
 
-BEGUN = (State.RUNNING, State.WAITING, State.RETRYING, State.CANCELLED)
+STARTED = (State.RUNNING, State.WAITING, State.RETRYING, State.CANCELLED)
 """The states of jobs that a worker is running, or was running when it died."""
 
 
@@ -214,10 +214,10 @@ def _locked(connection: Connection, kind: str, id: str) -> Any:
 
 
 def _update(connection: Connection, number: int, **values: Any) -> None:
-    connection.execute(update(_jobs).where(_jobs.c.number == number).values(**values, **changed()))
+    connection.execute(update(_jobs).where(_jobs.c.number == number).values(**values, **change_columns()))
 
 
-def _checked(submission: Submission) -> Submission:
+def _validate(submission: Submission) -> Submission:
     """Validates a submission, generates an id if it has none, and normalizes its spec to JSON. Raises ValueError."""
     id = submission.id or str(uuid.uuid4())
     if not _ID.fullmatch(id):
@@ -236,9 +236,9 @@ def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]
         present = connection.execute(query).one_or_none()
         if present is not None:
             if job_of(present).spec != each.spec:
-                raise OtherJob(f"a different job already has the id {each.id}")
+                raise IdConflict(f"a different job already has the id {each.id}")
             continue
-        now = milliseconds()
+        now = now_ms()
         row = {
             "kind": kind,
             "id": each.id,
@@ -261,23 +261,23 @@ def _insert(connection: Connection, kind: str, submissions: Sequence[Submission]
     return new
 
 
-def milliseconds() -> int:
+def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def changed() -> dict[str, Any]:
+def change_columns() -> dict[str, Any]:
     """Returns the column values that every update of a job sets: the time of the change and the next revision."""
-    return {"changed_ms": milliseconds(), "revision": _jobs.c.revision + 1}
+    return {"changed_ms": now_ms(), "revision": _jobs.c.revision + 1}
 
 
-def set_aside_way(way: str) -> str:
+def set_aside_channel(channel: str) -> str:
     """Returns the value of the `way` column under which a delivery channel's undeliverable reports are kept."""
-    return f"{way}:failed"
+    return f"{channel}:failed"
 
 
 def remove(connection: Connection, number: int) -> None:
     """Deletes a job with its labels, its reports, and its mail that is still queued or was set aside."""
-    is_mail = _deliveries.c.way.in_((MAIL, set_aside_way(MAIL)))
+    is_mail = _deliveries.c.way.in_((MAIL, set_aside_channel(MAIL)))
     mails = connection.execute(select(_deliveries.c.id, _deliveries.c.content).where(is_mail))
     if unsent := [id for id, content in mails if content.get("job") == number]:
         connection.execute(delete(_deliveries).where(_deliveries.c.id.in_(unsent)))
@@ -287,7 +287,7 @@ def remove(connection: Connection, number: int) -> None:
 
 
 def add_report(connection: Connection, number: int, level: Level, message: str) -> None:
-    row = {"job": number, "level": level, "message": message, "time_ms": milliseconds()}
+    row = {"job": number, "level": level, "message": message, "time_ms": now_ms()}
     connection.execute(insert(_reports).values(row))
 
 

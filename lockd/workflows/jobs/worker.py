@@ -7,11 +7,11 @@ from functools import partial
 import structlog
 
 from lockd.workflows.jobs import claims
-from lockd.workflows.jobs.claims import Cancelled, Claim, Ref, Said, Taken, seen_token
+from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, JobRef, NewReport, last_token
 from lockd.workflows.jobs.context import Halt, JobRun, Phase
 from lockd.workflows.jobs.database import Database, DatabaseDown
 from lockd.workflows.jobs.executor import finish
-from lockd.workflows.jobs.locks import Hand, Lost
+from lockd.workflows.jobs.locks import JobLocks, LocksLost
 from lockd.workflows.jobs.values import Job, State
 from lockd.workflows.steps import Stopped, Workflow
 from lockd_client import LockdClient
@@ -19,12 +19,12 @@ from lockd_client import LockdClient
 log = structlog.get_logger("lockd.workflows")
 
 
-def job_lock(ref: Ref) -> str:
+def job_lock(ref: JobRef) -> str:
     """Returns the name of the lock that a worker must hold to run this job."""
-    return f"{job_locks(ref.kind)}{ref.id}"
+    return f"{job_lock_prefix(ref.kind)}{ref.id}"
 
 
-def job_locks(kind: str) -> str:
+def job_lock_prefix(kind: str) -> str:
     """Returns the prefix of the lock names of all jobs of one kind."""
     return f"job:{kind}:"
 
@@ -39,95 +39,95 @@ class Worker:
         workflows: Iterable[Workflow],
         *,
         outage_max: float,
-        tell: Callable[[Job, Said], Said],
+        prepare_report: Callable[[Job, NewReport], NewReport],
     ) -> None:
         """Creates a worker that retries transient errors for `outage_max` seconds. See JobRun for `prepare_report`."""
-        self._database, self._client, self._tell = database, client, tell
+        self._database, self._client, self._prepare_report = database, client, prepare_report
         self._workflows = {workflow.kind: workflow for workflow in workflows}
         self._outage_max = outage_max
         self._runs: dict[int, tuple[JobRun, int]] = {}  # maps a job's number to its run and fencing token
-        self._changing = threading.Lock()
-        self._stops = False
+        self._mutex = threading.Lock()
+        self._stopping = False
 
-    def work_on(self, ref: Ref) -> bool:
+    def work_on(self, ref: JobRef) -> bool:
         """Runs a job until it ends or stop() is called. Returns False if another worker has it or it has ended.
 
         Raises DatabaseDown or LockdError if the job cannot be started.
         """
         workflow = self._workflows[ref.kind]
-        hand = Hand(self._client, workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST))
+        locks = JobLocks(self._client, workflow.owner(ref.id), lambda: self._halt(ref.number, Halt.LOST))
         try:
-            token = hand.take_job(job_lock(ref))
+            token = locks.acquire_job_lock(job_lock(ref))
             if not token:
                 return False
-            highest = seen_token(self._database, ref.number)
+            highest = last_token(self._database, ref.number)
             # A higher token belongs to a later worker, unless lockd has lost its state and restarted its count.
             if highest >= token and not self._client.check_token(job_lock(ref), token):
                 return False
             claim = Claim(self._database, ref.number, token)
             job, failure = claim.take(highest)
-            run = JobRun(job, claim, hand, self._tell, partial(self._resume, workflow.at_once))
-            with self._changing:
+            run = JobRun(job, claim, locks, self._prepare_report, partial(self._resume, workflow.at_once))
+            with self._mutex:
                 self._runs[ref.number] = run, token
-                if self._stops:
-                    run.halt(Halt.STOPS)
+                if self._stopping:
+                    run.halt(Halt.SHUTDOWN)
             self._work(run, job, failure, claim, workflow)
-        except (Taken, Lost):
+        except (ClaimLost, LocksLost):
             return False
         finally:
-            with self._changing:
+            with self._mutex:
                 self._runs.pop(ref.number, None)
-            hand.close()
+            locks.close()
         return True
 
     def waiting(self) -> int:
         """Returns the number of this worker's jobs that are waiting for locks or for their next attempt."""
-        with self._changing:
+        with self._mutex:
             return sum(run.is_waiting for run, _ in self._runs.values())
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Halts the runs of jobs that were cancelled, deleted or taken over. Call it about once a second.
 
         Raises DatabaseDown if the job database is unreachable.
         """
-        with self._changing:
+        with self._mutex:
             tokens = {number: token for number, (_, token) in self._runs.items()}
-        for number, was_deleted in claims.lost_to(self._database, tokens).items() if tokens else ():
+        for number, was_deleted in claims.jobs_to_stop(self._database, tokens).items() if tokens else ():
             self._halt(number, Halt.DELETED if was_deleted else Halt.LOST, interrupts=True)
 
-    def show_waits(self) -> None:
+    def refresh_waits(self) -> None:
         """Updates the owners that each waiting job is waiting for. Raises DatabaseDown or LockdError."""
-        with self._changing:
+        with self._mutex:
             runs = [run for run, _ in self._runs.values() if run.is_waiting]
         for run in runs:
-            run.show_waits()
+            run.refresh_waits()
 
     def stop(self) -> None:
         """Halts every run at its next check(), including runs that start later."""
-        with self._changing:
-            self._stops = True
+        with self._mutex:
+            self._stopping = True
             numbers = list(self._runs)
         for interrupts in (False, True):  # halt all runs first, because interrupting one is slow if lockd is down
             for number in numbers:
-                self._halt(number, Halt.STOPS, interrupts=interrupts)
+                self._halt(number, Halt.SHUTDOWN, interrupts=interrupts)
 
     def _resume(self, limit: int, run: JobRun) -> bool:
         """Gives a run its slot back after a backoff, unless `limit` jobs are active."""
-        with self._changing:
+        with self._mutex:
             if sum(each.phase is Phase.ACTIVE and not each.is_waiting for each, _ in self._runs.values()) >= limit:
                 return False
             run.phase = Phase.ACTIVE
             return True
 
-    def _halt(self, number: int, why: Halt, *, interrupts: bool = False) -> None:
+    def _halt(self, number: int, reason: Halt, *, interrupts: bool = False) -> None:
         """Halts a job's run, if there is one. With `interrupts`, this also ends its wait for locks.
 
         Interrupting calls the lockd client, so it is not allowed in one of the client's callbacks.
         """
-        with self._changing:
+        with self._mutex:
             run, _ = self._runs.get(number, (None, 0))
         if run is not None:
-            run.halt(why)
+            run.halt(reason)
             if interrupts:
                 run.interrupt()
 
@@ -141,5 +141,5 @@ class Worker:
             log.info("job interrupted", kind=job.kind, job=job.id, reason=str(error))
             try:
                 claim.write({"state": State.QUEUED, "waits_for": []})
-            except (Taken, Cancelled, DatabaseDown):  # another worker will find the job in its present state
+            except (ClaimLost, Cancelled, DatabaseDown):  # another worker will find the job in its present state
                 return

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 from lockd.private_files import read_private
 from lockd.workflows.reports.outbox import Item, PermanentError, TemporaryError
-from lockd.workflows.settings import Smtp
+from lockd.workflows.settings import SmtpSettings
 from lockd_client._config import files
 
 TIMEOUT_S: Final = 30.0
@@ -30,7 +30,7 @@ _POLICY: Final = policy.SMTP.clone(cte_type="7bit", refold_source="none")
 
 
 @contextmanager
-def connect(server: str, sender: str, settings: Smtp) -> Iterator[Callable[[Item], None]]:
+def connect(server: str, sender: str, settings: SmtpSettings) -> Iterator[Callable[[Item], None]]:
     """Connects and logs in to `server`, HOST[:PORT], and yields a function that sends one item."""
     session = _Session(server, sender or f"lockd@{socket.getfqdn()}", settings)
     try:
@@ -40,7 +40,7 @@ def connect(server: str, sender: str, settings: Smtp) -> Iterator[Callable[[Item
 
 
 class _Session:
-    def __init__(self, server: str, sender: str, settings: Smtp) -> None:
+    def __init__(self, server: str, sender: str, settings: SmtpSettings) -> None:
         self._server, self._sender, self._settings = server, sender, settings
         self._smtp = _open(server, settings)
 
@@ -84,7 +84,7 @@ def _classify(code: int, reply: bytes | str) -> Exception:
     return PermanentError(reason) if 500 <= code < 600 else TemporaryError(reason)
 
 
-def _open(server: str, settings: Smtp) -> smtplib.SMTP:
+def _open(server: str, settings: SmtpSettings) -> smtplib.SMTP:
     """Returns a connection that is ready for mail. Raises OSError, which includes smtplib's exceptions."""
     address = urlsplit(f"//{server}")
     host, port = address.hostname or "", address.port or (465 if settings.security == "tls" else 25)
@@ -101,7 +101,7 @@ def _open(server: str, settings: Smtp) -> smtplib.SMTP:
                 smtp.starttls(context=_tls_context(settings))
             except OSError:
                 smtp.close()
-                return _open(server, Smtp(security="none"))
+                return _open(server, SmtpSettings(security="none"))
         smtp.ehlo_or_helo_if_needed()
         if settings.user:
             _log_in(smtp, settings)
@@ -111,7 +111,7 @@ def _open(server: str, settings: Smtp) -> smtplib.SMTP:
     return smtp
 
 
-def _tls_context(settings: Smtp) -> ssl.SSLContext:
+def _tls_context(settings: SmtpSettings) -> ssl.SSLContext:
     certificates = files.pem(Path(settings.cacert).read_bytes(), "CERTIFICATE").decode() if settings.cacert else None
     if certificates == "":
         raise ssl.SSLError(f"{settings.cacert} contains no certificate")
@@ -122,7 +122,7 @@ def _tls_context(settings: Smtp) -> ssl.SSLContext:
     return context
 
 
-def _log_in(smtp: smtplib.SMTP, settings: Smtp) -> None:
+def _log_in(smtp: smtplib.SMTP, settings: SmtpSettings) -> None:
     """Authenticates. The password file is read for every connection, so it can be rotated without a restart."""
     password = files.secret(read_private(Path(settings.password_file))[0])
     if settings.user.isascii() and password.isascii():

@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, Text, cast, delete, select, update
 
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import decoded
-from lockd.workflows.jobs.store import MAIL, add_report, milliseconds, set_aside_way
+from lockd.workflows.jobs.store import MAIL, add_report, now_ms, set_aside_channel
 from lockd.workflows.jobs.tables import deliveries, jobs
 from lockd.workflows.jobs.values import Level
 
@@ -43,7 +43,7 @@ class Item(NamedTuple):
 
     @property
     def is_expired(self) -> bool:
-        return self.created_ms < milliseconds() - GIVE_UP_MS
+        return self.created_ms < now_ms() - GIVE_UP_MS
 
 
 class Outbox:
@@ -72,7 +72,7 @@ class Outbox:
         """Reserves an item for this sender. Returns False if another sender was quicker."""
         query = update(deliveries).where(deliveries.c.id == item.id, self._is_due())
         with self._database.writing() as connection:
-            return bool(connection.execute(query.values(taken_ms=milliseconds())).rowcount)
+            return bool(connection.execute(query.values(taken_ms=now_ms())).rowcount)
 
     def release(self, item: Item) -> None:
         """Makes a leased item due again, at its old position in the queue."""
@@ -80,7 +80,7 @@ class Outbox:
 
     def postpone(self, item: Item) -> None:
         """Schedules another attempt. The delay grows with the item's age, which gives an exponential backoff."""
-        now = milliseconds()
+        now = now_ms()
         delay = min(max((now - item.created_ms) // 2, RETRY_MIN_MS), RETRY_MAX_MS)
         self._set_lease(item, now + delay - LEASE_MS)
 
@@ -91,7 +91,7 @@ class Outbox:
 
     def set_aside(self, item: Item, reason: str) -> None:
         """Takes an item out of the queue and keeps it with the reason. An undelivered mail is also noted on its job."""
-        values = {"way": set_aside_way(self.channel), "content": {**item.content, "error": reason}}
+        values = {"way": set_aside_channel(self.channel), "content": {**item.content, "error": reason}}
         query = update(deliveries).where(deliveries.c.id == item.id, deliveries.c.way == self.channel)
         with self._database.writing() as connection:
             if connection.execute(query.values(values)).rowcount and self.channel == MAIL:
@@ -101,12 +101,12 @@ class Outbox:
 
     def prune(self) -> None:
         """Deletes old items that were set aside."""
-        is_old = deliveries.c.created_ms < milliseconds() - SET_ASIDE_KEPT_MS
+        is_old = deliveries.c.created_ms < now_ms() - SET_ASIDE_KEPT_MS
         with self._database.writing() as connection:
-            connection.execute(delete(deliveries).where(deliveries.c.way == set_aside_way(self.channel), is_old))
+            connection.execute(delete(deliveries).where(deliveries.c.way == set_aside_channel(self.channel), is_old))
 
     def _is_due(self) -> ColumnElement[bool]:
-        return (deliveries.c.way == self.channel) & (deliveries.c.taken_ms < milliseconds() - LEASE_MS)
+        return (deliveries.c.way == self.channel) & (deliveries.c.taken_ms < now_ms() - LEASE_MS)
 
     def _set_lease(self, item: Item, taken_ms: int) -> None:
         with self._database.writing() as connection:

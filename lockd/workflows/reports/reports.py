@@ -10,13 +10,13 @@ from typing import Any
 
 import structlog
 
-from lockd.workflows.jobs.claims import Delivery, Said, deliver
+from lockd.workflows.jobs.claims import Delivery, NewReport, enqueue_deliveries
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.values import Job, Level
 from lockd.workflows.passwords import hidden
 from lockd.workflows.reports.formats import for_amqp, for_mail
-from lockd.workflows.reports.sender import Courier
-from lockd.workflows.settings import Common
+from lockd.workflows.reports.sender import ReportSender
+from lockd.workflows.settings import CommonSettings
 
 log = structlog.get_logger("lockd.workflows.reports")
 
@@ -29,22 +29,22 @@ class Reports:
     start() begins sending the queued reports, including those that an earlier process left behind.
     """
 
-    def __init__(self, database: Database, common: Common) -> None:
+    def __init__(self, database: Database, common: CommonSettings) -> None:
         self._database, self._common = database, common
         self._host = socket.gethostname()
-        self._courier = Courier(database, common)
+        self._sender = ReportSender(database, common)
 
     def start(self) -> None:
-        self._courier.start()
+        self._sender.start()
 
     def stop(self) -> None:
         """Stops sending. Unsent reports stay in the queue for the next process."""
-        self._courier.stop()
+        self._sender.stop()
 
-    def tell(self, job: Job, said: Said) -> Said:
+    def prepare(self, job: Job, report: NewReport) -> NewReport:
         """Logs a report that is about to be stored with its job, and returns it with the messages to deliver."""
-        self._log(job.kind, job.id, said.level, said.message)
-        return replace(said, deliveries=self._deliveries(job, said))
+        self._log(job.kind, job.id, report.level, report.message)
+        return replace(report, deliveries=self._deliveries(job, report))
 
     def reject(self, kind: str, spec: Mapping[str, Any], message: str) -> None:
         """Reports a rejected submission, which has no job. Raises DatabaseDown."""
@@ -52,19 +52,19 @@ class Reports:
         self._log(kind, "", Level.ERROR, text)
         if self._common.report_server:
             with self._database.writing() as connection:
-                deliver(connection, [self._for_amqp(kind, "", spec, (0, 0), Level.ERROR, text)])
+                enqueue_deliveries(connection, [self._for_amqp(kind, "", spec, (0, 0), Level.ERROR, text)])
 
     def _log(self, kind: str, id: str, level: Level, message: str) -> None:
         getattr(log, _LOGGED[level])(message, kind=kind, job=id)
 
-    def _deliveries(self, job: Job, said: Said) -> list[Delivery]:
+    def _deliveries(self, job: Job, report: NewReport) -> list[Delivery]:
         found = []
         if self._common.report_server:
             progress = job.progress_complete, job.progress_total
-            found.append(self._for_amqp(job.kind, job.id, job.spec, progress, said.level, said.message))
+            found.append(self._for_amqp(job.kind, job.id, job.spec, progress, report.level, report.message))
         contact = job.labels.get("contact")
-        if said.level is Level.ERROR and contact and self._common.smtp_server:
-            mail = for_mail(kind=job.kind, id=job.id, spec=job.spec, to=contact, message=said.message)
+        if report.level is Level.ERROR and contact and self._common.smtp_server:
+            mail = for_mail(kind=job.kind, id=job.id, spec=job.spec, to=contact, message=report.message)
             found.append(Delivery("mail", mail))
         return found
 

@@ -17,11 +17,11 @@ from typing import Final
 import structlog
 
 from lockd.workflows.jobs.database import Database
-from lockd.workflows.jobs.retry import delay, told
+from lockd.workflows.jobs.retry import backoff_delay, describe_error
 from lockd.workflows.jobs.store import MAIL
 from lockd.workflows.reports import mail, rabbitmq
 from lockd.workflows.reports.outbox import Item, Outbox, PermanentError, TemporaryError
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 
 POLL_S = 2.0
 PRUNE_S: Final = 3600.0
@@ -33,10 +33,10 @@ Connect = Callable[[], AbstractContextManager[Send]]
 log = structlog.get_logger("lockd.workflows.reports")
 
 
-class Courier:
+class ReportSender:
     """Runs one thread for each configured server, so that an outage of one does not delay the other."""
 
-    def __init__(self, database: Database, common: Common) -> None:
+    def __init__(self, database: Database, common: CommonSettings) -> None:
         channels: dict[str, Connect] = {}
         if common.report_server:
             channels["amqp"] = partial(rabbitmq.connect, common.report_server, common.report_exchange)
@@ -69,13 +69,13 @@ class Courier:
                     next_prune = time.monotonic() + PRUNE_S
                 self._drain(outbox, connect)
             except Exception as error:  # noqa: BLE001  # if this thread ended, no report would ever be sent again
-                failures, reason = failures + 1, told(error)
+                failures, reason = failures + 1, describe_error(error)
                 if reason != last_reason:
                     log.warning("reports wait until they can be sent", way=outbox.channel, reason=reason)
                 last_reason = reason
             else:
                 failures, last_reason = 0, ""
-            self._stopping.wait(delay(failures) if failures else POLL_S)
+            self._stopping.wait(backoff_delay(failures) if failures else POLL_S)
 
     def _drain(self, outbox: Outbox, connect: Connect) -> None:
         """Sends all items that are due."""
@@ -95,9 +95,9 @@ def _deliver(outbox: Outbox, item: Item, send: Send) -> None:
     try:
         send(item)
     except PermanentError as error:
-        _set_aside(outbox, item, told(error))
+        _set_aside(outbox, item, describe_error(error))
     except TemporaryError as error:
-        log.warning("a report will be sent again later", way=outbox.channel, id=item.id, reason=told(error))
+        log.warning("a report will be sent again later", way=outbox.channel, id=item.id, reason=describe_error(error))
         outbox.postpone(item)
     except BaseException:
         outbox.release(item)

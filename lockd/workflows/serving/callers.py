@@ -16,7 +16,7 @@ from lockd.access.authorization import Grant, Identity
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
 from lockd.machine.commands import Role
-from lockd.workflows.settings import Lockd
+from lockd.workflows.settings import LockdSettings
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import Given, checked_token, resolve
@@ -24,25 +24,25 @@ from lockd_client._rpc.channels import grpc, make
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2 as pb
 
-FRESH_S = 10.0
+CACHE_S = 10.0
 """A verified access token is cached for this many seconds, so a revoked one stays valid for that long."""
 
-KEPT_S = 300.0
+OUTAGE_CACHE_S = 300.0
 """While lockd is unreachable, a cached access token is accepted for this many seconds after its last verification."""
 
-KNOWN_MAX = 1000
+CACHED_MAX = 1000
 
-ANSWER_S = 5.0
+TIMEOUT_S = 5.0
 """The timeout for verifying an access token with one lockd node, in seconds."""
 
-ASKED_MAX = 16
+VERIFYING_MAX = 16
 """At most this many access tokens are verified at a time."""
 
 
-class Everybody:
+class NoAuth:
     """Allows every caller to do everything, for a service that requires no access tokens."""
 
-    asks = False
+    requires_tokens = False
 
     async def identity(self, _authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
         return Identity()
@@ -52,7 +52,7 @@ class Everybody:
 
     def check(self, _caller: Caller, _role: Role, _names: Iterable[str] = ()) -> None: ...
 
-    def sees(self, _caller: Caller, _names: Iterable[str]) -> bool:
+    def covers(self, _caller: Caller, _names: Iterable[str]) -> bool:
         return True
 
     def prefixes(self, _caller: Caller) -> tuple[str, ...]:
@@ -61,22 +61,22 @@ class Everybody:
     async def close(self) -> None: ...
 
 
-class _Known(NamedTuple):
+class _CacheEntry(NamedTuple):
     grant: Grant
     at: float
 
 
-class Holders:
+class TokenAuth:
     """Requires an access token of the lockd cluster from each caller, and enforces its role and prefixes."""
 
-    asks = True
+    requires_tokens = True
 
-    def __init__(self, lockd: Lockd) -> None:
+    def __init__(self, lockd: LockdSettings) -> None:
         """Prepares the connections to lockd. Raises InvalidArgument if the settings are invalid."""
         self._nodes = _Nodes(lockd)
-        self._known: OrderedDict[str, _Known] = OrderedDict()
+        self._cache: OrderedDict[str, _CacheEntry] = OrderedDict()
         """The verified tokens by their hash, with the most recently verified one last."""
-        self._places = asyncio.Semaphore(ASKED_MAX)
+        self._slots = asyncio.Semaphore(VERIFYING_MAX)
 
     async def identity(self, authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
         """Returns the identity of the caller's access token. Raises Refused if it is missing or cannot be verified."""
@@ -88,10 +88,10 @@ class Holders:
                 "(LOCKD_TOKEN, --token-file)",
             )
         credential = hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
-        known = self._known.get(credential)
-        if known is None or time.monotonic() - known.at > FRESH_S:
-            known = await self._ask(secret, credential, known)
-        return Identity(known.grant.name, credential)
+        cached = self._cache.get(credential)
+        if cached is None or time.monotonic() - cached.at > CACHE_S:
+            cached = await self._verify(secret, credential, cached)
+        return Identity(cached.grant.name, credential)
 
     def role(self, caller: Caller) -> Role:
         """Returns the role of the caller's access token. Raises Refused if the token is no longer cached."""
@@ -108,7 +108,7 @@ class Holders:
                 what = f"{name} is outside of the prefixes of {grant.name}: {', '.join(grant.prefixes)}"
                 raise Refused(Reason.PERMISSION_DENIED, what)
 
-    def sees(self, caller: Caller, names: Iterable[str]) -> bool:
+    def covers(self, caller: Caller, names: Iterable[str]) -> bool:
         """Returns whether the caller's prefixes cover all of the lock names. Raises Refused for an unknown caller."""
         return all(map(self._grant(caller).covers, names))
 
@@ -120,40 +120,40 @@ class Holders:
         await self._nodes.close()
 
     def _grant(self, caller: Caller) -> Grant:
-        known = self._known.get(caller.credential)
-        if known is None:
+        cached = self._cache.get(caller.credential)
+        if cached is None:
             raise Refused(Reason.UNAUTHENTICATED, "the caller's access token is no longer valid here")
-        return known.grant
+        return cached.grant
 
-    async def _ask(self, secret: str, credential: str, known: _Known | None) -> _Known:
+    async def _verify(self, secret: str, credential: str, cached: _CacheEntry | None) -> _CacheEntry:
         """Verifies a token with lockd and caches the result. Raises Refused.
 
         During an outage of lockd, a recent cache entry is returned instead.
         """
         try:
-            async with self._places:
+            async with self._slots:
                 grant = await self._nodes.grant(secret)
         except Refused as refused:
-            if refused.reason is Reason.OUTAGE and known is not None and time.monotonic() - known.at < KEPT_S:
-                return known
-            self._known.pop(credential, None)
+            if refused.reason is Reason.OUTAGE and cached is not None and time.monotonic() - cached.at < OUTAGE_CACHE_S:
+                return cached
+            self._cache.pop(credential, None)
             raise
-        found = self._known[credential] = _Known(grant, time.monotonic())
-        self._known.move_to_end(credential)
-        if len(self._known) > KNOWN_MAX:
-            self._known.popitem(last=False)
+        found = self._cache[credential] = _CacheEntry(grant, time.monotonic())
+        self._cache.move_to_end(credential)
+        if len(self._cache) > CACHED_MAX:
+            self._cache.popitem(last=False)
         return found
 
 
 class _Nodes:
     """Holds a channel to each lockd node. Any of the nodes can verify any access token."""
 
-    def __init__(self, lockd: Lockd) -> None:
+    def __init__(self, lockd: LockdSettings) -> None:
         """Opens the channels. Raises InvalidArgument if tokens would be sent to another host without TLS."""
-        settings = resolve(Given(**lockd.given()), os.environ)
+        settings = resolve(Given(**lockd.client_kwargs()), os.environ)
         pem = Credentials(settings).pem
-        if pem is None and not settings.insecure and (beyond := [e for e in settings.endpoints if not is_loopback(e)]):
-            raise InvalidArgument(f"callers' tokens would be sent to {beyond[0]} in clear text: set lockd_cacert")
+        if pem is None and not settings.insecure and (remote := [e for e in settings.endpoints if not is_loopback(e)]):
+            raise InvalidArgument(f"callers' tokens would be sent to {remote[0]} in clear text: set lockd_cacert")
         self._channels: dict[str, Any] = {}
         for endpoint in settings.endpoints:
             self._channels[endpoint] = make(grpc.aio, endpoint, pem)
@@ -164,15 +164,15 @@ class _Nodes:
             checked_token(secret, "the token")
         except InvalidArgument as error:
             raise Refused(Reason.UNAUTHENTICATED, error.last_error) from None
-        said = "no endpoints are configured"
+        last_error = "no endpoints are configured"
         for endpoint, channel in self._channels.items():
             try:
-                return _granted(await self._status(channel, secret))
+                return _grant_from(await self._status(channel, secret))
             except grpc.aio.AioRpcError as error:
                 if error.code() is grpc.StatusCode.UNAUTHENTICATED:
                     raise Refused(Reason.UNAUTHENTICATED, f"lockd rejected the token: {error.details()}") from None
-                said = f"{endpoint}: {error.details()}"
-        raise Refused(Reason.OUTAGE, f"cannot verify the token, because lockd does not answer: {said}")
+                last_error = f"{endpoint}: {error.details()}"
+        raise Refused(Reason.OUTAGE, f"cannot verify the token, because lockd does not answer: {last_error}")
 
     async def _status(self, channel: Any, secret: str) -> pb.StatusResponse:
         call = channel.unary_unary(
@@ -181,7 +181,7 @@ class _Nodes:
             response_deserializer=pb.StatusResponse.FromString,
         )
         metadata = (("authorization", f"Bearer {secret}"),)
-        found: pb.StatusResponse = await call(pb.StatusRequest(), metadata=metadata, timeout=ANSWER_S)
+        found: pb.StatusResponse = await call(pb.StatusRequest(), metadata=metadata, timeout=TIMEOUT_S)
         return found
 
     async def close(self) -> None:
@@ -189,7 +189,7 @@ class _Nodes:
             await channel.close()
 
 
-def _granted(status: pb.StatusResponse) -> Grant:
+def _grant_from(status: pb.StatusResponse) -> Grant:
     """Extracts the caller's grant from a Status response. Raises Refused if the cluster has no authentication."""
     if not status.identity:
         raise Refused(
@@ -199,4 +199,4 @@ def _granted(status: pb.StatusResponse) -> Grant:
     return Grant(status.identity, Role(status.caller_role), tuple(status.prefixes))
 
 
-Callers = Everybody | Holders
+Callers = NoAuth | TokenAuth

@@ -22,8 +22,8 @@ from lockd.workflows.event.values import ALL_LOCKS, lock_of
 from lockd.workflows.jobs import State
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
-from lockd.workflows.serving.health import Condition
-from lockd.workflows.serving.job_api import Desk, Reject, page_size, place
+from lockd.workflows.serving.health import ServiceHealth
+from lockd.workflows.serving.job_api import JobApi, Reject, page_size, page_start
 from lockd.workflows.serving.paging import PageBuilder
 from lockd_client.proto import event_pb2 as pb
 
@@ -31,13 +31,13 @@ T = TypeVar("T")
 
 KIND = "event"
 
-OF_OTHERS = "others"
+FOREIGN_PAGE = "others"
 """The prefix of a page token that points into the eHive jobs which other programs created."""
 
-OTHERS_S = 5.0
+FOREIGN_TIMEOUT_S = 5.0
 """List waits this many seconds for the eHive jobs of other programs, and then answers without them."""
 
-_STAGES: Mapping[str, tuple[State, ...]] = {
+_ENGINE_STATES: Mapping[str, tuple[State, ...]] = {
     "SUBMITTED": (State.QUEUED, State.RUNNING, State.RETRYING),
     "RUNNING": (State.RUNNING, State.RETRYING),
     "WAITING": (State.WAITING,),
@@ -58,14 +58,14 @@ _REPORTED_TEXT_MAX = 300
 log = structlog.get_logger("lockd.workflows")
 
 
-class EventCalls:
+class EventService:
     """The methods of EventService. Each raises Refused to answer with an error."""
 
     def __init__(
-        self, desk: Desk, events: event.Events, callers: Callers, condition: Condition, reject: Reject
+        self, api: JobApi, events: event.Events, callers: Callers, health: ServiceHealth, reject: Reject
     ) -> None:
-        self._desk, self._events, self._callers = desk, events, callers
-        self._condition, self._reject = condition, reject
+        self._api, self._events, self._callers = api, events, callers
+        self._health, self._reject = health, reject
 
     async def parse(self, given: Any, caller: Caller, build: Callable[[], T]) -> T:
         """Validates an event that came as JSON, and then builds its request. A refusal is reported like one of Submit.
@@ -77,10 +77,10 @@ class EventCalls:
 
         def parse() -> T:
             with self._reporting(given):
-                checks.check_numbers(checks.checked(given))
+                checks.check_numbers(checks.validate(given))
                 return build()
 
-        return await self._do(parse)
+        return await self._run(parse)
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
@@ -94,52 +94,50 @@ class EventCalls:
                 jobs = self._events.submit(given, if_running="refuse" if refuses else "wait", id=message.id or None)
             return job_messages(jobs)
 
-        found = await self._do(submit)
+        found = await self._run(submit)
         ids = [f"{job.process}/{job.id}" for job in found]
         log.info("event submitted", jobs=ids, identity=caller.identity, peer=caller.peer)
         return pb.SubmitResponse(jobs=found)
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.READ)
-        return pb.GetResponse(job=await self._desk.look(partial(job_message, job)))
+        return pb.GetResponse(job=await self._api.run(partial(job_message, job)))
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
         if message.process and message.process not in self._events.settings.lookups.processes:
             raise Refused(Reason.NOT_FOUND, f"there is no process {message.process[:200]}")
         names = {_STATE_NAMES.get(number, str(number)) for number in message.states}
-        if strange := names - set(_STAGES):
-            raise Refused(Reason.INVALID_ARGUMENT, f"states: {', '.join(strange)} is not a job state")
+        if unknown := names - set(_ENGINE_STATES):
+            raise Refused(Reason.INVALID_ARGUMENT, f"states: {', '.join(unknown)} is not a job state")
         page: PageBuilder[pb.Job] = PageBuilder(page_size(message.page_size))
-        before = place(message.page_token.removeprefix(OF_OTHERS))
-        if not message.genome.isprintable() or (message.process and not self._may_ask(caller, message.process)):
+        before = page_start(message.page_token.removeprefix(FOREIGN_PAGE))
+        if not message.genome.isprintable() or (message.process and not self._covers_process(caller, message.process)):
             return pb.ListResponse()
 
         def convert(job: event.EventJob) -> pb.Job | None:
             is_wanted = (not names or job.state.name in names) and message.genome in ("", _genome(job))
-            return job_message(job) if is_wanted and self._callers.sees(caller, job.locks) else None
+            return job_message(job) if is_wanted and self._callers.covers(caller, job.locks) else None
 
-        if not message.page_token.startswith(OF_OTHERS):
+        if not message.page_token.startswith(FOREIGN_PAGE):
             labels = {name: value for name in ("process", "genome") if (value := getattr(message, name))}
-            states = {stage for name in names for stage in _STAGES[name]}
-            load = partial(self._desk.jobs.list, kind=KIND, states=states, labels=labels)
-            before = await self._desk.look(
-                partial(page.fill, load, before, lambda job: convert(self._events.shown(job)))
-            )
+            states = {stage for name in names for stage in _ENGINE_STATES[name]}
+            load = partial(self._api.jobs.list, kind=KIND, states=states, labels=labels)
+            before = await self._api.run(partial(page.fill, load, before, lambda job: convert(self._events.view(job))))
             if before:
                 return pb.ListResponse(jobs=page.messages, next_page_token=str(before))
-        return await self._with_others(page, message.process, before, convert)
+        return await self._add_foreign_jobs(page, message.process, before, convert)
 
     async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
         retry = partial(self._events.retry, job.process, job.id, by=caller.identity, request_id=message.request_id)
-        retried = await self._do(lambda: job_message(retry()))
+        retried = await self._run(lambda: job_message(retry()))
         log.info("event job retried", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.RetryResponse(job=retried)
 
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
-        await self._do(lambda: self._events.delete(job.process, job.id))
+        await self._run(lambda: self._events.delete(job.process, job.id))
         log.info("event job deleted", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.DeleteResponse()
 
@@ -148,9 +146,9 @@ class EventCalls:
         if not job.task:
             what = f"{job.process}/{job.id} was created by another program, so it cannot be watched; use Get"
             raise Refused(Reason.NOT_FOUND, what)
-        async for seen, _ in self._desk.watch(caller, KIND, job.task):
-            job = await self._desk.look(partial(self._events.shown, seen))
-            converted = await self._desk.look(partial(job_message, job))
+        async for stored, _ in self._api.watch(caller, KIND, job.task):
+            job = await self._api.run(partial(self._events.view, stored))
+            converted = await self._api.run(partial(job_message, job))
             await send(pb.WatchResponse(job=converted).SerializeToString())
             if job.state.is_final:  # after a failure, other eHive jobs may still run, and the stored job tracks them
                 return
@@ -166,13 +164,13 @@ class EventCalls:
             version=__version__,
             identity=caller.identity,
             caller_role=self._callers.role(caller).name,
-            trouble=self._condition.trouble,
-            jobs=counts(self._condition.counts) if self._callers.sees(caller, [ALL_LOCKS]) else {},
+            trouble=self._health.problem,
+            jobs=counts(self._health.counts) if self._callers.covers(caller, [ALL_LOCKS]) else {},
         )
 
     # ---- helpers
 
-    async def _with_others(
+    async def _add_foreign_jobs(
         self, page: PageBuilder[pb.Job], process: str, before: int, convert: Callable[[event.EventJob], pb.Job | None]
     ) -> pb.ListResponse:
         """Fills the rest of a page with the jobs that other programs created in the process's eHive pipeline."""
@@ -180,10 +178,10 @@ class EventCalls:
         if known is None or known.hive is None:
             return pb.ListResponse(jobs=page.messages)
         if not page.slots:
-            return pb.ListResponse(jobs=page.messages, next_page_token=OF_OTHERS)
-        asked = self._desk.check(lambda: self._events.others(process, before=before, limit=page.slots))
+            return pb.ListResponse(jobs=page.messages, next_page_token=FOREIGN_PAGE)
+        pending = self._api.run_slow(lambda: self._events.foreign_jobs(process, before=before, limit=page.slots))
         try:
-            found = await asyncio.wait_for(asked, OTHERS_S)
+            found = await asyncio.wait_for(pending, FOREIGN_TIMEOUT_S)
         except TimeoutError:
             missing = f"jobs that other programs created are missing: the eHive pipeline of {process} timed out"
             return pb.ListResponse(jobs=page.messages, missing=missing)
@@ -194,10 +192,10 @@ class EventCalls:
         def fill() -> str:
             for job in found:
                 if not page.add(convert(job)):
-                    return f"{OF_OTHERS}{int(job.id) + 1}"
-            return "" if page.slots else f"{OF_OTHERS}{found[-1].id}"
+                    return f"{FOREIGN_PAGE}{int(job.id) + 1}"
+            return "" if page.slots else f"{FOREIGN_PAGE}{found[-1].id}"
 
-        token = await self._desk.look(fill)
+        token = await self._api.run(fill)
         return pb.ListResponse(jobs=page.messages, next_page_token=token)
 
     async def _get(self, process: str, id: str, caller: Caller, role: Role) -> event.EventJob:
@@ -206,29 +204,29 @@ class EventCalls:
         for name, value in (("process", process), ("id", id)):
             if not value:
                 raise Refused(Reason.INVALID_ARGUMENT, f"{name} is missing")
-        if self._may_ask(caller, process):
-            job = await self._do(lambda: self._events.get(process, id))
-            if self._callers.sees(caller, job.locks):
+        if self._covers_process(caller, process):
+            job = await self._run(lambda: self._events.get(process, id))
+            if self._callers.covers(caller, job.locks):
                 return job
         prefixes = ", ".join(self._callers.prefixes(caller))
         what = f"{process[:200]} {id[:200]} is outside of the prefixes of {caller.identity}: {prefixes}"
         raise Refused(Reason.PERMISSION_DENIED, what)
 
-    def _may_ask(self, caller: Caller, process: str) -> bool:
+    def _covers_process(self, caller: Caller, process: str) -> bool:
         """Returns whether the caller's prefixes cover any genome of a process. If not, its pipeline is not opened."""
         locks, prefixes = lock_of(process, ""), self._callers.prefixes(caller)
         return not prefixes or any(locks.startswith(each) or each.startswith(locks) for each in prefixes)
 
-    async def _do(self, work: Callable[[], T]) -> T:
+    async def _run(self, work: Callable[[], T]) -> T:
         """Runs a call to Events in a thread, and raises its errors as Refused."""
 
         def done() -> T:
             try:
                 return work()
-            except event.Runs as error:
+            except event.AlreadyRunning as error:
                 raise Refused(Reason.BUSY, str(error)) from None
 
-        return await self._desk.check(done)
+        return await self._api.run_slow(done)
 
     @contextmanager
     def _reporting(self, given: Any) -> Iterator[None]:

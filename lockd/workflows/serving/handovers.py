@@ -22,8 +22,8 @@ from lockd.workflows.jobs.store import PAGE_MAX
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.passwords import MASK, hidden
 from lockd.workflows.serving.callers import Callers
-from lockd.workflows.serving.health import Condition
-from lockd.workflows.serving.job_api import Desk, Reject, milliseconds, page_size, place, states_of
+from lockd.workflows.serving.health import ServiceHealth
+from lockd.workflows.serving.job_api import JobApi, Reject, milliseconds, page_size, page_start, states_of
 from lockd.workflows.serving.paging import PageBuilder, batches
 from lockd_client.proto import handover_pb2 as pb
 
@@ -34,34 +34,34 @@ RETRY_REQUEST = "retry_request"  # the key in a job's memory for the request_id 
 log = structlog.get_logger("lockd.workflows")
 
 
-class Handovers:
+class HandoverService:
     """The methods of HandoverService. Each raises Refused to answer with an error."""
 
     def __init__(
-        self, desk: Desk, settings: handover.Settings, callers: Callers, condition: Condition, reject: Reject
+        self, api: JobApi, settings: handover.Settings, callers: Callers, health: ServiceHealth, reject: Reject
     ) -> None:
-        self._desk, self._settings, self._callers = desk, settings, callers
-        self._condition, self._reject = condition, reject
+        self._api, self._settings, self._callers = api, settings, callers
+        self._health, self._reject = health, reject
         self._dry_runs = Places("dry_runs_max", DRY_RUNS_MAX)
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
-        job, existed = await self._desk.check(lambda: self._submit(_fields(message), caller))
+        job, existed = await self._api.run_slow(lambda: self._submit(_fields(message), caller))
         if not existed:
             log.info("handover submitted", handover=job.id, identity=caller.identity, peer=caller.peer)
-        return pb.SubmitResponse(handover=shown(job), existed=existed)
+        return pb.SubmitResponse(handover=handover_message(job), existed=existed)
 
     async def DryRun(self, message: pb.SubmitRequest, caller: Caller) -> pb.DryRunResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
         abort = threading.Event()
         with self._dry_runs.one(caller.key):
             try:
-                forecast = await self._desk.check(lambda: self._dry_run(_fields(message), caller, abort))
+                forecast = await self._api.run_slow(lambda: self._dry_run(_fields(message), caller, abort))
             finally:
                 abort.set()  # datachecks may run for hours, so they end when the caller has gone
         return pb.DryRunResponse(
-            src_uri=forecast.source.shown,
-            tgt_uri=forecast.target.shown,
+            src_uri=forecast.source.safe_uri,
+            tgt_uri=forecast.target.safe_uri,
             creates=map(str, forecast.creates),
             replaces=map(str, forecast.replaces),
             drops=map(str, forecast.drops),
@@ -71,80 +71,80 @@ class Handovers:
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
-        reports = await self._desk.look(lambda: _newest(self._desk.reports(KIND, job.id)))
-        return pb.GetResponse(handover=shown(job), reports=reports)
+        reports = await self._api.run(lambda: _newest(self._api.reports(KIND, job.id)))
+        return pb.GetResponse(handover=handover_message(job), reports=reports)
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
         release = str(message.release) if message.release else ""
         labels = {"contact": message.contact, "release": release, "database": message.database}
         states = states_of(message.states, pb.State.Name)
-        size, before = page_size(message.page_size), place(message.page_token)
+        size, before = page_size(message.page_size), page_start(message.page_token)
 
         def visible_page() -> Page:
             """Fills the page with the caller's own handovers, so that its gaps say nothing about those of others."""
             wanted = {name: value for name, value in labels.items() if value}
-            seen: list[Job] = []
+            visible: list[Job] = []
             start, batch = before, PAGE_MAX if self._callers.prefixes(caller) else size
             while True:
-                page = self._desk.jobs.list(kind=KIND, states=states, labels=wanted, before=start, limit=batch)
-                seen += [job for job in page.jobs if self._is_visible(job, caller)]
-                if len(seen) > size or (len(seen) == size == batch and page.before):
-                    return Page(tuple(seen[:size]), seen[size - 1].number)
+                page = self._api.jobs.list(kind=KIND, states=states, labels=wanted, before=start, limit=batch)
+                visible += [job for job in page.jobs if self._is_visible(job, caller)]
+                if len(visible) > size or (len(visible) == size == batch and page.before):
+                    return Page(tuple(visible[:size]), visible[size - 1].number)
                 if not page.before:
-                    return Page(tuple(seen), 0)
+                    return Page(tuple(visible), 0)
                 start = page.before
 
         def response() -> pb.ListResponse:
             found = visible_page()
             page: PageBuilder[pb.Handover] = PageBuilder(size)
-            left_out = next((job for job in found.jobs if not page.add(shown(job))), None)
+            left_out = next((job for job in found.jobs if not page.add(handover_message(job))), None)
             token = left_out.number + 1 if left_out else found.before
             return pb.ListResponse(handovers=page.messages, next_page_token=str(token or ""))
 
-        return await self._desk.look(response)
+        return await self._api.run(response)
 
     async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.LOCK)
         if len(message.request_id) > ID_MAX:
             raise Refused(Reason.INVALID_ARGUMENT, f"request_id is too long; the limit is {ID_MAX} characters")
         if message.request_id and job.memory.get(RETRY_REQUEST) == message.request_id:
-            return pb.RetryResponse(handover=shown(job))
+            return pb.RetryResponse(handover=handover_message(job))
         prefixes = self._callers.prefixes(caller)
 
         def rewind(job: Job) -> Job:
-            job = handover.rewound(job, recheck=message.recheck, prefixes=prefixes)
+            job = handover.rewind(job, recheck=message.recheck, prefixes=prefixes)
             return replace(job, memory={**job.memory, RETRY_REQUEST: message.request_id})
 
-        job = await self._desk.look(partial(self._desk.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind))
+        job = await self._api.run(partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind))
         log.info("handover retried", handover=job.id, identity=caller.identity, peer=caller.peer)
-        return pb.RetryResponse(handover=shown(job))
+        return pb.RetryResponse(handover=handover_message(job))
 
     async def Cancel(self, message: pb.CancelRequest, caller: Caller) -> pb.CancelResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.LOCK)
-        job = await self._desk.look(partial(self._desk.jobs.cancel, KIND, job.id, by=caller.identity))
+        job = await self._api.run(partial(self._api.jobs.cancel, KIND, job.id, by=caller.identity))
         log.info("handover cancelled", handover=job.id, identity=caller.identity, peer=caller.peer)
-        return pb.CancelResponse(handover=shown(job))
+        return pb.CancelResponse(handover=handover_message(job))
 
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.LOCK)
-        await self._desk.look(lambda: self._desk.jobs.delete(KIND, job.id))
+        await self._api.run(lambda: self._api.jobs.delete(KIND, job.id))
         log.info("handover deleted", handover=job.id, identity=caller.identity, peer=caller.peer)
         return pb.DeleteResponse()
 
     async def Watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
-        async for seen, reports in self._desk.watch(caller, KIND, job.id):
+        async for current, reports in self._api.watch(caller, KIND, job.id):
             for batch in batches(map(_report, reports)):
-                await send(pb.WatchResponse(handover=shown(seen), reports=batch).SerializeToString())
+                await send(pb.WatchResponse(handover=handover_message(current), reports=batch).SerializeToString())
 
     async def Status(self, message: pb.StatusRequest, caller: Caller) -> pb.StatusResponse:  # noqa: N802 - gRPC's name
-        counts = {} if self._callers.prefixes(caller) else self._condition.counts  # totals include others' handovers
+        counts = {} if self._callers.prefixes(caller) else self._health.counts  # totals include others' handovers
         return pb.StatusResponse(
             version=__version__,
             identity=caller.identity,
             caller_role=self._callers.role(caller).name,
-            trouble=self._condition.trouble,
+            trouble=self._health.problem,
             jobs={state.name: count for state, count in counts.items()},
         )
 
@@ -156,26 +156,26 @@ class Handovers:
         Raises Refused, or one of the errors that JobApi.run_slow() translates.
         """
         try:
-            if present := self._present(given, caller):
-                return present, True
-            submission = self._checked(given, caller)
+            if existing := self._existing(given, caller):
+                return existing, True
+            submission = self._validate(given, caller)
         except handover.Rejected as error:
             self._reject(reportable(given), str(error))
             raise
         if caller.identity:
             submission = replace(submission, labels={**submission.labels, "submitted_by": caller.identity})
-        return self._desk.jobs.submit(KIND, submission), False
+        return self._api.jobs.submit(KIND, submission), False
 
     def _dry_run(self, given: Mapping[str, str], caller: Caller, abort: threading.Event) -> handover.Forecast:
-        return handover.dry_run(self._settings, self._checked(given, caller).spec, abort)
+        return handover.dry_run(self._settings, self._validate(given, caller).spec, abort)
 
-    def _checked(self, given: Mapping[str, str], caller: Caller) -> Submission:
+    def _validate(self, given: Mapping[str, str], caller: Caller) -> Submission:
         try:
             return handover.check(self._settings, given, self._callers.prefixes(caller))
         except handover.Forbidden as error:
             raise Refused(Reason.PERMISSION_DENIED, str(error)) from None
 
-    def _present(self, given: Mapping[str, str], caller: Caller) -> Job | None:
+    def _existing(self, given: Mapping[str, str], caller: Caller) -> Job | None:
         """Returns the handover that was submitted with this ID before, if any.
 
         Raises Refused if it is a different one.
@@ -184,7 +184,7 @@ class Handovers:
         if not token or not token.isprintable():
             return None
         try:
-            job = self._desk.jobs.get(KIND, token)
+            job = self._api.jobs.get(KIND, token)
         except UnknownJob:
             return None
         self._check_visible(job, caller)
@@ -192,9 +192,9 @@ class Handovers:
             raise Refused(Reason.ID_REUSED, f"a different handover already has the ID {token}")
         return job
 
-    def _known(self, token: str) -> Job:
+    def _load(self, token: str) -> Job:
         try:
-            return self._desk.jobs.get(KIND, token)
+            return self._api.jobs.get(KIND, token)
         except UnknownJob:
             raise Refused(Reason.NOT_FOUND, f"there is no handover {token[:200]}") from None
 
@@ -205,7 +205,7 @@ class Handovers:
         self._callers.check(caller, role)
         if not token:
             raise Refused(Reason.INVALID_ARGUMENT, "token is missing")
-        job = await self._desk.look(lambda: self._known(token))
+        job = await self._api.run(lambda: self._load(token))
         self._check_visible(job, caller)
         return job
 
@@ -219,7 +219,7 @@ class Handovers:
         if not self._callers.prefixes(caller):
             return True
         try:
-            return self._callers.sees(caller, handover.locks(self._settings, job.spec))
+            return self._callers.covers(caller, handover.locks(self._settings, job.spec))
         except (KeyError, ValueError):  # a damaged job has no lock names to check
             return False
 
@@ -232,25 +232,25 @@ def reportable(given: Mapping[str, str]) -> dict[str, str]:
     """Returns the fields of a rejected request for a report. Its URIs may be malformed, so all before an @ is cut."""
     fields = dict(given)
     for name in fields.keys() & {"src_uri", "tgt_uri"}:
-        fields[name] = _shown_uri(fields[name])
+        fields[name] = _safe_uri(fields[name])
     return fields
 
 
-def _shown_uri(uri: Any) -> str:
+def _safe_uri(uri: Any) -> str:
     try:
-        return Address.parse(uri).shown
+        return Address.parse(uri).safe_uri
     except BadAddress:
         text = str(hidden(str(uri)))
         return f"{MASK}@{text.rpartition('@')[2]}" if "@" in text else text
 
 
-def shown(job: Job) -> pb.Handover:
+def handover_message(job: Job) -> pb.Handover:
     """Returns a job as a message, without passwords. What a damaged job lacks is left empty."""
     release = job.labels.get("release", "")
     return pb.Handover(
         token=job.id,
-        src_uri=_shown_uri(job.spec.get("src_uri", "")),
-        tgt_uri=_shown_uri(job.spec.get("tgt_uri", "")),
+        src_uri=_safe_uri(job.spec.get("src_uri", "")),
+        tgt_uri=_safe_uri(job.spec.get("tgt_uri", "")),
         contact=job.labels.get("contact", ""),
         comment=hidden(str(job.spec.get("comment", ""))),
         state=job.state.name,

@@ -26,65 +26,65 @@ from lockd.workflows.serving.callers import Callers
 
 log = structlog.get_logger("lockd.workflows")
 
-LOOK_S = 2.0
+POLL_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
+class _Status:
     counts: Mapping[State, int]
     database: str
     """The job database's error, or an empty string if it is healthy."""
-    trouble: str
+    problem: str
 
 
-class Condition:
+class ServiceHealth:
     """Provides the liveness checks, readiness checks and metrics of one workflow service."""
 
     def __init__(
-        self, kind: str, jobs: Jobs, trouble: Callable[[], str], calls: Calls, threads: Executor, callers: Callers
+        self, kind: str, jobs: Jobs, problem: Callable[[], str], calls: Calls, threads: Executor, callers: Callers
     ) -> None:
         """Creates the monitor. `problem` returns the reason why jobs cannot run, or "", and may block."""
-        self._kind, self._jobs, self._trouble, self._threads = kind, jobs, trouble, threads
+        self._kind, self._jobs, self._problem, self._threads = kind, jobs, problem, threads
         self._callers = callers
         self.calls = calls
         self.is_stopping = False
-        self._seen = _Seen({}, "it has not been checked yet", "")
+        self._status = _Status({}, "it has not been checked yet", "")
 
     async def watch(self) -> None:
         """Refreshes the health status every POLL_S seconds until it is cancelled."""
         while True:
-            await self.look()
-            await asyncio.sleep(LOOK_S)
+            await self.refresh()
+            await asyncio.sleep(POLL_S)
 
-    async def look(self) -> None:
-        seen = await asyncio.get_running_loop().run_in_executor(self._threads, self._look)
-        if seen.trouble != self._seen.trouble:
-            if seen.trouble:
-                log.warning("jobs are blocked", reason=seen.trouble)
+    async def refresh(self) -> None:
+        status = await asyncio.get_running_loop().run_in_executor(self._threads, self._poll)
+        if status.problem != self._status.problem:
+            if status.problem:
+                log.warning("jobs are blocked", reason=status.problem)
             else:
                 log.info("jobs are no longer blocked")
-        self._seen = seen
+        self._status = status
 
-    def _look(self) -> _Seen:
+    def _poll(self) -> _Status:
         try:
             counts = self._jobs.counts(self._kind)
         except DatabaseDown as error:
-            return _Seen(self._seen.counts, str(error), str(error))
-        return _Seen(counts, "", self._trouble())
+            return _Status(self._status.counts, str(error), str(error))
+        return _Status(counts, "", self._problem())
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """The reason why jobs cannot run, or an empty string if they can."""
-        return self._seen.trouble
+        return self._status.problem
 
     @property
     def counts(self) -> Mapping[State, int]:
-        return self._seen.counts
+        return self._status.counts
 
     # ---- the interface that gateway.monitoring uses
 
     @property
-    def health(self) -> "Condition":
+    def health(self) -> "ServiceHealth":
         return self
 
     def live(self) -> Checks:
@@ -92,7 +92,7 @@ class Condition:
 
     def ready(self) -> Checks:
         """Returns the readiness checks. lockd is not among them, since jobs can be submitted while it is down."""
-        return {"running": "the service is stopping" if self.is_stopping else "", "database": self._seen.database}
+        return {"running": "the service is stopping" if self.is_stopping else "", "database": self._status.database}
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
         """Returns the metrics and their media type. A caller with prefixes gets no totals, which count others' jobs."""
@@ -106,11 +106,11 @@ class Condition:
 
 
 class _Families(Collector):
-    def __init__(self, kind: str, condition: Condition, has_totals: bool) -> None:
-        self._kind, self._condition, self._has_totals = kind, condition, has_totals
+    def __init__(self, kind: str, health: ServiceHealth, has_totals: bool) -> None:
+        self._kind, self._health, self._has_totals = kind, health, has_totals
 
     def collect(self) -> Iterator[Metric]:
-        condition = self._condition
+        health = self._health
         yield Info(
             "lockd_workflow",
             "The kind of this service, and its lockd version.",
@@ -119,20 +119,18 @@ class _Families(Collector):
         yield Gauge(
             "lockd_workflow_stuck",
             "1 while jobs cannot run, for example because lockd is down.",
-            bool(condition.trouble),
+            bool(health.problem),
         )
         if not self._has_totals:
             return
         jobs = Gauge("lockd_workflow_jobs", "Jobs of this service, by state.", labels=["state"])
-        for state, count in condition.counts.items():
+        for state, count in health.counts.items():
             jobs.add_metric([state], count)
         yield jobs
         yield counter(
             "lockd_calls",
             "Finished calls, by method and by outcome or error reason.",
             ("method", "outcome"),
-            condition.calls.counts().items(),
+            health.calls.counts().items(),
         )
-        yield histogram(
-            "lockd_call_duration_seconds", "Duration of answered calls.", "method", condition.calls.durations
-        )
+        yield histogram("lockd_call_duration_seconds", "Duration of answered calls.", "method", health.calls.durations)

@@ -10,7 +10,7 @@ from lockd.config.cluster_file import PORT_MAX, split_address
 from lockd.config.validate import is_loopback
 from lockd.config.values import ConfigError, address
 from lockd.private_files import NotPrivate, load_chain, read_private
-from lockd.workflows.settings import BadSetting, text, yes_or_no
+from lockd.workflows.settings import BadSetting, get_bool, get_text
 from lockd_client._config import files
 
 NAMES: Final[Mapping[str, str]] = {
@@ -27,7 +27,7 @@ NAMES: Final[Mapping[str, str]] = {
 HOST = "127.0.0.1"
 
 
-class Material(NamedTuple):
+class TlsMaterial(NamedTuple):
     """A server certificate and its private key in PEM. `ca` stays empty, since clients present no certificates."""
 
     cert: bytes
@@ -36,7 +36,7 @@ class Material(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class ListenSettings:
     """The validated listener settings of a service.
 
     `grpc` and `http` are (host, port) pairs. `tls` has the paths of the certificate and the key, or is None without
@@ -47,43 +47,43 @@ class Place:
     http: tuple[str, int]
     tls: tuple[Path, Path] | None = None
     origins: tuple[str, ...] = ()
-    asks: bool = False
+    requires_tokens: bool = False
     warnings: tuple[str, ...] = field(default=())
 
     @classmethod
-    def of(cls, values: Mapping[str, Any], port: int) -> "Place":
+    def of(cls, values: Mapping[str, Any], port: int) -> "ListenSettings":
         """Reads and validates the settings. `port` is the default gRPC port. Raises BadSetting."""
         grpc = _address(values, "grpc_listen") or (HOST, port)
         http = _address(values, "http_listen") or (grpc[0], grpc[1] + 1 if 0 < grpc[1] < PORT_MAX else 0)
-        beyond = [address(*place) for place in (grpc, http) if not is_loopback(place[0])]
-        cert, key = text(values, "tls_cert"), text(values, "tls_key")
+        remote = [address(*endpoint) for endpoint in (grpc, http) if not is_loopback(endpoint[0])]
+        cert, key = get_text(values, "tls_cert"), get_text(values, "tls_key")
         if bool(cert) != bool(key):
             raise BadSetting("tls_cert and tls_key must be set together")
-        insecure = yes_or_no(values, "allow_insecure", default=False)
-        if beyond and not cert and not insecure:
+        insecure = get_bool(values, "allow_insecure", default=False)
+        if remote and not cert and not insecure:
             raise BadSetting(
-                f"{beyond[0]} can be reached from other machines, and this service runs commands and knows passwords: "
+                f"{remote[0]} can be reached from other machines, and this service runs commands and knows passwords: "
                 "set tls_cert and tls_key, or listen on 127.0.0.1 (allow_insecure overrides this check)"
             )
-        asks = yes_or_no(values, "ask_tokens", default=bool(beyond) and not insecure)
+        requires_tokens = get_bool(values, "ask_tokens", default=bool(remote) and not insecure)
         found = cls(
             grpc=grpc,
             http=http,
             tls=(Path(cert), Path(key)) if cert else None,
             origins=tuple(each.strip() for each in _listed(values.get("http_origins", "")) if each.strip()),
-            asks=asks,
-            warnings=_warnings(beyond, has_tls=bool(cert), asks=asks),
+            requires_tokens=requires_tokens,
+            warnings=_warnings(remote, has_tls=bool(cert), requires_tokens=requires_tokens),
         )
         found.material()
         return found
 
-    def material(self) -> Material | None:
+    def material(self) -> TlsMaterial | None:
         """Reads the certificate and key files, or returns None without TLS. Raises BadSetting if they are unusable."""
         if self.tls is None:
             return None
         cert, key = self.tls
         try:
-            found = Material(
+            found = TlsMaterial(
                 files.pem(cert.read_bytes(), "CERTIFICATE"), files.pem(read_private(key)[0], "PRIVATE KEY")
             )
             load_chain(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), found.cert, found.key, password="")
@@ -97,7 +97,7 @@ class Place:
 
 
 def _address(values: Mapping[str, Any], name: str) -> tuple[str, int] | None:
-    given = text(values, name)
+    given = get_text(values, name)
     if not given:
         return None
     try:
@@ -113,9 +113,9 @@ def _listed(value: Any) -> list[str]:
     return value.split(",") if isinstance(value, str) else list(map(str, value))
 
 
-def _warnings(beyond: list[str], *, has_tls: bool, asks: bool) -> tuple[str, ...]:
-    if not beyond:
+def _warnings(remote: list[str], *, has_tls: bool, requires_tokens: bool) -> tuple[str, ...]:
+    if not remote:
         return ()
-    if not asks:
-        return (f"insecure: no tokens on {beyond[0]}: anybody who reaches it can replace databases and run commands",)
-    return () if has_tls else (f"insecure: no TLS on {beyond[0]}: tokens and passwords are sent in clear text",)
+    if not requires_tokens:
+        return (f"insecure: no tokens on {remote[0]}: anybody who reaches it can replace databases and run commands",)
+    return () if has_tls else (f"insecure: no TLS on {remote[0]}: tokens and passwords are sent in clear text",)

@@ -26,22 +26,22 @@ from lockd.workflows.databases import BadAddress
 from lockd.workflows.jobs import Database, DatabaseDown, Jobs, WrongDatabase
 from lockd.workflows.reports import Reports
 from lockd.workflows.serving import listen_settings, rest_events, rest_handovers
-from lockd.workflows.serving.callers import Callers, Everybody, Holders
-from lockd.workflows.serving.events import EventCalls
-from lockd.workflows.serving.handovers import Handovers, reportable
-from lockd.workflows.serving.health import Condition
-from lockd.workflows.serving.job_api import Desk, Reject
-from lockd.workflows.serving.listen_settings import Place
+from lockd.workflows.serving.callers import Callers, NoAuth, TokenAuth
+from lockd.workflows.serving.events import EventService
+from lockd.workflows.serving.handovers import HandoverService, reportable
+from lockd.workflows.serving.health import ServiceHealth
+from lockd.workflows.serving.job_api import JobApi, Reject
+from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.serving.pages import EVENTS, HANDOVERS
-from lockd.workflows.serving.server import Offer, Server
-from lockd.workflows.settings import BadSetting, Common
+from lockd.workflows.serving.server import Server, ServiceDefinition
+from lockd.workflows.settings import BadSetting, CommonSettings
 from lockd.workflows.steps import Workflow
-from lockd.workflows.worker_main import work_until_stopped, workers_of_service
+from lockd.workflows.worker_main import run_worker, workers_of_service
 from lockd_client.errors import InvalidArgument
 
 Kind = Literal["handover", "event"]
 
-Make = Callable[[Desk, Callers, Condition, Reject], Offer]
+ServiceFactory = Callable[[JobApi, Callers, ServiceHealth, Reject], ServiceDefinition]
 
 PORTS: Mapping[Kind, int] = {"handover": 2180, "event": 2190}
 
@@ -56,44 +56,44 @@ def names(kind: Kind) -> dict[str, str]:
     return {**own, **settings.NAMES, **listen_settings.NAMES}
 
 
-class _Work(NamedTuple):
+class _Components(NamedTuple):
     """The components that both a service and its separate workers need. `make` builds the service's API."""
 
-    common: Common
+    common: CommonSettings
     jobs: Jobs
     workflow: Workflow
-    make: Make
+    make: ServiceFactory
 
 
 def serve(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None) -> int:
     """Runs a service until SIGTERM or SIGINT, and returns the exit code. Errors are logged."""
 
     def run() -> None:
-        values, folder = _gathered(kind, config, options, data_dir)
-        place = Place.of(values, PORTS[kind])
-        _warn(place.warnings)
-        asyncio.run(_serve(kind, _work(kind, values, folder), place))
+        values, folder = _read_settings(kind, config, options, data_dir)
+        listen = ListenSettings.of(values, PORTS[kind])
+        _warn(listen.warnings)
+        asyncio.run(_serve(kind, _build(kind, values, folder), listen))
 
-    return _ended(run)
+    return _exit_code(run)
 
 
 def worker(kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None) -> int:
     """Runs a worker for a service on another machine until SIGTERM or SIGINT, and returns the exit code."""
 
     def run() -> None:
-        work = _work(kind, *_gathered(kind, config, options, data_dir))
-        if work.common.jobs_uri.startswith("sqlite"):
+        components = _build(kind, *_read_settings(kind, config, options, data_dir))
+        if components.common.jobs_uri.startswith("sqlite"):
             raise BadSetting(
                 "jobs_uri is a SQLite file, which workers on other machines cannot share: give the service and all "
                 "workers one PostgreSQL, MySQL or MariaDB database"
             )
-        work_until_stopped(work.jobs, work.workflow, work.common)
+        run_worker(components.jobs, components.workflow, components.common)
         log.info("stopped")
 
-    return _ended(run)
+    return _exit_code(run)
 
 
-def _ended(run: Callable[[], None]) -> int:
+def _exit_code(run: Callable[[], None]) -> int:
     """Calls `run` and returns the exit code for its outcome. Configuration and startup errors are logged."""
     try:
         run()
@@ -109,7 +109,7 @@ def _ended(run: Callable[[], None]) -> int:
     return EXIT_OK
 
 
-def _gathered(
+def _read_settings(
     kind: Kind, config: Path | None, options: Mapping[str, Any], data_dir: Path | None
 ) -> tuple[dict[str, Any], Path]:
     """Returns the raw settings by name and the data directory, which it creates. Raises BadSetting."""
@@ -120,7 +120,7 @@ def _gathered(
             hint = f"did you mean {near[0]}?" if near else f"`lockd {kind} serve --settings` shows all"
             raise BadSetting(f"there is no setting {name}; {hint}")
     values = settings.gather(known, options=options, environ=os.environ, file=config)
-    folder = data_dir or settings.state_folder(os.environ, kind)
+    folder = data_dir or settings.default_data_dir(os.environ, kind)
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -128,33 +128,33 @@ def _gathered(
     return values, folder
 
 
-def _work(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Work:
+def _build(kind: Kind, values: Mapping[str, Any], folder: Path) -> _Components:
     """Validates the settings, opens the job database, and builds the workflow."""
-    common = Common.of(values, folder)
+    common = CommonSettings.of(values, folder)
     if kind == "handover":
         own = handover.Settings.of(values, folder)
         _warn(own.warnings)
-        return _Work(common, Jobs(Database(common.jobs_uri)), handover.build_workflow(own), handover_service(own))
+        return _Components(common, Jobs(Database(common.jobs_uri)), handover.build_workflow(own), handover_service(own))
     lookups = event.Settings.of(values)
     _warn(lookups.warnings)
     jobs = Jobs(Database(common.jobs_uri))
     events = event.Events(lookups, jobs, common.lockd.client())
-    return _Work(common, jobs, event.build_workflow(events), event_service(events))
+    return _Components(common, jobs, event.build_workflow(events), event_service(events))
 
 
-def handover_service(settings: handover.Settings) -> Make:
+def handover_service(settings: handover.Settings) -> ServiceFactory:
     """Returns a function that builds the API and pages of the handover service."""
 
-    def make(desk: Desk, callers: Callers, condition: Condition, reject: Reject) -> Offer:
+    def make(api: JobApi, callers: Callers, health: ServiceHealth, reject: Reject) -> ServiceDefinition:
         async def report_bad_request(caller: Caller, given: Mapping[str, str], reason: str) -> None:
             callers.check(caller, Role.LOCK)
-            await desk.look(lambda: reject(reportable(given), reason))
+            await api.run(lambda: reject(reportable(given), reason))
 
         rest = rest_handovers.Rest(settings.release, report_bad_request)
-        return Offer(
+        return ServiceDefinition(
             api=rest_handovers.API,
-            implementation=Handovers(desk, settings, callers, condition, reject),
-            older=rest.routes,
+            implementation=HandoverService(api, settings, callers, health, reject),
+            compat_routes=rest.routes,
             overrides=rest.overrides,
             console=HANDOVERS,
         )
@@ -162,15 +162,15 @@ def handover_service(settings: handover.Settings) -> Make:
     return make
 
 
-def event_service(events: event.Events) -> Make:
+def event_service(events: event.Events) -> ServiceFactory:
     """Returns a function that builds the API and pages of the event service."""
 
-    def make(desk: Desk, callers: Callers, condition: Condition, reject: Reject) -> Offer:
-        calls = EventCalls(desk, events, callers, condition, reject)
-        return Offer(
+    def make(api: JobApi, callers: Callers, health: ServiceHealth, reject: Reject) -> ServiceDefinition:
+        calls = EventService(api, events, callers, health, reject)
+        return ServiceDefinition(
             api=rest_events.API,
             implementation=calls,
-            older=partial(rest_events.routes, calls),
+            compat_routes=partial(rest_events.routes, calls),
             overrides=partial(rest_events.overrides, calls),
             console=EVENTS,
         )
@@ -183,32 +183,32 @@ def _warn(warnings: Iterable[str]) -> None:
         log.warning(warning)
 
 
-async def _serve(kind: Kind, work: _Work, place: Place) -> None:
+async def _serve(kind: Kind, components: _Components, listen: ListenSettings) -> None:
     """Starts the listeners, the report sender and the workers, and stops them on SIGTERM or SIGINT."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    reports = Reports(work.jobs.database, work.common)
-    workers = workers_of_service(work.jobs, work.workflow, work.common, reports)
-    desk = Desk(work.jobs)
-    callers = Holders(work.common.lockd) if place.asks else Everybody()
-    condition = Condition(kind, work.jobs, lambda: workers.trouble, Calls(), desk.looks, callers)
+    reports = Reports(components.jobs.database, components.common)
+    workers = workers_of_service(components.jobs, components.workflow, components.common, reports)
+    api = JobApi(components.jobs)
+    callers = TokenAuth(components.common.lockd) if listen.requires_tokens else NoAuth()
+    health = ServiceHealth(kind, components.jobs, lambda: workers.problem, Calls(), api.threads, callers)
 
-    def reject(given: Mapping[str, Any], why: str) -> None:
-        reports.reject(kind, given, f"{kind.capitalize()} failed: {why}")
+    def reject(given: Mapping[str, Any], reason: str) -> None:
+        reports.reject(kind, given, f"{kind.capitalize()} failed: {reason}")
 
-    server = Server(work.make(desk, callers, condition, reject), place, callers, condition)
+    server = Server(components.make(api, callers, health, reject), listen, callers, health)
     await server.start()
     reports.start()
     workers.start()
     log.info(
         "serving",
         kind=kind,
-        grpc=address(place.grpc[0], server.grpc_port),
-        http=address(place.http[0], server.http_port),
-        jobs=work.jobs.database.shown,
-        tls=place.tls is not None,
-        tokens=place.asks,
+        grpc=address(listen.grpc[0], server.grpc_port),
+        http=address(listen.http[0], server.http_port),
+        jobs=components.jobs.database.safe_uri,
+        tls=listen.tls is not None,
+        tokens=listen.requires_tokens,
     )
     try:
         await stop.wait()
@@ -218,5 +218,5 @@ async def _serve(kind: Kind, work: _Work, place: Place) -> None:
         if not await asyncio.to_thread(workers.stop):
             log.warning("a step did not stop in time; its job will resume at the next start")
         await asyncio.to_thread(reports.stop)
-        desk.close()
+        api.close()
         log.info("stopped")

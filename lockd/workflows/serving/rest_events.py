@@ -20,7 +20,7 @@ from lockd.gateway.openapi.schemas import OLDER, Part, answer, errors, older_ope
 from lockd.gateway.routes import Route as ApiRoute
 from lockd.workflows.passwords import hidden
 from lockd.workflows.serving.event_messages import from_struct
-from lockd.workflows.serving.events import EventCalls
+from lockd.workflows.serving.events import EventService
 from lockd_client.proto import event_pb2 as pb
 
 SERVICE = "EventService"
@@ -54,14 +54,14 @@ _STATUS = {
 }
 
 
-def overrides(calls: EventCalls, edge: Edge) -> list[BaseRoute]:
+def overrides(calls: EventService, edge: Edge) -> list[BaseRoute]:
     return [Route("/v1/jobs", _Submit(calls, edge), methods=["POST"])]
 
 
 class _Submit:
     """Answers POST /v1/jobs. Unlike the generated route, it validates the event before protobuf parses it."""
 
-    def __init__(self, calls: EventCalls, edge: Edge) -> None:
+    def __init__(self, calls: EventService, edge: Edge) -> None:
         self._calls, self._edge = calls, edge
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -81,7 +81,7 @@ class _Submit:
         await edge.serve(answer, scope, receive, send)
 
 
-def routes(calls: EventCalls, edge: Edge) -> list[BaseRoute]:
+def routes(calls: EventService, edge: Edge) -> list[BaseRoute]:
     forms = {
         "/ping": Form(edge, GET=_ping),
         JOBS: Form(edge, POST=partial(_submit, calls)),
@@ -99,7 +99,7 @@ async def _ping(_asked: Asked) -> Response:
     return JSONResponse({"status": "ok"})
 
 
-async def _submit(calls: EventCalls, asked: Asked) -> Response:
+async def _submit(calls: EventService, asked: Asked) -> Response:
     """Answers POST /jobs. The response's `job_id`, which some clients read, is the id of the first process's job."""
     given, wanted = asked.json(), asked.query("id", "if_running")
     if_running = wanted.get("if_running", "wait").upper()
@@ -127,7 +127,7 @@ async def _list(asked: Asked) -> Response:
     while len(found) < LISTED_MAX and size < LISTED_BYTES_MAX:
         message = pb.ListRequest(process=process, page_size=1000, page_token=page)
         listed: pb.ListResponse = await asked.ask(SERVICE, "List", message)
-        found += map(_shown, listed.jobs)
+        found += map(_job_json, listed.jobs)
         page, size = listed.next_page_token, size + listed.ByteSize()
         if not page:
             return JSONResponse(found)
@@ -144,8 +144,8 @@ async def _get(asked: Asked) -> Response:
     found: pb.GetResponse = await asked.ask(SERVICE, "Get", pb.GetRequest(process=process, id=id))
     if form == "failures":
         return JSONResponse({"msg": found.job.message if found.job.state == pb.FAILED else ""})
-    shown = _shown(found.job)
-    return JSONResponse({**shown, "email": wanted.get("email")} if form == "email" else shown)
+    job_fields = _job_json(found.job)
+    return JSONResponse({**job_fields, "email": wanted.get("email")} if form == "email" else job_fields)
 
 
 async def _delete(asked: Asked) -> Response:
@@ -161,7 +161,7 @@ async def _retry(asked: Asked) -> Response:
     process, id = _process_and_id(asked)
     message = pb.RetryRequest(process=process, id=id.removesuffix("/retry"), request_id=request_id)
     found: pb.RetryResponse = await asked.ask(SERVICE, "Retry", message)
-    return JSONResponse(_shown(found.job))
+    return JSONResponse(_job_json(found.job))
 
 
 async def _events(asked: Asked) -> Response:
@@ -184,7 +184,7 @@ def _id(text: str) -> int | str:
     return int(text) if text.isascii() and text.isdecimal() else text
 
 
-def _shown(job: pb.Job) -> Any:
+def _job_json(job: pb.Job) -> Any:
     input: dict[str, Any] = {"event": from_struct(job.event)}
     if job.created_ms:
         input["timestamp"] = job.created_ms / 1000
@@ -220,7 +220,7 @@ _ID: Part = {"type": ["integer", "string"]}
 _TAG = "Ensembl's event service"
 
 
-def _older() -> Older:
+def _compat_description() -> Older:
     started = {"type": "object", "properties": {"process": _TEXT, "job": _ID, "task": _TEXT}}
     schemas: Part = {
         "Event": {"type": "object", "required": ["type", "genome"], "properties": {"type": _TEXT, "genome": _TEXT}},
@@ -303,5 +303,5 @@ API = Api(
     introduction=_INTRODUCTION,
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
-    older=_older(),
+    older=_compat_description(),
 )

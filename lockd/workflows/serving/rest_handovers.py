@@ -122,7 +122,7 @@ class Rest:
             page = listed.next_page_token
             if not page:
                 break
-        return JSONResponse([_shown(each, each.token, each.message, each.changed_ms) for each in found])
+        return JSONResponse([_handover_json(each, each.token, each.message, each.changed_ms) for each in found])
 
     async def _submit(self, asked: Asked) -> Response:
         """Submits a handover. Unknown fields are ignored, because older clients send some."""
@@ -170,9 +170,9 @@ async def _get(asked: Asked) -> Response:
     for level in ("ERROR", "INFO"):
         for report in reversed(reports):
             if report.level == level:
-                return JSONResponse([_shown(found.handover, str(report.id), report.message, report.time_ms)])
+                return JSONResponse([_handover_json(found.handover, str(report.id), report.message, report.time_ms)])
     handover = found.handover
-    return JSONResponse([_shown(handover, handover.token, handover.message, handover.created_ms)])
+    return JSONResponse([_handover_json(handover, handover.token, handover.message, handover.created_ms)])
 
 
 async def _stop(asked: Asked) -> Response:
@@ -225,7 +225,7 @@ async def _handover(asked: Asked, token: str) -> pb.Handover:
 
 
 def _outcome(handover: pb.Handover, error: str = "") -> Response:
-    spec = _shown(handover, handover.token, handover.message, handover.changed_ms)
+    spec = _handover_json(handover, handover.token, handover.message, handover.changed_ms)
     return JSONResponse({"status": not error, "error": error, "spec": spec})
 
 
@@ -240,7 +240,7 @@ def _token(asked: Asked) -> str:
     return asked.rest_of_path(base).removesuffix("/")
 
 
-def _shown(handover: pb.Handover, id: str, message: str, at_ms: int) -> Any:
+def _handover_json(handover: pb.Handover, id: str, message: str, at_ms: int) -> Any:
     message = message or f"Handling {handover.src_uri}"
     if handover.state == pb.CANCELLED:  # older clients recognise the end of a handover by the word "failed"
         message = f"Handover failed: it was cancelled ({handover.message})"
@@ -253,13 +253,13 @@ def _shown(handover: pb.Handover, id: str, message: str, at_ms: int) -> Any:
         "contact": handover.contact,
         "src_uri": handover.src_uri,
         "tgt_uri": handover.tgt_uri,
-        "report_time": moment(at_ms),
+        "report_time": format_time(at_ms),
         "progress_complete": handover.progress_complete,
         "progress_total": handover.progress_total,
     }
 
 
-def moment(at_ms: int) -> str:
+def format_time(at_ms: int) -> str:
     """Formats a time as Ensembl's clients require it: ISO 8601 in UTC, with milliseconds and without a time zone."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).replace(tzinfo=None).isoformat(timespec="milliseconds")
 
@@ -278,16 +278,16 @@ _TEXT, _NUMBER = {"type": "string"}, {"type": "integer"}
 _TAG = "Ensembl's handover service"
 
 
-def _older() -> Older:
-    names = _shown(pb.Handover(), "", "", 0)
-    shown = {name: _NUMBER if name.startswith("progress") else _TEXT for name in names}
+def _compat_description() -> Older:
+    names = _handover_json(pb.Handover(), "", "", 0)
+    properties = {name: _NUMBER if name.startswith("progress") else _TEXT for name in names}
     schemas: Part = {
         "HandoverRequest": {
             "type": "object",
             "required": ["src_uri", "contact", "comment"],
             "properties": dict.fromkeys(("src_uri", "tgt_uri", "contact", "comment", "token"), _TEXT),
         },
-        "HandoverDetail": {"type": "object", "required": list(shown), "properties": shown},
+        "HandoverDetail": {"type": "object", "required": list(properties), "properties": properties},
     }
     details, missing = {"type": "array", "items": schema("HandoverDetail")}, errors((404,), OLDER)
     listed, one = answer("A list of handovers.", details), answer("A list with one handover.", details)
@@ -330,5 +330,5 @@ API = Api(
     introduction=_INTRODUCTION,
     protocol=pb.DESCRIPTOR,
     routes=ROUTES,
-    older=_older(),
+    older=_compat_description(),
 )

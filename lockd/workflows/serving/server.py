@@ -18,7 +18,7 @@ from lockd.gateway import console, monitoring
 from lockd.gateway.app_factory import calls, site
 from lockd.gateway.calls import Edge as HttpEdge
 from lockd.gateway.listener import Door
-from lockd.gateway.openapi import routes as description
+from lockd.gateway.openapi import routes as openapi_routes
 from lockd.gateway.openapi.document import Api
 from lockd.listeners import Listeners
 from lockd.pki.files import Watched
@@ -27,8 +27,8 @@ from lockd.server.client_certs import Standing
 from lockd.server.rpc import Edge
 from lockd.server.tls import ServerTls
 from lockd.workflows.serving.callers import Callers
-from lockd.workflows.serving.health import Condition
-from lockd.workflows.serving.listen_settings import Place
+from lockd.workflows.serving.health import ServiceHealth
+from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.settings import BadSetting
 
 log = structlog.get_logger("lockd.workflows")
@@ -39,11 +39,11 @@ CONNECTIONS_MAX = 2000
 RESERVED_DESCRIPTORS = 512  # for the jobs: their databases, files and subprocesses
 WATCHERS_MAX = 1000
 DRAIN_S = 2.0
-LOOK_S = 1.0
+POLL_S = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Offer:
+class ServiceDefinition:
     """Describes the API and web pages that one service offers.
 
     `implementation` has a method for each call. `compat_routes` adds the routes of Ensembl's REST API, and `overrides`
@@ -52,7 +52,7 @@ class Offer:
 
     api: Api
     implementation: object
-    older: Callable[[HttpEdge], list[BaseRoute]]
+    compat_routes: Callable[[HttpEdge], list[BaseRoute]]
     console: console.Console
     overrides: Callable[[HttpEdge], list[BaseRoute]] | None = None
 
@@ -60,31 +60,35 @@ class Offer:
 class Server:
     """The gRPC and HTTP servers of a service. `grpc_port` and `http_port` are valid once start() has returned."""
 
-    def __init__(self, offer: Offer, place: Place, callers: Callers, condition: Condition) -> None:
+    def __init__(
+        self, definition: ServiceDefinition, listen: ListenSettings, callers: Callers, health: ServiceHealth
+    ) -> None:
         """Builds both servers without opening their ports. Raises BadSetting if the TLS files are unusable."""
-        self._place, self._callers, self._condition = place, callers, condition
-        (service,) = offer.api.protocol.services_by_name.values()
-        services: dict[ServiceDescriptor, tuple[object, ...]] = {service: (offer.implementation,)}
+        self._listen, self._callers, self._health = listen, callers, health
+        (service,) = definition.api.protocol.services_by_name.values()
+        services: dict[ServiceDescriptor, tuple[object, ...]] = {service: (definition.implementation,)}
         refusals, room = Refusals(), Room(Unsent(UNSENT_BYTES))
-        http = HttpEdge(services, callers, refusals, room, MESSAGE_BYTES, condition.calls, condition)
+        http = HttpEdge(services, callers, refusals, room, MESSAGE_BYTES, health.calls, health)
         routes = [
-            *(offer.overrides(http) if offer.overrides else ()),
-            *calls(offer.api.routes, http),
-            *console.routes(offer.console),
-            *offer.older(http),
-            *description.routes(offer.api),
+            *(definition.overrides(http) if definition.overrides else ()),
+            *calls(definition.api.routes, http),
+            *console.routes(definition.console),
+            *definition.compat_routes(http),
+            *openapi_routes.routes(definition.api),
             *monitoring.routes(http),
         ]
-        hosts = {socket.gethostname(), place.grpc[0], place.http[0]}
-        web = site(routes, hosts, place.origins, asks_for_tokens=callers.asks, origins_in="http_origins")
-        material = place.material()
-        tls = ServerTls(*material, _believed, asks_clients=False) if material else None
-        self._files = Watched(place.tls or ())
+        hosts = {socket.gethostname(), listen.grpc[0], listen.http[0]}
+        web = site(routes, hosts, listen.origins, asks_for_tokens=callers.requires_tokens, origins_in="http_origins")
+        material = listen.material()
+        tls = ServerTls(*material, _accept_any_certificate, asks_clients=False) if material else None
+        self._files = Watched(listen.tls or ())
         self._files.changed()
         limits = connection_limits(CONNECTIONS_MAX, serves_http=True, reserve=RESERVED_DESCRIPTORS)
-        door = Door(_OneSlash(web), place.http, material, connections_max=limits.http)
-        edge = Edge(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, room, condition.calls)
-        self._listeners = Listeners(services, edge, door, tls, connections_max=limits.grpc, watchers_max=WATCHERS_MAX)
+        listener = Door(_CollapseSlashes(web), listen.http, material, connections_max=limits.http)
+        edge = Edge(GrpcCallers(callers), refusals, lambda: "", MESSAGE_BYTES, room, health.calls)
+        self._listeners = Listeners(
+            services, edge, listener, tls, connections_max=limits.grpc, watchers_max=WATCHERS_MAX
+        )
         self._watch: asyncio.Future[None] | None = None
 
     @property
@@ -97,13 +101,13 @@ class Server:
 
     async def start(self) -> None:
         """Opens both ports and starts serving. Raises CannotListen if one of them cannot be opened."""
-        await self._condition.look()
-        await self._listeners.start(*self._place.grpc)
-        self._watch = asyncio.ensure_future(self._look_after())
+        await self._health.refresh()
+        await self._listeners.start(*self._listen.grpc)
+        self._watch = asyncio.ensure_future(self._monitor())
 
     async def stop(self) -> None:
         """Stops accepting calls, and gives those in flight DRAIN_S seconds to finish."""
-        self._condition.is_stopping = True
+        self._health.is_stopping = True
         self._listeners.health.tell(serving=False)
         if self._watch:
             self._watch.cancel()
@@ -112,23 +116,23 @@ class Server:
         await self._listeners.stop(DRAIN_S)
         await self._callers.close()
 
-    async def _look_after(self) -> None:
+    async def _monitor(self) -> None:
         """Keeps the gRPC health status up to date, and reloads the TLS files when they change."""
-        condition = asyncio.ensure_future(self._condition.watch())
+        health = asyncio.ensure_future(self._health.watch())
         try:
-            while not condition.done():
-                self._listeners.health.tell(serving=not any(self._condition.ready().values()))
+            while not health.done():
+                self._listeners.health.tell(serving=not any(self._health.ready().values()))
                 if self._files.changed():
-                    self._renew()
-                await asyncio.sleep(LOOK_S)
-            condition.result()
+                    self._reload_certificate()
+                await asyncio.sleep(POLL_S)
+            health.result()
         finally:
-            condition.cancel()
+            health.cancel()
 
-    def _renew(self) -> None:
+    def _reload_certificate(self) -> None:
         """Reloads the certificate and key for new connections, unless the files are unusable."""
         try:
-            material = self._place.material()
+            material = self._listen.material()
         except BadSetting as error:  # for example, only one of the two files has been replaced so far
             log.warning("cannot reload the certificate; keeping the current one", reason=str(error))
             return
@@ -137,12 +141,12 @@ class Server:
             log.info("certificate renewed")
 
 
-def _believed(_ca: bytes, _certificate: bytes) -> Standing:
+def _accept_any_certificate(_ca: bytes, _certificate: bytes) -> Standing:
     """Accepts any client certificate. ServerTls requires this callback, but these servers request no certificates."""
     return Standing(float("inf"), is_issued=True)
 
 
-class _OneSlash:
+class _CollapseSlashes:
     """ASGI middleware that collapses leading slashes, because some of Ensembl's clients send paths like //jobs."""
 
     def __init__(self, app: ASGIApp) -> None:

@@ -12,6 +12,6 @@ def make_empty(address: Address) -> Address:
     if address.engine == "sqlite":
         Path(address.path).touch()
     else:
-        with connected(address.place, write=True) as connection:
+        with connected(address.location, write=True) as connection:
             connection.execute(text(f"CREATE DATABASE {quoted(address.name)}"))
     return address

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql.connection import asking, names
+from lockd.workflows.databases.mysql.connection import first_column, open_session
 
 _NAMES = st.text("ab `'\"%\\,;()-#/*é日", min_size=1, max_size=5).map(lambda name: name + "x")
 _AWKWARD = st.sampled_from(["", " ", "NULL", "a ", "\\", "'", "\x1a\n", "\x1a\x1a", "\0", "\r\n", "),(", "%s", "😀"])
@@ -112,26 +112,26 @@ DAMAGES = _literals(
 
 
 def build(database: Address, tables: list[RandomTable]) -> None:
-    with asking(database.place) as ask:
-        ask(f"CREATE DATABASE {database.name} COLLATE utf8mb4_general_ci")
-        ask(f"USE {database.name}")
-        ask("SET sql_mode = 'ALLOW_INVALID_DATES'")
+    with open_session(database.location) as execute:
+        execute(f"CREATE DATABASE {database.name} COLLATE utf8mb4_general_ci")
+        execute(f"USE {database.name}")
+        execute("SET sql_mode = 'ALLOW_INVALID_DATES'")
         for table in tables:
             for statement in table.statements:
-                ask(statement)
+                execute(statement)
 
 
 def dump(database: Address) -> dict[str, object]:
     """Fetches the columns, the index names and all values of each table."""
     found: dict[str, object] = {}
-    with asking(database) as ask:
-        for table in set(names(ask, "SHOW TABLES")) - {"_lockd_copy"}:
-            described = ask(f"SHOW FULL COLUMNS FROM {quoted(table)}")
+    with open_session(database) as execute:
+        for table in set(first_column(execute, "SHOW TABLES")) - {"_lockd_copy"}:
+            described = execute(f"SHOW FULL COLUMNS FROM {quoted(table)}")
             columns = [(name, kind.split("(")[0].split()[0], *rest[:2]) for name, kind, *rest in described]
             exact = ", ".join(
                 f"CAST({quoted(name)} AS DOUBLE)" if kind in ("float", "double") else f"CAST({quoted(name)} AS BINARY)"
                 for name, kind, *_ in columns
             )
-            indexes = sorted(row[2] for row in ask(f"SHOW INDEX FROM {quoted(table)}"))
-            found[table] = columns, indexes, Counter(map(repr, ask(f"SELECT {exact} FROM {quoted(table)}")))
+            indexes = sorted(row[2] for row in execute(f"SHOW INDEX FROM {quoted(table)}"))
+            found[table] = columns, indexes, Counter(map(repr, execute(f"SELECT {exact} FROM {quoted(table)}")))
     return found

@@ -2,7 +2,7 @@
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql.connection import asking
+from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.mysql.tools import run
 
 EVERYTHING = r"""
@@ -58,8 +58,8 @@ _SHOWN = {
 
 
 def create(address: Address, script: str = EVERYTHING, default: str = "CHARACTER SET latin1") -> Address:
-    with asking(address.place) as ask:
-        ask(f"CREATE DATABASE {quoted(address.name)} {default}")
+    with open_session(address.location) as execute:
+        execute(f"CREATE DATABASE {quoted(address.name)} {default}")
     run(address, script.encode())
     return address
 
@@ -67,18 +67,18 @@ def create(address: Address, script: str = EVERYTHING, default: str = "CHARACTER
 def described(address: Address) -> dict[str, object]:
     """All definitions, and a checksum of each table's rows."""
     found: dict[str, object] = {}
-    with asking(address) as ask:
-        found["default"] = ask("SELECT @@character_set_database, @@collation_database")[0]
+    with open_session(address) as execute:
+        found["default"] = execute("SELECT @@character_set_database, @@collation_database")[0]
         for kind, query in _SHOWN.items():
-            for (name,) in ask(query):
-                (row,) = ask(f"SHOW CREATE {kind} {quoted(name)}")
+            for (name,) in execute(query):
+                (row,) = execute(f"SHOW CREATE {kind} {quoted(name)}")
                 # a trigger has the time when it was made last
                 found[f"{kind} {name}"] = [
                     str(value).replace(quoted(address.name), "HERE")
                     for value in (row[:-1] if kind == "TRIGGER" else row)
                 ]
                 if kind == "TABLE":
-                    found[f"rows of {name}"] = ask(f"CHECKSUM TABLE {quoted(name)}")[0][1]
+                    found[f"rows of {name}"] = execute(f"CHECKSUM TABLE {quoted(name)}")[0][1]
     return found
 
 

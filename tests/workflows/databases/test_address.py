@@ -52,7 +52,7 @@ def test_a_password_is_kept_and_never_shown(password: str) -> None:
     assert address.password == password
     assert Address.of(address.uri) == address
     assert pickle.loads(pickle.dumps(address)) == address
-    for text in (str(address), repr(address), address.resource, address.shown, f"{address.place}"):
+    for text in (str(address), repr(address), address.resource, address.safe_uri, f"{address.location}"):
         assert SECRET not in text
     assert str(address) == "mysql://ada@db1:3306/x"
 
@@ -100,16 +100,16 @@ def test_a_bad_uri_is_refused_by_field_and_reason_without_its_password(uri: str,
 
 
 def test_a_database_on_the_staging_server_is_made_of_the_server_and_a_name(tmp_path: Path) -> None:
-    staging = Address.of_place(f"mysql://ada:{SECRET}@staging:3307/")
+    staging = Address.of_location(f"mysql://ada:{SECRET}@staging:3307/")
     assert staging.with_name("x_core_1").uri == f"mysql://ada:{SECRET}@staging:3307/x_core_1"
-    folder = Address.of_place(f"sqlite:///{tmp_path}")
+    folder = Address.of_location(f"sqlite:///{tmp_path}")
     source = Address.of("sqlite:////elsewhere/x_core_1.sqlite")
     target = folder.with_name(source.name, like=source)
     assert target.path == f"{tmp_path}/x_core_1.sqlite"
     assert target.with_name("x_core_0").path == f"{tmp_path}/x_core_0.sqlite"
-    assert target.place == folder
+    assert target.location == folder
     for bad in ("../x", "", "a/b"):
         with pytest.raises(BadAddress):
             folder.with_name(bad)
     with pytest.raises(BadAddress, match="must name a server"):
-        Address.of_place("mysql://staging/x")
+        Address.of_location("mysql://staging/x")

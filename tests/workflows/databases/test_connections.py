@@ -17,7 +17,7 @@ from tests.workflows.databases.making import make_empty
 def database(request: pytest.FixtureRequest, tmp_path: Path, new_name: Callable[[], str]) -> Address:
     """With a table `meta`, and a view."""
     if request.param == "sqlite":
-        place = Address.of_place(f"sqlite:///{tmp_path}")
+        place = Address.of_location(f"sqlite:///{tmp_path}")
     else:
         place = request.getfixturevalue("mariadb")
     address = make_empty(place.with_name(new_name()))

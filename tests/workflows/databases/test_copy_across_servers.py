@@ -9,11 +9,11 @@ import pytest
 from hypothesis import HealthCheck, Phase, event, given, settings
 from hypothesis import strategies as st
 
-from lockd.workflows.databases import Address, copy, drop, fingerprint_of, replace, restore, settle
+from lockd.workflows.databases import Address, copy, drop, finalize, fingerprint_of, replace, restore
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.fingerprint import CopyDiffers
-from lockd.workflows.databases.heartbeat import Pulse
-from lockd.workflows.databases.mysql.connection import asking, names
+from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.mysql.connection import first_column, open_session
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.databases.swap import plan_mysql_copy
 from lockd.workflows.steps import Failed
@@ -58,10 +58,10 @@ def servers(request: pytest.FixtureRequest) -> list[Address]:
 def test_a_random_database_is_copied_exactly_and_any_damage_is_caught(servers, new_name, tables, damages):
     source, target = (server.with_name(new_name()) for server in servers)
     build(source, tables)
-    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Pulse())
+    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Heartbeat())
     job.fill()
     original = dump(source)
-    if dump(job.side) != original:
+    if dump(job.scratch) != original:
         event("refused")
         assert source.port != target.port
         assert "-0.0" in repr(original), "MySQL's negative zero is the only value here that MariaDB cannot store"
@@ -75,10 +75,12 @@ def test_a_random_database_is_copied_exactly_and_any_damage_is_caught(servers, n
         job.fill()
         table = quoted(tables[0].name)
         for damage in damages:
-            with suppress(Failed), asking(job.side) as ask:
-                ask("SET sql_mode = ''")
-                ask(damage.format(table=table, column=quoted(names(ask, f"SHOW COLUMNS FROM {table}")[1])))
-            if dump(job.side) != original:
+            with suppress(Failed), open_session(job.scratch) as execute:
+                execute("SET sql_mode = ''")
+                execute(
+                    damage.format(table=table, column=quoted(first_column(execute, f"SHOW COLUMNS FROM {table}")[1]))
+                )
+            if dump(job.scratch) != original:
                 event("damaged")
                 with pytest.raises(CopyDiffers):
                     job.verify()
@@ -93,14 +95,14 @@ def test_tables_and_objects_work_on_the_target(servers: list[Address], new_name:
     for _ in range(2):  # The second copy replaces a target that has objects.
         copy(source, target, TOKEN)
         replace(target, TOKEN)
-        settle(target, TOKEN)
+        finalize(target, TOKEN)
     assert dump(target)["gene"] == dump(source)["gene"]
     assert rows(target, "SELECT * FROM part") == rows(target, "SELECT * FROM whole") == [(1,)]
     assert rows(target, "SELECT * FROM sizes") == [(20, "aé")]
     assert rows(target, "CALL count_genes()") == [(1,)]
     assert [event[1] for event in rows(target, "SHOW EVENTS") if "ENABLED" in event] == ["tidy"]
-    with asking(target) as ask:
-        ask("INSERT INTO gene (name, last) VALUES ('b', 1)")
+    with open_session(target) as execute:
+        execute("INSERT INTO gene (name, last) VALUES ('b', 1)")
     assert rows(target, "SELECT * FROM exon") == [(71,)]
 
 
@@ -114,8 +116,8 @@ def test_defaults_that_the_server_prints_inexactly_are_kept(servers: list[Addres
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     for database in (source, target):
-        with asking(database) as ask:
-            ask("INSERT INTO t () VALUES ()")
+        with open_session(database) as execute:
+            execute("INSERT INTO t () VALUES ()")
     assert dump(target) == dump(source)
 
 
@@ -136,9 +138,9 @@ def test_a_question_mark_in_a_mysql_label_is_accepted_only_if_it_is_real(mysql8,
     source, target = create(mysql8.with_name(new_name()), script, PORTABLE), mysql8.with_name(new_name())
     (problem,) = check_copy(source, target).problems
     assert "of column t.emoji contains a character" in problem
-    with asking(source) as ask:
-        ask("CREATE USER label_reader")
-        ask(f"GRANT SELECT ON {source.name}.* TO label_reader")
+    with open_session(source) as execute:
+        execute("CREATE USER label_reader")
+        execute(f"GRANT SELECT ON {source.name}.* TO label_reader")
     unused, emoji = check_copy(changed(source, user="label_reader"), target).problems
     assert "t.unused may contain" in unused
     assert "t.emoji may contain" in emoji
@@ -162,8 +164,8 @@ def test_a_change_is_noticed_despite_cached_statistics(mysql8: Address, new_name
     source = create(mysql8.with_name(new_name()), "CREATE TABLE gene (id INT); INSERT INTO gene VALUES (1);")
     rows(source, "SHOW TABLE STATUS")
     before = fingerprint_of(source)
-    with asking(source) as ask:
-        ask("UPDATE gene SET id = -5")
+    with open_session(source) as execute:
+        execute("UPDATE gene SET id = -5")
     assert fingerprint_of(source) != before
 
 
@@ -190,12 +192,12 @@ def test_a_value_that_the_target_would_alter_is_refused(mariadb, mysql8, new_nam
 
 def test_users_with_passwords_and_the_documented_privileges(mysql8: Address, new_name) -> None:
     source, target = create(mysql8.with_name(new_name()), COMMON, PORTABLE), mysql8.with_name(new_name())
-    with asking(mysql8) as ask:
-        ask("CREATE USER ro@localhost IDENTIFIED BY 'a\\nb#', rw@localhost IDENTIFIED BY 'c'")
-        ask(f"GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON {source.name}.* TO ro@localhost")
-        ask("GRANT SHOW_ROUTINE ON *.* TO ro@localhost")
-        ask(f"GRANT ALL ON `{target.name}%`.* TO rw@localhost")
-        ask("SET GLOBAL log_bin_trust_function_creators = 1")
+    with open_session(mysql8) as execute:
+        execute("CREATE USER ro@localhost IDENTIFIED BY 'a\\nb#', rw@localhost IDENTIFIED BY 'c'")
+        execute(f"GRANT SELECT, SHOW VIEW, TRIGGER, EVENT ON {source.name}.* TO ro@localhost")
+        execute("GRANT SHOW_ROUTINE ON *.* TO ro@localhost")
+        execute(f"GRANT ALL ON `{target.name}%`.* TO rw@localhost")
+        execute("SET GLOBAL log_bin_trust_function_creators = 1")
         try:
             source, target = changed(source, user="ro", password="a\nb#"), changed(target, user="rw", password="c")
             [warning] = check_copy(source, target).warnings
@@ -203,7 +205,7 @@ def test_users_with_passwords_and_the_documented_privileges(mysql8: Address, new
             copy(source, target, TOKEN)
             replace(target, TOKEN)
         finally:
-            ask("SET GLOBAL log_bin_trust_function_creators = 0")
+            execute("SET GLOBAL log_bin_trust_function_creators = 0")
     assert rows(target, "SELECT * FROM sizes") == [(20, "aé")]
 
 
@@ -214,9 +216,9 @@ def test_binary_log_restrictions_are_found_before_the_copy(mariadb, mysql8, new_
         CREATE TRIGGER added BEFORE INSERT ON t FOR EACH ROW SET NEW.id = 1;
     """
     source = create(mariadb.with_name(new_name()), script)
-    with asking(mysql8) as ask:
-        ask("CREATE USER staging@localhost")
-        ask("GRANT ALL ON `x%`.* TO staging@localhost")
+    with open_session(mysql8) as execute:
+        execute("CREATE USER staging@localhost")
+        execute("GRANT ALL ON `x%`.* TO staging@localhost")
     function, trigger = check_copy(source, changed(mysql8.with_name(new_name()), user="staging")).problems
     assert "function undeclared is not declared DETERMINISTIC" in function
     assert "may not create trigger added: set log_bin_trust_function_creators = 1" in trigger

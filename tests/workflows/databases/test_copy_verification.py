@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore
 from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
-from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql import rows as mysql_rows
-from lockd.workflows.databases.mysql.connection import asking
+from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.mysql.tools import querying
 from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
@@ -59,10 +59,10 @@ def source(mariadb: Address, new_name: Callable[[], str]) -> Address:
     ],
 )
 def test_a_damaged_copy_cannot_replace_its_target(source: Address, target: Address, damage: str, message: str) -> None:
-    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Pulse())
+    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Heartbeat())
     job.fill()
-    with asking(job.side) as ask:
-        ask(damage)
+    with open_session(job.scratch) as execute:
+        execute(damage)
     with pytest.raises(CopyDiffers, match=message):
         job.verify()
     with pytest.raises(TryAgain, match="has not been verified"):
@@ -74,9 +74,9 @@ def test_a_damaged_copy_cannot_replace_its_target(source: Address, target: Addre
     "change", ["UPDATE gene SET a = 'AB' WHERE id = 1", "ALTER TABLE gene DROP note", "DROP TABLE gene"]
 )
 def test_a_source_that_changes_during_the_copy_is_noticed(source: Address, target: Address, change: str) -> None:
-    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Pulse())
-    with asking(source) as ask:
-        ask(change)
+    job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(), Heartbeat())
+    with open_session(source) as execute:
+        execute(change)
     with pytest.raises(SourceChanged):
         job.fill()
         job.verify()
@@ -109,38 +109,38 @@ def test_invalid_dates_and_history_are_copied(mariadb: Address, target: Address,
 def test_server_defaults_neither_cut_nor_end_a_copy(mariadb: Address, source: Address, target: Address) -> None:
     defaults = {"sql_select_limit": "1", "sql_mode": "'ANSI,NO_BACKSLASH_ESCAPES'", "time_zone": "'+05:00'"}
     defaults |= {"net_write_timeout": "1"}
-    with asking(source) as ask:
-        ask(r"INSERT INTO gene (a) VALUES ('\\''')")
-        ask("SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in defaults.items()))
+    with open_session(source) as execute:
+        execute(r"INSERT INTO gene (a) VALUES ('\\''')")
+        execute("SET " + ", ".join(f"GLOBAL {name} = {value}" for name, value in defaults.items()))
         try:
             with querying(source, "SELECT @@net_write_timeout") as client:
                 assert client.read() == b"3600\n"
             copy(source, target, TOKEN)
             replace(target, TOKEN)
         finally:
-            ask("SET " + ", ".join(f"GLOBAL {name} = DEFAULT" for name in defaults))
+            execute("SET " + ", ".join(f"GLOBAL {name} = DEFAULT" for name in defaults))
     assert rows(target, "SELECT * FROM gene") == rows(source, "SELECT * FROM gene")
 
 
 def test_a_row_that_no_statement_can_hold_is_refused(source: Address, target: Address) -> None:
-    with asking(source) as ask:
-        ask("CREATE TABLE large (a LONGBLOB) ENGINE=MyISAM SELECT REPEAT(X'00', @@max_allowed_packet - 100) AS a")
+    with open_session(source) as execute:
+        execute("CREATE TABLE large (a LONGBLOB) ENGINE=MyISAM SELECT REPEAT(X'00', @@max_allowed_packet - 100) AS a")
     with pytest.raises(Failed, match="table large has a row too large for max_allowed_packet"):
         copy(source, target, TOKEN)
     restore(target, TOKEN)
 
 
 def test_tables_are_copied_in_parallel_and_a_stop_ends_them_all(mariadb, source: Address, target: Address) -> None:
-    with asking(source) as ask:
-        ask("CREATE TABLE other ENGINE=MyISAM SELECT * FROM gene")
+    with open_session(source) as execute:
+        execute("CREATE TABLE other ENGINE=MyISAM SELECT * FROM gene")
     waiting = f"SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = '{source.name}' AND INFO LIKE 'SELECT IFNULL%%'"
-    with asking(source) as blocker:
+    with open_session(source) as blocker:
 
         def check() -> None:
             if len(rows(mariadb, waiting)) == 2:
                 raise Stopped
 
-        job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(threads=2), Pulse(check, every=0))
+        job = plan_mysql_copy(source, target, TOKEN, None, CopyOptions(threads=2), Heartbeat(check, every=0))
         blocker("LOCK TABLES gene WRITE, other WRITE")
         with pytest.raises(Stopped):
             job.fill()
@@ -177,7 +177,7 @@ def test_any_other_value_in_a_sqlite_copy_is_caught(tmp_path_factory, values: li
     replace(target, TOKEN)
     write(folder / "t.db", f"UPDATE t SET a = {wrong} WHERE rowid = 1")
     with pytest.raises(CopyDiffers, match="table t has different values"):
-        sqlite_copy.verify(source, target, fingerprint_of(source), Pulse())
+        sqlite_copy.verify(source, target, fingerprint_of(source), Heartbeat())
 
 
 def test_a_sqlite_source_that_changed_is_not_copied(tmp_path: Path) -> None:

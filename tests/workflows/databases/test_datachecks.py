@@ -34,7 +34,7 @@ CHECKS = """\
 def database(request: pytest.FixtureRequest, tmp_path: Path, new_name: Callable[[], str]) -> Address:
     """Two of its four genes have a transcript."""
     on_disk = request.param == "sqlite"
-    place = Address.of_place(f"sqlite:///{tmp_path}") if on_disk else request.getfixturevalue("mariadb")
+    place = Address.of_location(f"sqlite:///{tmp_path}") if on_disk else request.getfixturevalue("mariadb")
     address = make_empty(place.with_name(new_name()))
     with connected(address, write=True) as connection:
         connection.execute(text("CREATE TABLE gene (gene_id INTEGER PRIMARY KEY, name VARCHAR(40))"))
@@ -120,7 +120,7 @@ def test_a_command_is_told_of_the_database_and_says_what_is_wrong(database: Addr
     )
     same = database.engine == "sqlite"  # there is no password in it
     assert problems(database, found, []) == [
-        f"A expects that x: {database.name} is bad {same} {database.shown}",
+        f"A expects that x: {database.name} is bad {same} {database.safe_uri}",
         "C expects that x: sleep did not finish within 0.1 s",
         "D expects that x: false exited with 1 and no output",
     ]

@@ -12,9 +12,20 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.databases import Address, copy, drop, exists, replace, restore, restore_all, settle, side, tables
+from lockd.workflows.databases import (
+    Address,
+    copy,
+    drop,
+    exists,
+    finalize,
+    replace,
+    restore,
+    restore_all,
+    scratch,
+    tables,
+)
 from lockd.workflows.databases.mysql import swap
-from lockd.workflows.databases.mysql.connection import Ask, asking
+from lockd.workflows.databases.mysql.connection import Execute, open_session
 from lockd.workflows.databases.mysql.tools import querying, run
 from lockd.workflows.steps import Failed, TryAgain
 from tests.support.eventually import eventually
@@ -66,12 +77,12 @@ def test_all_that_is_in_a_database_is_copied_and_comes_back(source: Address, tar
     assert described(target) == former
     copy(source, target, TOKEN)
     replace(target, TOKEN)
-    settle(target, TOKEN)
+    finalize(target, TOKEN)
     assert described(target) == new
     assert described(source) == new
-    with asking(target) as ask:  # and it works
-        ask("INSERT INTO gene (name) VALUES ('new')")
-        ask("DELETE FROM gene WHERE name = 'BRCA2'")
+    with open_session(target) as execute:  # and it works
+        execute("INSERT INTO gene (name) VALUES ('new')")
+        execute("DELETE FROM gene WHERE name = 'BRCA2'")
     assert rows(target, "SELECT gene_id FROM gene WHERE name = 'new'") == [(4714,)]
     assert rows(target, "SELECT COUNT(*) FROM exon") == [(1,)]
     assert rows(target, "SELECT what FROM log") == [("new",)]
@@ -79,9 +90,9 @@ def test_all_that_is_in_a_database_is_copied_and_comes_back(source: Address, tar
 
 
 def test_a_row_may_be_as_large_as_the_server_takes(source: Address, target: Address) -> None:
-    with asking(source) as ask:
-        ask("CREATE TABLE large (what LONGBLOB)")
-        ask("INSERT INTO large SELECT REPEAT(RANDOM_BYTES(1000), @@max_allowed_packet DIV 1100)")
+    with open_session(source) as execute:
+        execute("CREATE TABLE large (what LONGBLOB)")
+        execute("INSERT INTO large SELECT REPEAT(RANDOM_BYTES(1000), @@max_allowed_packet DIV 1100)")
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     assert described(target) == described(source)
@@ -91,14 +102,14 @@ def test_a_database_with_the_longest_name_has_places(mariadb: Address, source: A
     target = mariadb.with_name("x" * 64)
     copy(source, target, TOKEN)
     replace(target, TOKEN)
-    settle(target, TOKEN)
+    finalize(target, TOKEN)
     assert described(target) == described(source)
 
 
 def test_what_an_unknown_user_defined_belongs_to_who_copies(mariadb: Address, source: Address, target: Address) -> None:
-    with asking(source) as ask:
-        ask("CREATE DEFINER=ghost@nowhere SQL SECURITY DEFINER VIEW haunted AS SELECT gene_id FROM gene")
-        ask("CREATE DEFINER=ghost@nowhere PROCEDURE haunt() SELECT 1")
+    with open_session(source) as execute:
+        execute("CREATE DEFINER=ghost@nowhere SQL SECURITY DEFINER VIEW haunted AS SELECT gene_id FROM gene")
+        execute("CREATE DEFINER=ghost@nowhere PROCEDURE haunt() SELECT 1")
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     assert rows(target, "SELECT COUNT(*) FROM haunted") == [(3,)]
@@ -109,9 +120,9 @@ def test_a_password_with_any_characters_reaches_the_client_and_no_list_of_proces
     mariadb: Address, source: Address, target: Address, tmp_path: Path
 ) -> None:
     password = f'a"b\'c\\d#e f;ü=%S3cret"\r\n[client]\ntee={tmp_path}/written\n\t!include /x\\'
-    with asking(mariadb) as ask:
-        ask("CREATE USER odd@'127.0.0.1' IDENTIFIED BY %s", password)
-        ask("GRANT ALL ON *.* TO odd@'127.0.0.1'")
+    with open_session(mariadb) as execute:
+        execute("CREATE USER odd@'127.0.0.1' IDENTIFIED BY %s", password)
+        execute("GRANT ALL ON *.* TO odd@'127.0.0.1'")
     source, target = (changed(address, user="odd", password=password) for address in (source, target))
     with querying(source, "SELECT REPEAT('x', 1000000)") as client:  # It stays alive until its output is read.
         assert client.read(1) == b"x"
@@ -134,15 +145,15 @@ def test_a_value_that_an_option_file_cannot_hold_is_refused(field: str, value: A
 
 def test_a_swap_that_an_earlier_version_began_can_be_undone(mariadb: Address, target: Address) -> None:
     """Up to version 0.4.5, the notes held the objects as a script for the command-line client."""
-    old = swap.places(target, "0123abcd").old
+    old = swap.working_names(target, "0123abcd").old
     script = "ALTER DATABASE CHARACTER SET latin1;\nDELIMITER ;;\nCREATE PROCEDURE former() BEGIN SELECT 7; END ;;\n"
     create(
         mariadb.with_name(old),
         "CREATE TABLE kept (a INT); CREATE TABLE _lockd_copy (part VARCHAR(16) PRIMARY KEY, script LONGBLOB);",
     )
-    with asking(mariadb) as ask:
-        ask(f"CREATE DATABASE {swap.places(target, '0123abcd').new}")
-        ask(f"INSERT INTO {old}._lockd_copy VALUES ('before', %s), ('after', '')", script)
+    with open_session(mariadb) as execute:
+        execute(f"CREATE DATABASE {swap.working_names(target, '0123abcd').new}")
+        execute(f"INSERT INTO {old}._lockd_copy VALUES ('before', %s), ('after', '')", script)
     restore_all(target)
     assert rows(target, "SHOW TABLES") == [("kept",)]
     assert rows(target, "CALL former()") == [(7,)]
@@ -154,7 +165,7 @@ def test_a_target_in_use_is_waited_for_and_keeps_its_triggers(
     monkeypatch.setattr("lockd.workflows.databases.mysql.swap.IN_USE_S", 1)
     former = described(target)
     copy(source, target, TOKEN)
-    with asking(target) as reader:
+    with open_session(target) as reader:
         reader("BEGIN")
         reader("SELECT * FROM gene")
         with pytest.raises(TryAgain, match="others are using it"):
@@ -165,17 +176,17 @@ def test_a_target_in_use_is_waited_for_and_keeps_its_triggers(
 
 
 def test_a_view_that_is_broken_is_not_copied_and_does_not_keep_its_database(source: Address, target: Address) -> None:
-    with asking(target) as ask:
-        ask("DROP TABLE gone")  # the view exon reads it
+    with open_session(target) as execute:
+        execute("DROP TABLE gone")  # the view exon reads it
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     assert described(target) == described(source)
     restore(target, TOKEN)
     assert rows(target, "SHOW TABLES") == [("gene",)]
     with pytest.raises(Failed, match="the view z_view refers to something that does not exist"):
-        with asking(source) as ask:
-            ask("DROP VIEW a_view_of_z")
-            ask("DROP FUNCTION twice")
+        with open_session(source) as execute:
+            execute("DROP VIEW a_view_of_z")
+            execute("DROP FUNCTION twice")
         copy(source, target, TOKEN)
 
 
@@ -188,14 +199,14 @@ def test_foreign_keys_from_elsewhere_are_not_lost(mariadb: Address, source: Addr
 
 def test_a_killed_worker_does_not_disturb_the_next(source: Address, target: Address) -> None:
     """Its last statements may still be running on the server."""
-    with asking(source) as ask:
-        ask("CREATE TABLE zz_large ENGINE=MyISAM SELECT seq, REPEAT('x', 200) AS what FROM seq_1_to_300000")
+    with open_session(source) as execute:
+        execute("CREATE TABLE zz_large ENGINE=MyISAM SELECT seq, REPEAT('x', 200) AS what FROM seq_1_to_300000")
     program = (
         "import sys; from lockd.workflows.databases import Address, copy;"
         "copy(Address.of(sys.argv[1]), Address.of(sys.argv[2]), sys.argv[3])"
     )
     worker = subprocess.Popen([sys.executable, "-c", program, source.uri, target.uri, TOKEN])
-    beside = side(target, TOKEN)
+    beside = scratch(target, TOKEN)
     eventually(lambda: exists(beside) and "zz_large" in tables(beside), 60)
     worker.kill()
     worker.wait()
@@ -211,11 +222,11 @@ class Killed(BaseException):
 def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
     """Lets the session that changes the target run so many statements. The result says how many it has run."""
     count = 0
-    real = swap._turn
+    real = swap._swap_session
 
     @contextmanager
-    def turn(target: Address) -> Iterator[Ask]:
-        with real(target) as ask:
+    def turn(target: Address) -> Iterator[Execute]:
+        with real(target) as execute:
 
             def counting(statement: Any, *values: object) -> Sequence[tuple[Any, ...]]:
                 nonlocal count
@@ -223,15 +234,15 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
                     if count == after:
                         raise Killed
                     count += 1
-                return ask(statement, *values)
+                return execute(statement, *values)
 
             yield counting
 
-    monkeypatch.setattr(swap, "_turn", turn)
+    monkeypatch.setattr(swap, "_swap_session", turn)
     return lambda: count
 
 
-@pytest.mark.parametrize("act", [replace, restore, settle])
+@pytest.mark.parametrize("act", [replace, restore, finalize])
 def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
     act: Callable[[Address, str], None], mariadb: Address, target: Address, new_name: Callable[[], str]
 ) -> None:
@@ -250,7 +261,7 @@ def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
         assert there in tables_of.values(), f"neither the former tables nor the new ones after {after} statements"
         act(target, TOKEN)
         assert described(target) == (former if act is restore else new), f"after {after} statements"
-        if act is settle:
+        if act is finalize:
             drop(target)
             former = described(create_target(target))  # an event has the time when it was made
         else:

@@ -12,13 +12,13 @@ from lockd.workflows.databases import (
     copy,
     drop,
     exists,
-    is_placed,
+    finalize,
+    is_swapped_in,
     meta,
     replace,
     restore,
     restore_all,
-    settle,
-    side,
+    scratch,
 )
 from lockd.workflows.steps import Failed, TryAgain
 from tests.workflows.databases.making import make_empty
@@ -41,7 +41,7 @@ def version(address: Address) -> str | None:
 @pytest.fixture(params=["sqlite", "mariadb"])
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Address:
     if request.param == "sqlite":
-        return Address.of_place(f"sqlite:///{tmp_path}")
+        return Address.of_location(f"sqlite:///{tmp_path}")
     server: Address = request.getfixturevalue("mariadb")
     return server
 
@@ -67,7 +67,7 @@ def target(place: Address, new_name: Callable[[], str], former: str | None) -> A
 def left_beside(target: Address) -> list[str]:
     if target.engine == "sqlite":
         return [path.name for path in Path(target.path).parent.iterdir() if "lockd" in path.name]
-    with connected(target.place) as connection:
+    with connected(target.location) as connection:
         names = connection.scalars(text("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA"))
         return [name for name in names if name.startswith(target.name + "_")]
 
@@ -75,13 +75,13 @@ def left_beside(target: Address) -> list[str]:
 def test_a_copy_takes_its_target_s_place_and_is_settled(source: Address, target: Address, former: str | None) -> None:
     copy(source, target, TOKEN)
     assert version(target) == former, "it is as before"
-    assert not is_placed(target, TOKEN)
+    assert not is_swapped_in(target, TOKEN)
     replace(target, TOKEN)
     replace(target, TOKEN)
-    assert is_placed(target, TOKEN)
+    assert is_swapped_in(target, TOKEN)
     assert version(target) == "new"
-    settle(target, TOKEN)
-    settle(target, TOKEN)
+    finalize(target, TOKEN)
+    finalize(target, TOKEN)
     assert version(target) == "new"
     assert version(source) == "new"
     assert not left_beside(target)
@@ -94,7 +94,7 @@ def test_the_former_content_comes_back(source: Address, target: Address, former:
     restore(target, TOKEN)
     restore(target, TOKEN)
     assert version(target) == former
-    assert not is_placed(target, TOKEN)
+    assert not is_swapped_in(target, TOKEN)
     assert not left_beside(target)
 
 
@@ -114,7 +114,7 @@ def test_another_s_copy_undoes_what_was_not_settled(source: Address, target: Add
     replace(target, TOKEN)
     copy(source, target, OTHER)
     assert version(target) == former
-    assert not is_placed(target, TOKEN)
+    assert not is_swapped_in(target, TOKEN)
     replace(target, OTHER)
     assert version(target) == "new"
     restore_all(target)
@@ -133,7 +133,7 @@ def test_a_check_that_refuses_ends_each_act_before_it_changes_anything(
         replace(target, TOKEN, refuse)
     assert version(target) == former
     replace(target, TOKEN)
-    for act in (restore, settle):
+    for act in (restore, finalize):
         with pytest.raises(RuntimeError, match="lost"):
             act(target, TOKEN, refuse)
         assert version(target) == "new"
@@ -142,10 +142,10 @@ def test_a_check_that_refuses_ends_each_act_before_it_changes_anything(
 
 
 def test_who_fills_the_side_does_not_matter(source: Address, target: Address) -> None:
-    make(side(target, TOKEN), "by another service")
+    make(scratch(target, TOKEN), "by another service")
     replace(target, TOKEN)
     assert version(target) == "by another service"
-    settle(target, TOKEN)
+    finalize(target, TOKEN)
     assert not left_beside(target)
 
 

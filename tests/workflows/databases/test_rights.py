@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.workflows.databases import Address, copy, exists, replace, settle
-from lockd.workflows.databases.mysql.connection import asking, names
+from lockd.workflows.databases import Address, copy, exists, finalize, replace
+from lockd.workflows.databases.mysql.connection import first_column, open_session
 from lockd.workflows.databases.mysql.definers import escape_of
 from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
@@ -19,17 +19,17 @@ TABLES = "CREATE TABLE gene (gene_id INT PRIMARY KEY); INSERT INTO gene VALUES (
 
 def user(database: Address, name: str, *grants: str) -> Address:
     """Creates a user with these grants, and returns the database's address for that user."""
-    with asking(database.place) as ask:
-        ask(f"CREATE OR REPLACE USER {name}@'127.0.0.1' IDENTIFIED BY %s", database.password)
+    with open_session(database.location) as execute:
+        execute(f"CREATE OR REPLACE USER {name}@'127.0.0.1' IDENTIFIED BY %s", database.password)
         for grant in grants:
-            ask(f"GRANT {grant} TO {name}@'127.0.0.1'")
+            execute(f"GRANT {grant} TO {name}@'127.0.0.1'")
     return changed(database, user=name)
 
 
 def hand_over(source: Address, target: Address, definer: str = "") -> None:
     copy(source, target, "token", options=CopyOptions(definer=definer))
     replace(target, "token")
-    settle(target, "token")
+    finalize(target, "token")
 
 
 def elsewhere(database: Address) -> Address:
@@ -67,9 +67,9 @@ def test_objects_that_may_not_be_read_are_left_out_with_a_warning(source: Addres
     assert "may not read them: view genes; any triggers, events, routines." in warning
     hand_over(reader, target)
     assert rows(target, "SHOW TABLES") == [("gene",)]
-    with asking(source) as ask:
+    with open_session(source) as execute:
         for grant in warning.partition("To copy them, run ")[2].split("; "):
-            ask(grant)
+            execute(grant)
     assert check_copy(reader, target).warnings == []
 
 
@@ -82,20 +82,20 @@ def test_missing_privileges_are_named_with_the_grants_that_supply_them(source: A
     assert not exists(target)
     problems = check_copy(reader, writer).problems
     assert len(problems) == 3
-    with asking(source) as ask:
+    with open_session(source) as execute:
         for problem in problems:
-            ask(problem.partition(": run ")[2].partition(" on mysql://")[0])
+            execute(problem.partition(": run ")[2].partition(" on mysql://")[0])
     hand_over(reader, writer)
     assert described(target) == described(source)
 
 
 def test_the_privileges_of_a_default_role_count(source: Address, target: Address) -> None:
     create(source, TABLES)
-    with asking(source) as ask:
-        ask("CREATE OR REPLACE ROLE staging")
-        ask("GRANT ALL ON `x%`.* TO staging")
+    with open_session(source) as execute:
+        execute("CREATE OR REPLACE ROLE staging")
+        execute("GRANT ALL ON `x%`.* TO staging")
         writer = user(target, "writer", "staging")
-        ask("SET DEFAULT ROLE staging FOR writer@'127.0.0.1'")
+        execute("SET DEFAULT ROLE staging FOR writer@'127.0.0.1'")
     assert check_copy(source, writer).problems == []
 
 
@@ -104,8 +104,8 @@ def test_tables_that_reach_beyond_their_database_are_refused(source: Address, ta
         CREATE TABLE merged (amount INT) ENGINE=MERGE UNION=({payroll}.pay);
         CREATE SEQUENCE numbers; CREATE TABLE numbered (id INT DEFAULT NEXTVAL(numbers));
     """
-    with asking(source.with_name(payroll)) as ask:
-        ask("ALTER TABLE pay ENGINE=MyISAM")
+    with open_session(source.with_name(payroll)) as execute:
+        execute("ALTER TABLE pay ENGINE=MyISAM")
     merged, numbered = check_copy(create(source, script), target).problems
     assert merged == "table merged cannot be copied: it merges tables of another database"
     assert numbered.startswith("table numbered cannot be copied: a column has a sequence as its default")
@@ -162,9 +162,9 @@ def test_triggers_and_events_must_stay_in_their_database_or_have_a_definer(sourc
     assert f"GRANT EVENT, EXECUTE, SELECT, TRIGGER ON `{target.name}`.* TO 'confined'@" in lacking
     user(target, "confined", f"ALL ON {target.name}.*")
     hand_over(elsewhere(source), target, "confined@127.0.0.1")
-    with asking(target) as ask:
-        ask("UPDATE gene SET gene_id = 2")
-        assert names(ask, "SELECT gene_id FROM genes") == ["7"]
+    with open_session(target) as execute:
+        execute("UPDATE gene SET gene_id = 2")
+        assert first_column(execute, "SELECT gene_id FROM genes") == ["7"]
     with pytest.raises(Failed, match="DELETE command denied"):
         rows(target, "INSERT INTO gene VALUES (3)")
 
@@ -173,9 +173,9 @@ def test_a_definer_on_the_same_server_is_kept_if_it_may_use_the_target(source: A
     create(source, TABLES)
     user(source, "either", f"SELECT ON {source.name}.*", f"SELECT ON {target.name}.*")
     user(source, "one", f"SELECT ON {source.name}.*")
-    with asking(source) as ask:
+    with open_session(source) as execute:
         for name in ("either", "one"):
-            ask(f"CREATE DEFINER = '{name}'@'127.0.0.1' VIEW of_{name} AS SELECT * FROM gene")
+            execute(f"CREATE DEFINER = '{name}'@'127.0.0.1' VIEW of_{name} AS SELECT * FROM gene")
     hand_over(source, target)
     assert rows(target, "SELECT * FROM of_either, of_one") == [(1, 1)]
     query = "SELECT DEFINER, SECURITY_TYPE FROM information_schema.VIEWS WHERE TABLE_SCHEMA = DATABASE() ORDER BY 1"

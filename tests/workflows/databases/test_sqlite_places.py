@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.databases import Address, copy, replace, restore, settle
+from lockd.workflows.databases import Address, copy, finalize, replace, restore
 from lockd.workflows.databases.sqlite import swap
 from lockd.workflows.steps import Failed, TryAgain
 
@@ -79,7 +79,7 @@ def test_a_target_behind_a_link_keeps_the_link_and_its_rights(tmp_path: Path) ->
     target = Address.of(f"sqlite:///{tmp_path}/t.db")
     copy(source, target, TOKEN)
     replace(target, TOKEN)
-    settle(target, TOKEN)
+    finalize(target, TOKEN)
     assert (tmp_path / "t.db").is_symlink()
     assert content(tmp_path / "real.db") == "new"
     assert stat.S_IMODE((tmp_path / "real.db").stat().st_mode) == 0o640
@@ -122,7 +122,7 @@ class Os:
         return counting
 
 
-@pytest.mark.parametrize("act", [replace, restore, settle])
+@pytest.mark.parametrize("act", [replace, restore, finalize])
 @pytest.mark.parametrize("former", ["former", None])
 def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
     tmp_path: Path, former: str | None, act: Callable[[Address, str], None]
@@ -142,7 +142,7 @@ def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
         assert content(path) in (former, "new"), after
         act(target, TOKEN)
         assert content(path) == (former if act is restore else "new"), after
-        if act is settle:
+        if act is finalize:
             path.unlink()
             if former:
                 make(path, former)

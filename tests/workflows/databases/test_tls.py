@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.workflows.databases import Address, copy, replace, settle, tables
+from lockd.workflows.databases import Address, copy, finalize, replace, tables
 from lockd.workflows.databases.mysql.tools import run
 from lockd.workflows.steps import TryAgain
 from tests.support import databases
@@ -33,7 +33,7 @@ def test_a_database_is_copied_over_tls(authority: Authority, port: int) -> None:
     target = source.with_name("target")
     copy(source, target, "token")
     replace(target, "token")
-    settle(target, "token")
+    finalize(target, "token")
     assert described(target) == described(source)
 
 

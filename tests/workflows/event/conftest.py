@@ -26,7 +26,7 @@ def either_hive(request, new_name):
     if request.param == "sqlite":
         return request.getfixturevalue("hive")
     address = request.getfixturevalue("mariadb").with_name(new_name())
-    with connected(address.place, write=True) as connection:
+    with connected(address.location, write=True) as connection:
         connection.execute(text(f"CREATE DATABASE {address.name} CHARACTER SET latin1"))
     return Hive(address)
 

@@ -29,23 +29,23 @@ def test_a_job_that_reuses_a_funnel_is_complete_when_that_funnel_is(either_hive)
     funnel, (part,) = hive.fan_out(first, ["FAILED"])
     second = hive.job("dump_dna", "DONE")
     log(hive, second, f"Discovered and using an existing funnel Job dbID={funnel} analysis=merge(4), input_id='{{}}'")
-    assert ehive.look(hive.address, second).message == f"job {part} of part failed"
+    assert ehive.read_state(hive.address, second).message == f"job {part} of part failed"
     assert ehive.reset_failed(hive.address, second) == 1
     hive.set(part, "DONE")
     hive.set(funnel, "READY")
-    assert ehive.look(hive.address, second).status is Status.RUNNING
+    assert ehive.read_state(hive.address, second).status is Status.RUNNING
     hive.set(funnel, "DONE")
     after = hive.job("part", "RUN", led_by=funnel)
-    assert ehive.look(hive.address, second).status is Status.RUNNING
+    assert ehive.read_state(hive.address, second).status is Status.RUNNING
     hive.set(after, "DONE")
-    assert ehive.look(hive.address, second).status is Status.COMPLETE
+    assert ehive.read_state(hive.address, second).status is Status.COMPLETE
 
 
 def test_a_job_fails_when_another_job_has_added_a_failing_job_to_its_fan(hive):
     first = hive.job("dump_dna", "DONE")
     hive.fan_out(first, ["RUN"])
     hive.job("part", "FAILED", led_by=hive.job("dump_dna", "DONE"), controls=1)
-    assert ehive.look(hive.address, first).status is Status.FAILED
+    assert ehive.read_state(hive.address, first).status is Status.FAILED
 
 
 @pytest.mark.parametrize("is_long", [False, True])
@@ -61,7 +61,7 @@ def test_a_job_that_reuses_a_plain_job_shares_its_outcome(either_hive, is_long):
     collide(hive, second, part, input)
     for status, expected in (("READY", Status.RUNNING), ("FAILED", Status.FAILED), ("DONE", Status.COMPLETE)):
         hive.set(part, status)
-        seen = ehive.look(hive.address, second)
+        seen = ehive.read_state(hive.address, second)
         assert (seen.status, seen.reused) == (expected, 1)
 
 
@@ -72,7 +72,7 @@ def test_a_job_that_collides_with_its_own_child_reuses_nothing(hive):
     hive.say("UPDATE job SET param_id_stack = :stack WHERE job_id = :id", stack=str(root), id=child)
     hive.say("UPDATE job SET input_id = '{}' WHERE job_id IN (:one, :other)", one=unrelated, other=child)
     collide(hive, root, child)
-    seen = ehive.look(hive.address, root)
+    seen = ehive.read_state(hive.address, root)
     assert (seen.status, seen.reused) == (Status.COMPLETE, 0)
 
 
@@ -123,11 +123,11 @@ def test_text_is_read_in_either_encoding(either_hive, encoding):
     hive.say(f"INSERT INTO result VALUES ({id}, {output})")
     error = stored("größe\0")
     hive.say(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, {error}, 'WORKER_ERROR')")
-    seen = ehive.look(hive.address, id)
+    seen = ehive.read_state(hive.address, id)
     assert (seen.input, seen.message) == ({"by": "José"}, "5 µl")
     hive.set(id, "FAILED")
-    assert ehive.look(hive.address, id).message == f"job {id} of dump_dna failed: größe"
+    assert ehive.read_state(hive.address, id).message == f"job {id} of dump_dna failed: größe"
     hive.set(id, "DONE")
-    assert ehive.look(hive.address, id).output == {"unit": "µl"}
-    ehive.forget(hive.address, id)
+    assert ehive.read_state(hive.address, id).output == {"unit": "µl"}
+    ehive.remove(hive.address, id)
     assert hive.jobs() == {}

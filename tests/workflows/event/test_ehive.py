@@ -17,11 +17,11 @@ EVENT = {"event": {"type": "new_assembly", "genome": "homo_sapiens"}, "timestamp
 def test_no_worker_takes_a_job_before_it_is_started(either_hive):
     first, second = ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_peptide", EVENT)])
     assert either_hive.jobs() == {first: "SEMAPHORED", second: "SEMAPHORED"}
-    assert ehive.look(either_hive.address, first).status is Status.SUBMITTED
+    assert ehive.read_state(either_hive.address, first).status is Status.SUBMITTED
     for _ in "12":
         ehive.start(either_hive.address, first)
     assert either_hive.jobs() == {first: "READY", second: "SEMAPHORED"}
-    assert ehive.look(either_hive.address, first).input == EVENT
+    assert ehive.read_state(either_hive.address, first).input == EVENT
 
 
 def test_ehive_finds_its_counts_right(either_hive):
@@ -47,7 +47,7 @@ def test_a_long_input_stands_in_a_table_of_its_own(either_hive):
     event = EVENT | {"comment": "ü$@" * 400}
     (id,) = ehive.add(either_hive.address, [("dump_dna", event)])
     assert either_hive.say("SELECT input_id FROM job")[0].input_id == "_extended_data_id 1"
-    assert ehive.look(either_hive.address, id).input == event
+    assert ehive.read_state(either_hive.address, id).input == event
 
 
 def test_all_jobs_or_none(either_hive):
@@ -68,7 +68,7 @@ def test_a_job_is_done_once_all_that_it_led_to_is(either_hive):
     address, id = either_hive.address, either_hive.job("dump_dna", "RUN")
 
     def seen():
-        now = ehive.look(address, id)
+        now = ehive.read_state(address, id)
         return now.status, now.complete, now.total, now.working, now.waiting
 
     assert seen() == (Status.RUNNING, 0, 1, 1, 0)
@@ -83,7 +83,7 @@ def test_a_job_is_done_once_all_that_it_led_to_is(either_hive):
         either_hive.set(each, "DONE")
     either_hive.say("INSERT INTO result VALUES (:id, :output)", id=id, output='{"files": 3}')
     assert seen() == (Status.COMPLETE, 6, 6, 0, 0)
-    done = ehive.look(address, id)
+    done = ehive.read_state(address, id)
     assert done.output == {"files": 3}
     assert len(done.completed or "") == len("2017-07-17 12:51:49")
 
@@ -97,14 +97,14 @@ def test_a_failure_deep_in_a_fan_out_is_one_of_the_job(either_hive):
             "INSERT INTO log_message (job_id, msg, message_class) VALUES (:id, :m, :k)", id=lost, m=message, k=kind
         )
     for id in (root, part, inner, outer, lost):
-        seen = ehive.look(either_hive.address, id)
+        seen = ehive.read_state(either_hive.address, id)
         assert (seen.status, seen.message) == (Status.FAILED, f"job {lost} of part failed: disk full"), id
 
 
 def test_a_job_that_waits_for_others_has_not_begun(hive):
     root = hive.job("dump_dna", "DONE")
     funnel, _ = hive.fan_out(root, ["RUN", "READY"])
-    assert ehive.look(hive.address, funnel).status is Status.SUBMITTED
+    assert ehive.read_state(hive.address, funnel).status is Status.SUBMITTED
 
 
 @pytest.mark.parametrize("controls_itself", [False, True])
@@ -115,15 +115,15 @@ def test_a_pipeline_that_was_converted_may_have_lost_who_waits_for_whom(hive, co
     hive.say("UPDATE job SET controlled_semaphore_id = NULL")
     if controls_itself:
         hive.say("UPDATE job SET controlled_semaphore_id = 1 WHERE job_id = :id", id=funnel)
-    assert ehive.look(hive.address, funnel).status is Status.SUBMITTED
+    assert ehive.read_state(hive.address, funnel).status is Status.SUBMITTED
     lost = hive.job("part", "FAILED", led_by=part)
-    assert ehive.look(hive.address, funnel).message == f"job {lost} of part failed"
+    assert ehive.read_state(hive.address, funnel).message == f"job {lost} of part failed"
 
 
 def test_many_failures_are_told_in_short(hive):
     root = hive.job("dump_dna", "DONE")
     hive.fan_out(root, ["FAILED"] * 5)
-    assert ehive.look(hive.address, root).message == (
+    assert ehive.read_state(hive.address, root).message == (
         "job 3 of part failed; job 4 of part failed; job 5 of part failed; and 2 more"
     )
 
@@ -132,14 +132,14 @@ def test_a_job_says_how_far_it_is(hive):
     root = hive.job("dump_dna", "RUN")
     for message in ("chromosome 1", "chromosome 2"):
         hive.say("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
-    assert ehive.look(hive.address, root).message == "chromosome 2"
+    assert ehive.read_state(hive.address, root).message == "chromosome 2"
 
 
 def test_a_password_at_the_length_limit_of_a_message_stays_hidden(hive):
     root = hive.job("dump_dna", "RUN")
     message = f"{'x' * 980} mysql://ada:S3cret-pa55@db/x"
     hive.say("INSERT INTO job_progress (job_id, message) VALUES (:id, :message)", id=root, message=message)
-    assert "S3cret" not in ehive.look(hive.address, root).message
+    assert "S3cret" not in ehive.read_state(hive.address, root).message
 
 
 def test_one_job_is_deleted_and_nothing_else(either_hive):
@@ -150,11 +150,11 @@ def test_one_job_is_deleted_and_nothing_else(either_hive):
     before = either_hive.jobs()
     for id in (factory, funnel):
         either_hive.say("INSERT INTO result VALUES (:id, '{}')", id=id)
-        ehive.forget(either_hive.address, id)
+        ehive.remove(either_hive.address, id)
     assert either_hive.jobs() == {id: before[id] for id in (root, *parts)}
     assert either_hive.say("SELECT * FROM result") == []
     with pytest.raises(ehive.NoSuchJob, match=f"has no job {factory}"):
-        ehive.forget(either_hive.address, factory)
+        ehive.remove(either_hive.address, factory)
 
 
 @pytest.mark.parametrize("status", ["RUN", "CLAIMED", "DONE"])
@@ -162,9 +162,9 @@ def test_a_job_that_runs_is_not_deleted(hive, status):
     root = hive.job("dump_dna", status)
     hive.fan_out(root, ["READY"])
     with pytest.raises(
-        ehive.InHand, match=f"job {root} of dump_dna is running in eHive; it can be deleted once it has ended"
+        ehive.JobInProgress, match=f"job {root} of dump_dna is running in eHive; it can be deleted once it has ended"
     ):
-        ehive.forget(hive.address, root)
+        ehive.remove(hive.address, root)
     assert len(hive.jobs()) == 3
 
 
@@ -184,7 +184,7 @@ def test_the_jobs_of_a_real_pipeline(tmp_path):
     path = shutil.copy(REAL / "ehive_pipeline.sqlite", tmp_path / "hive.sqlite")
     Path(path).chmod(0o600)
     address = Address.of(f"sqlite:///{path}")
-    seen = {id: ehive.look(address, id) for id in range(1, 21)}
+    seen = {id: ehive.read_state(address, id) for id in range(1, 21)}
     failed = {id: each.message for id, each in seen.items() if each.status is Status.FAILED}
     assert failed == dict.fromkeys((7, 8, 11), "job 11 of TestRunnableParallel failed")
     assert {each.status for id, each in seen.items() if id not in failed} == {Status.COMPLETE}
@@ -192,6 +192,6 @@ def test_the_jobs_of_a_real_pipeline(tmp_path):
     assert (seen[1].completed, seen[1].output["names"]) == ("2017-07-17 12:53:51", ["Dan", "Jim"])
     assert seen[20].input == {"date": "today", "name": "Dave"}
     with pytest.raises(ehive.NoSuchJob):
-        ehive.look(address, 21)
+        ehive.read_state(address, 21)
     (new,) = ehive.add(address, [("TestRunnable", EVENT)])
-    assert ehive.look(address, new).status is Status.SUBMITTED
+    assert ehive.read_state(address, new).status is Status.SUBMITTED

@@ -14,8 +14,8 @@ import pytest
 
 from lockd.workflows import event
 from lockd.workflows.event import EventJob, Events, Settings, State, submit, workflow
-from lockd.workflows.jobs import Jobs, Workers, WrongState
-from lockd.workflows.settings import Common, Lockd
+from lockd.workflows.jobs import Jobs, WorkerPool, WrongState
+from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd_client import LockdClient
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
@@ -73,12 +73,12 @@ def working(hive: Hive) -> Iterator[list[int]]:
 
 
 @pytest.fixture
-def serve(jobs: Jobs, cluster: Cluster) -> Iterator[Callable[[Events], Workers]]:
-    started: list[Workers] = []
+def serve(jobs: Jobs, cluster: Cluster) -> Iterator[Callable[[Events], WorkerPool]]:
+    started: list[WorkerPool] = []
 
-    def start(events: Events) -> Workers:
-        common = Common(jobs_uri="", lockd=Lockd(endpoints=tuple(cluster.endpoints())))
-        workers = Workers(jobs, [event.build_workflow(events)], common, tell=lambda _job, said: said)
+    def start(events: Events) -> WorkerPool:
+        common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(cluster.endpoints())))
+        workers = WorkerPool(jobs, [event.build_workflow(events)], common, prepare_report=lambda _job, report: report)
         workers.start()
         started.append(workers)
         return workers
@@ -360,7 +360,7 @@ def test_an_output_that_json_cannot_hold_does_not_fail_the_job(events, hive, ser
 
 
 def test_a_stored_event_that_ehive_would_evaluate_is_not_started(events, hive, serve, jobs):
-    (stored,) = submit.start(jobs, "old", EVENT | {"a": "#expr(1)expr#"}, events.settings.lookups.of("assembled"))
+    (stored,) = submit.create_jobs(jobs, "old", EVENT | {"a": "#expr(1)expr#"}, events.settings.lookups.of("assembled"))
     serve(events)
-    assert "eHive would evaluate" in is_now(events, events.shown(stored), State.FAILED).message
+    assert "eHive would evaluate" in is_now(events, events.view(stored), State.FAILED).message
     assert hive.jobs() == {}

@@ -10,7 +10,7 @@ from sqlalchemy import text
 from lockd.workflows import event
 from lockd.workflows.databases import connected
 from lockd.workflows.event import State
-from lockd.workflows.jobs import Database, DatabaseDown, Jobs, OtherJob, UnknownJob
+from lockd.workflows.jobs import Database, DatabaseDown, IdConflict, Jobs, UnknownJob
 from lockd.workflows.steps import TryAgain
 
 EVENT = {"type": "new_assembly", "genome": "homo_sapiens", "size": 3.0}
@@ -101,7 +101,7 @@ def test_an_event_is_taken_though_the_answer_of_the_database_was_lost(events, jo
 def test_the_same_id_acts_once(events, hive):
     first = events.submit(EVENT, id="friday")
     assert events.submit(EVENT | {"size": 3}, id="friday") == first
-    with pytest.raises(OtherJob, match="a different event already has the id friday"):
+    with pytest.raises(IdConflict, match="a different event already has the id friday"):
         events.submit(EVENT | {"size": 4}, id="friday")
     assert len(hive.jobs()) == 2
 
@@ -133,12 +133,12 @@ def test_the_same_event_id_acts_once_until_a_job_has_failed_or_was_deleted(event
 
 def test_an_event_that_may_not_wait_is_refused(events, hive, lockd_server):
     events.submit(EVENT | {"type": "mixed"})
-    with pytest.raises(event.Runs, match="dump_dna is already running for homo_sapiens: job 1"):
+    with pytest.raises(event.AlreadyRunning, match="dump_dna is already running for homo_sapiens: job 1"):
         events.submit(EVENT, if_running="refuse")
     other = lockd_server.client()
     with (
         other.lock("event:list:mouse", owner="ada"),
-        pytest.raises(event.Runs, match="event:list:mouse is held by ada"),
+        pytest.raises(event.AlreadyRunning, match="event:list:mouse is held by ada"),
     ):
         events.submit(EVENT | {"type": "dumped", "genome": "mouse"}, if_running="refuse")
     assert len(events.submit(EVENT | {"genome": "mouse"}, if_running="refuse")) == 2
@@ -150,15 +150,15 @@ def test_the_jobs_of_others_are_listed(events, hive):
     first, second = hive.job("dump_dna", "RUN"), hive.job("dump_dna", "FAILED")
     hive.job("part", "RUN")
     events.submit(EVENT)
-    assert [(job.id, job.state) for job in events.others("dump_dna")] == [
+    assert [(job.id, job.state) for job in events.foreign_jobs("dump_dna")] == [
         (str(second), State.FAILED),
         (str(first), State.RUNNING),
     ]
-    assert [job.id for job in events.others("dump_dna", limit=1)] == [str(second)]
-    assert [job.id for job in events.others("dump_dna", before=second)] == [str(first)]
-    assert events.others("list") == ()
+    assert [job.id for job in events.foreign_jobs("dump_dna", limit=1)] == [str(second)]
+    assert [job.id for job in events.foreign_jobs("dump_dna", before=second)] == [str(first)]
+    assert events.foreign_jobs("list") == ()
     with pytest.raises(UnknownJob):
-        events.others("no")
+        events.foreign_jobs("no")
 
 
 def test_a_job_of_others_can_be_seen_and_deleted(events, hive):
@@ -186,7 +186,7 @@ def test_one_job_of_an_event_is_deleted(events, hive, jobs):
     dna, peptide = events.submit(EVENT)
     hive.set(int(peptide.id), "RUN")
     events.delete("dump_dna", dna.id)
-    with pytest.raises(event.Runs, match="job 2 of dump_peptide is running in eHive"):
+    with pytest.raises(event.AlreadyRunning, match="job 2 of dump_peptide is running in eHive"):
         events.delete("dump_peptide", peptide.id)
     assert (hive.jobs(), [job.id for job in jobs.list().jobs]) == ({2: "RUN"}, [peptide.task])
 
@@ -226,7 +226,7 @@ def test_other_hash_signs_reach_ehive(events):
 
 def test_an_event_that_mariadb_cannot_store_is_refused(settings, lockd_client, mariadb, new_name):
     address = mariadb.with_name(new_name())
-    with connected(address.place, write=True) as connection:
+    with connected(address.location, write=True) as connection:
         connection.execute(text(f"CREATE DATABASE {address.name}"))
     with closing(Database(address.uri)) as database:
         events = event.Events(settings, Jobs(database), lockd_client)

@@ -44,11 +44,11 @@ class Site:
         for step in build_workflow(self.settings).steps:
             if step.name not in run.done:
                 on_step(step.name)
-                step.act(run)
+                step.action(run)
                 run.done.append(step.name)
 
     def fail(self, run: SmallRun) -> None:
-        failed = build_workflow(self.settings).failed
+        failed = build_workflow(self.settings).rollback
         assert failed is not None
         failed(run, "metadata could not be loaded")
 

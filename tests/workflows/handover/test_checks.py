@@ -7,7 +7,7 @@ import pytest
 
 from lockd.workflows.databases import Address
 from lockd.workflows.handover import Rejected, check, locks
-from lockd.workflows.handover.checks import checked
+from lockd.workflows.handover.checks import build_spec
 from lockd.workflows.handover.settings import Settings
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE
@@ -26,7 +26,7 @@ def settings_of(staging: Path, **values: str) -> Settings:
 
 
 def ask(staging: Path, source: Address, settings: dict[str, str] | None = None, **given: object) -> dict[str, object]:
-    return checked(settings_of(staging, **settings or {}), {"src_uri": source.uri, **CONTACT, **given})
+    return build_spec(settings_of(staging, **settings or {}), {"src_uri": source.uri, **CONTACT, **given})
 
 
 def refusal(staging: Path, source: Address, settings: dict[str, str] | None = None, **given: object) -> str:
@@ -52,10 +52,10 @@ def test_nothing_has_to_be_set_for_a_file_and_a_folder(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="", species__division="")
     settings = Settings.of({}, tmp_path)
     for folder in (f"sqlite:///{staging}", f"sqlite:///{staging}/"):
-        spec = checked(settings, {"src_uri": source.uri, "tgt_uri": folder, **CONTACT})
+        spec = build_spec(settings, {"src_uri": source.uri, "tgt_uri": folder, **CONTACT})
         assert spec["tgt_uri"] == f"sqlite:///{staging}/{CORE}.db"
     with pytest.raises(Rejected, match="^tgt_uri: is missing, and this service has no staging_uri$"):
-        checked(settings, {"src_uri": source.uri, **CONTACT})
+        build_spec(settings, {"src_uri": source.uri, **CONTACT})
 
 
 def test_a_staging_server_for_other_databases_is_none(tmp_path, staging):

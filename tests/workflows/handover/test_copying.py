@@ -64,7 +64,7 @@ def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site)
     run = site.run(source)
 
     def die_after_the_swap() -> None:
-        if databases.is_placed(site.target(), run.job_id):
+        if databases.is_swapped_in(site.target(), run.job_id):
             raise Killed
 
     run.moment = die_after_the_swap

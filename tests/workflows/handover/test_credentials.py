@@ -8,9 +8,9 @@ import pytest
 
 from lockd.config import Auth
 from lockd.workflows.credentials import ServiceCredentials
-from lockd.workflows.handover.ensembl_services import Service, ask
-from lockd.workflows.serving.callers import Holders
-from lockd.workflows.settings import Lockd
+from lockd.workflows.handover.ensembl_services import Service, call
+from lockd.workflows.serving.callers import TokenAuth
+from lockd.workflows.settings import LockdSettings
 from lockd.workflows.steps import Failed
 from tests.gateway.monitored import whole
 from tests.support.certificates import Authority
@@ -35,17 +35,17 @@ def test_a_service_with_tls_and_tokens_is_reached(tmp_path: Path, token_file: st
 
     def status(url: str, credentials: ServiceCredentials) -> str:
         try:
-            return str(ask(Service("it", url, credentials, takes_token=True), "GET", url)["identity"])
+            return str(call(Service("it", url, credentials, takes_token=True), "GET", url)["identity"])
         except Failed as error:
             return str(error)
 
     async def go() -> None:
         async with whole(auth=Auth(tokens=(token("service", "lock"),))) as (node, _):
-            callers = Holders(Lockd(endpoints=(f"127.0.0.1:{node.port}",)))
+            callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
             async with serving(tmp_path, callers=callers, place=place) as service:
                 url = f"https://127.0.0.1:{service.server.http_port}/v1/status"
                 for credentials, expected in (
-                    (ServiceCredentials(lockd=Lockd(cacert=ca, token_file=token_file)), "service"),
+                    (ServiceCredentials(lockd=LockdSettings(cacert=ca, token_file=token_file)), "service"),
                     (ServiceCredentials(cacert=ca, token_file=token_file), "service"),
                     (ServiceCredentials(cacert=ca), "it at .* answered 401: .*"),
                     (ServiceCredentials(token_file=token_file), "the certificate .* set services_cacert"),
@@ -56,7 +56,7 @@ def test_a_service_with_tls_and_tokens_is_reached(tmp_path: Path, token_file: st
 
 
 def test_the_token_goes_only_to_lockd_and_never_in_clear_text(token_file: str) -> None:
-    credentials = ServiceCredentials(lockd=Lockd(token_file=token_file))
+    credentials = ServiceCredentials(lockd=LockdSettings(token_file=token_file))
     assert credentials.authorization("https://events.example/", CHALLENGE) == f"Bearer {secret('service')}"
     assert credentials.authorization("https://events.example/", 'Basic realm="other"') is None
     with pytest.raises(Failed, match="use https://"):

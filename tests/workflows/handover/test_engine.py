@@ -9,8 +9,8 @@ import pytest
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
 from lockd.workflows.handover import Settings, build_workflow, check
-from lockd.workflows.jobs import Database, Job, Jobs, State, Workers
-from lockd.workflows.settings import Common
+from lockd.workflows.jobs import Database, Job, Jobs, State, WorkerPool
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
 from tests.support.eventually import eventually
@@ -30,8 +30,10 @@ class Service:
         self.target = Address.of(f"sqlite:///{folder}/staging/{CORE}.db")
         self.settings = Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder)
         self.jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
-        common = Common(jobs_uri="", outage_max=0)
-        self.workers = Workers(self.jobs, [build_workflow(self.settings)], common, tell=lambda _job, said: said)
+        common = CommonSettings(jobs_uri="", outage_max=0)
+        self.workers = WorkerPool(
+            self.jobs, [build_workflow(self.settings)], common, prepare_report=lambda _job, report: report
+        )
 
     def submit(self, source: Address, token: str, target: Address | None = None) -> None:
         given = {"src_uri": source.uri, "contact": "ada@example.org", "comment": "new", "token": token}

@@ -20,7 +20,7 @@ SOURCE, TARGET, FORMER = "homo_sapiens_core_100_38", "staged_core_100_38", "homo
 
 
 def make(address: Address, genes: int) -> Address:
-    with connected(address.place, write=True) as connection:
+    with connected(address.location, write=True) as connection:
         connection.execute(text(f"DROP DATABASE IF EXISTS {address.name}"))
         connection.execute(text(f"CREATE DATABASE {address.name}"))
     with connected(address, write=True) as connection:
@@ -70,13 +70,13 @@ class Services:
 
     def work(self, run: SmallRun) -> None:
         for step in build_workflow(self.settings).steps:
-            step.act(run)
+            step.action(run)
 
     def fails(self, run: SmallRun) -> str:
         """With which reason. The workflow is told, as the engine does it."""
         with pytest.raises(Failed) as failure:
             self.work(run)
-        failed = build_workflow(self.settings).failed
+        failed = build_workflow(self.settings).rollback
         assert failed is not None
         failed(run, str(failure.value))
         run.die()
@@ -116,7 +116,7 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
     )
     run = services.run()
     services.work(run)
-    place = services.server.shown
+    place = services.server.safe_uri
     assert services.datachecks.posted == [
         {
             "server_url": place,
@@ -141,7 +141,7 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
         "src_incl_tables": None,
         "src_skip_tables": None,
         "tgt_host": host,
-        "tgt_db_name": databases.side(services.target, "job-1").name,
+        "tgt_db_name": databases.scratch(services.target, "job-1").name,
         "skip_optimize": False,
         "wipe_target": True,
         "convert_innodb": False,
@@ -150,7 +150,7 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
     }
     assert services.metadata.posted == [
         {
-            "database_uri": services.target.shown,
+            "database_uri": services.target.safe_uri,
             "e_release": None,
             "eg_release": None,
             "release_date": None,
@@ -161,7 +161,7 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
         }
     ]
     event = {"type": "new_genebuild", "genome": "homo_sapiens", "event_id": "job-1-0"}
-    assert services.events.posted == [{**event, "database_uri": services.target.shown}]
+    assert services.events.posted == [{**event, "database_uri": services.target.safe_uri}]
     assert genes(services.target) == 3
     assert databases.exists(former)
     assert f"Kept {former}: this service's records do not show that {TARGET} supersedes it" in run.messages
@@ -249,7 +249,7 @@ def test_the_target_is_given_back_once_the_copy_service_has_let_go_of_it(service
     run.at = lambda: None
     asked = len(services.copies.asked)
     services.copies.looks += [{"overall_status": "Running"}, {"overall_status": "Complete"}]
-    failed = build_workflow(services.settings).failed
+    failed = build_workflow(services.settings).rollback
     assert failed is not None
     failed(run, "it was deleted")
     run.die()
@@ -308,7 +308,7 @@ def test_a_cancelled_handover_keeps_a_target_whose_metadata_get_loaded(services)
     with pytest.raises(Stopped):
         services.work(run)
     run.at = lambda: None
-    failed = build_workflow(services.settings).failed
+    failed = build_workflow(services.settings).rollback
     assert failed is not None
     failed(run, "it was cancelled")
     run.die()

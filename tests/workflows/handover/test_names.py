@@ -73,11 +73,11 @@ def test_other_names_are_refused(text):
 
 
 def test_which_belong_to_the_second_staging_server():
-    assert DatabaseName.parse("homo_sapiens_core_100_37").of_grch37
-    assert not DatabaseName.parse("homo_sapiens_core_100_38").of_grch37
-    assert not DatabaseName.parse("mus_musculus_core_100_37").of_grch37
-    assert DatabaseName.parse("bacteria_0_collection_core_47_100_1").of_bacteria
-    assert DatabaseName.parse("ensembl_compara_bacteria_47_100").of_bacteria
+    assert DatabaseName.parse("homo_sapiens_core_100_37").is_grch37
+    assert not DatabaseName.parse("homo_sapiens_core_100_38").is_grch37
+    assert not DatabaseName.parse("mus_musculus_core_100_37").is_grch37
+    assert DatabaseName.parse("bacteria_0_collection_core_47_100_1").is_bacteria
+    assert DatabaseName.parse("ensembl_compara_bacteria_47_100").is_bacteria
 
 
 @pytest.mark.parametrize(

@@ -5,12 +5,19 @@ from collections.abc import Iterator
 import pytest
 
 from lockd.workflows.databases import Address
-from lockd.workflows.handover.ensembl_services import Bounds, Service, finished, forgotten, shared_uri, words
+from lockd.workflows.handover.ensembl_services import (
+    PollLimits,
+    Service,
+    clean_message,
+    reset_jobs,
+    run_remote_job,
+    shared_uri,
+)
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.handover.small_run import SmallRun
 
-BOUNDS = Bounds(retry_wait_s=10, service_max_s=3600)
+BOUNDS = PollLimits(retry_wait_s=10, service_max_s=3600)
 REQUEST = {"database": "a", "tag": "job-1"}
 
 
@@ -27,7 +34,7 @@ def run(lockd_client) -> SmallRun:
 
 def ask(run, ensembl, bounds=BOUNDS):
     service = Service("the datacheck service", f"{ensembl.url}/jobs")
-    return finished(
+    return run_remote_job(
         run,
         "key",
         service,
@@ -104,13 +111,13 @@ def test_the_answer_of_a_service_that_refuses_is_the_reason(run, ensembl, answer
 
 def test_a_service_that_is_not_there_may_come_back(run, ensembl):
     with pytest.raises(TryAgain, match="does not answer: .*Connection refused"):
-        finished(run, "key", Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, BOUNDS)
+        run_remote_job(run, "key", Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, BOUNDS)
 
 
 def test_a_job_without_an_end_ends_the_handover(run, ensembl):
     ensembl.looks = [{"status": "running"}]
     with pytest.raises(Failed, match="has not finished its job 1 within 0 hours"):
-        ask(run, ensembl, Bounds(retry_wait_s=10, service_max_s=0))
+        ask(run, ensembl, PollLimits(retry_wait_s=10, service_max_s=0))
 
 
 def test_an_answer_that_says_nothing_is_asked_for_again(run, ensembl):
@@ -121,13 +128,13 @@ def test_an_answer_that_says_nothing_is_asked_for_again(run, ensembl):
 
 
 def test_what_a_service_says_is_made_short():
-    assert words("a\n  b" + "c" * 1000) == "a b" + "c" * 497 + "…"
-    assert words("at mysql://ada:p@ss/w0rd@db1:3306/x") == "at mysql://ada:***@db1:3306/x"
+    assert clean_message("a\n  b" + "c" * 1000) == "a b" + "c" * 497 + "…"
+    assert clean_message("at mysql://ada:p@ss/w0rd@db1:3306/x") == "at mysql://ada:***@db1:3306/x"
 
 
 def test_an_outdated_job_is_not_mistaken_for_one_whose_answer_was_lost(run, ensembl):
     assert ask(run, ensembl)["id"] == 1
-    run.remember(**forgotten("key"))
+    run.remember(**reset_jobs("key"))
 
     def fail_the_submission() -> None:
         run.at = lambda: None
@@ -163,4 +170,4 @@ def test_a_job_counts_as_gone_only_after_several_polls(run, ensembl):
 def test_another_service_never_gets_a_password():
     address = Address.of("mysql://ensrw:Secret@db1/genes")
     assert shared_uri(address) == "mysql://ensrw@db1:3306/genes"
-    assert shared_uri(address.place, "ensro") == "mysql://ensro@db1:3306/"
+    assert shared_uri(address.location, "ensro") == "mysql://ensro@db1:3306/"

@@ -34,8 +34,8 @@ def test_as_in_the_environment_of_the_old_service():
         event_uri="http://events:5004/",
     )
     assert settings.release == 100
-    assert settings.staging == Address.of_place("mysql://ensrw:pw@staging:4519/")
-    assert settings.secondary_staging == Address.of_place("mysql://ensrw@staging2:4520/")
+    assert settings.staging == Address.of_location("mysql://ensrw:pw@staging:4519/")
+    assert settings.secondary_staging == Address.of_location("mysql://ensrw@staging2:4520/")
     assert (settings.types, settings.divisions) == (("core", "variation"), ("vertebrates", "plants"))
     assert settings.events == "http://events:5004"
 
@@ -53,7 +53,7 @@ def test_a_service_or_what_lockd_does_itself(tmp_path):
 
 def test_where_copies_are_dispatched():
     text = of(dispatch_targets="core=mysql://a/,variation=mysql://b/", dispatch_species="homo_sapiens,mus_musculus")
-    assert text.dispatch == {"core": Address.of_place("mysql://a/"), "variation": Address.of_place("mysql://b/")}
+    assert text.dispatch == {"core": Address.of_location("mysql://a/"), "variation": Address.of_location("mysql://b/")}
     assert text.dispatch_species == ("homo_sapiens", "mus_musculus")
     assert of(dispatch_targets={"core": "mysql://a/"}, dispatch_species=["a"]).dispatch_species == ("a",)
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from lockd.workflows.databases import Address
-from lockd.workflows.jobs import Database, Jobs, Workers
-from lockd.workflows.settings import Common, Lockd
+from lockd.workflows.jobs import Database, Jobs, WorkerPool
+from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd.workflows.steps import Run, Step, Workflow
 from lockd_client import LockdClient
 from tests.support import databases
@@ -62,15 +62,15 @@ def client(cluster: Cluster) -> Iterator[LockdClient]:
 
 
 @pytest.fixture
-def serve(local_jobs: Jobs, cluster: Cluster) -> Iterator[Callable[..., Workers]]:
+def serve(local_jobs: Jobs, cluster: Cluster) -> Iterator[Callable[..., WorkerPool]]:
     """Starts workers for the jobs in SQLite: of these steps, or of this workflow."""
-    started: list[Workers] = []
+    started: list[WorkerPool] = []
 
-    def start(*steps: Callable[[Run], None], workflow: Workflow | None = None, **settings: Any) -> Workers:
+    def start(*steps: Callable[[Run], None], workflow: Workflow | None = None, **settings: Any) -> WorkerPool:
         made = workflow or Workflow("handover", tuple(Step(step.__name__, step) for step in steps))
-        lockd = Lockd(endpoints=tuple(cluster.endpoints()))
-        common = Common(**{"jobs_uri": "", "lockd": lockd, **settings})
-        workers = Workers(local_jobs, [made], common, tell=lambda _job, said: said)
+        lockd = LockdSettings(endpoints=tuple(cluster.endpoints()))
+        common = CommonSettings(**{"jobs_uri": "", "lockd": lockd, **settings})
+        workers = WorkerPool(local_jobs, [made], common, prepare_report=lambda _job, report: report)
         workers.start()
         started.append(workers)
         return workers

@@ -13,9 +13,9 @@ from pathlib import Path
 from lockd import logs
 from lockd.workflows.jobs import Database, Jobs
 from lockd.workflows.reports import Reports
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Run, Step, Workflow
-from lockd.workflows.worker_main import work_until_stopped, workers_of_service
+from lockd.workflows.worker_main import run_worker, workers_of_service
 
 
 def workflow(notes: Path) -> Workflow:
@@ -45,10 +45,10 @@ def main(role: str, settings: str) -> None:
     logs.configure("info", "json")
     given = json.loads(settings)
     flow = workflow(Path(given.pop("notes")))
-    common = Common.of(given, Path())
+    common = CommonSettings.of(given, Path())
     jobs = Jobs(Database(common.jobs_uri))
     if role == "worker":
-        work_until_stopped(jobs, flow, common)
+        run_worker(jobs, flow, common)
         return
     service = workers_of_service(jobs, flow, common, Reports(jobs.database, common))
     service.start()

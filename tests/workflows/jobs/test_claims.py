@@ -11,52 +11,52 @@ from lockd.workflows.jobs import DatabaseDown, Jobs, Level, State, Submission, U
 from lockd.workflows.jobs.claims import (
     Cancelled,
     Claim,
+    ClaimLost,
     Delivery,
-    Ref,
-    Said,
-    Taken,
-    begun,
-    lost_to,
+    JobRef,
+    NewReport,
+    jobs_to_stop,
+    last_token,
     queued,
-    seen_token,
+    started,
 )
 
 
 @pytest.fixture
-def ref(jobs: Jobs) -> Ref:
+def ref(jobs: Jobs) -> JobRef:
     job = jobs.submit("handover", Submission({"n": 1}, {"release": "100"}, id="a"))
-    return Ref(job.number, job.kind, job.id)
+    return JobRef(job.number, job.kind, job.id)
 
 
-def taken(jobs: Jobs, ref: Ref, token: int) -> Claim:
+def taken(jobs: Jobs, ref: JobRef, token: int) -> Claim:
     claim = Claim(jobs.database, ref.number, token)
-    claim.take(seen_token(jobs.database, ref.number))
+    claim.take(last_token(jobs.database, ref.number))
     return claim
 
 
-def test_the_last_worker_writes_and_the_one_before_does_not(jobs: Jobs, ref: Ref) -> None:
+def test_the_last_worker_writes_and_the_one_before_does_not(jobs: Jobs, ref: JobRef) -> None:
     late = taken(jobs, ref, 5)
-    late.write({"state": State.RUNNING, "done": ["first"]}, [Said(Level.INFO, "one")])
-    assert lost_to(jobs.database, {ref.number: 5}) == {}
+    late.write({"state": State.RUNNING, "done": ["first"]}, [NewReport(Level.INFO, "one")])
+    assert jobs_to_stop(jobs.database, {ref.number: 5}) == {}
     present = taken(jobs, ref, 9)
-    with pytest.raises(Taken):
-        late.write({"done": ["first", "second"]}, [Said(Level.INFO, "two")])
+    with pytest.raises(ClaimLost):
+        late.write({"done": ["first", "second"]}, [NewReport(Level.INFO, "two")])
     present.write({"done": ["first", "other"]})
     job = jobs.get("handover", "a")
     assert (job.done, job.message) == (("first", "other"), "one")
     assert [report.message for report in jobs.reports("handover", "a")] == ["one"]
-    assert lost_to(jobs.database, {ref.number: 5}) == {ref.number: False}
+    assert jobs_to_stop(jobs.database, {ref.number: 5}) == {ref.number: False}
 
 
-def test_one_of_many_takes_it_where_all_saw_the_same(jobs: Jobs, ref: Ref) -> None:
-    seen = seen_token(jobs.database, ref.number)
+def test_one_of_many_takes_it_where_all_saw_the_same(jobs: Jobs, ref: JobRef) -> None:
+    seen = last_token(jobs.database, ref.number)
     won: list[int] = []
 
     def take(token: int) -> None:
         try:
             Claim(jobs.database, ref.number, token).take(seen)
             won.append(token)
-        except Taken:
+        except ClaimLost:
             return
 
     threads = [threading.Thread(target=take, args=(token,)) for token in range(1, 9)]
@@ -65,21 +65,21 @@ def test_one_of_many_takes_it_where_all_saw_the_same(jobs: Jobs, ref: Ref) -> No
     for thread in threads:
         thread.join(60)
     assert len(won) == 1
-    assert seen_token(jobs.database, ref.number) == won[0]
+    assert last_token(jobs.database, ref.number) == won[0]
 
 
-def test_a_job_that_has_ended_is_nobodys(jobs: Jobs, ref: Ref) -> None:
+def test_a_job_that_has_ended_is_nobodys(jobs: Jobs, ref: JobRef) -> None:
     taken(jobs, ref, 1).write({"state": State.SUCCEEDED})
-    with pytest.raises(Taken):
+    with pytest.raises(ClaimLost):
         taken(jobs, ref, 2)
 
 
-def test_a_job_that_was_begun_is_cancelled_and_then_removed(jobs: Jobs, ref: Ref) -> None:
+def test_a_job_that_was_begun_is_cancelled_and_then_removed(jobs: Jobs, ref: JobRef) -> None:
     claim = taken(jobs, ref, 1)
     claim.write({"state": State.RUNNING})
     jobs.delete("handover", "a")
     jobs.delete("handover", "a")
-    assert lost_to(jobs.database, {ref.number: 1}) == {ref.number: True}
+    assert jobs_to_stop(jobs.database, {ref.number: 1}) == {ref.number: True}
     with pytest.raises(Cancelled):
         claim.write({"state": State.RUNNING})
     assert claim.write({"state": State.FAILED, "memory": {"undone": True}}, also_cancelled=True)
@@ -89,19 +89,19 @@ def test_a_job_that_was_begun_is_cancelled_and_then_removed(jobs: Jobs, ref: Ref
         jobs.get("handover", "a")
 
 
-def test_nobody_gets_mail_of_a_job_that_was_deleted(jobs: Jobs, ref: Ref) -> None:
+def test_nobody_gets_mail_of_a_job_that_was_deleted(jobs: Jobs, ref: JobRef) -> None:
     claim = taken(jobs, ref, 1)
     jobs.delete("handover", "a")
-    said = Said(Level.ERROR, "failed", [Delivery("amqp", {"n": 1}), Delivery("mail", {"to": "ada@example.org"})])
+    said = NewReport(Level.ERROR, "failed", [Delivery("amqp", {"n": 1}), Delivery("mail", {"to": "ada@example.org"})])
     assert claim.write({"state": State.FAILED}, [said], also_cancelled=True)
     with jobs.database.reading() as connection:
         assert connection.scalars(select(tables.deliveries.c.way)).all() == ["amqp"]
 
 
-def test_mail_that_was_not_sent_goes_with_its_job(jobs: Jobs, ref: Ref) -> None:
+def test_mail_that_was_not_sent_goes_with_its_job(jobs: Jobs, ref: JobRef) -> None:
     other = jobs.submit("handover", Submission({}, id="b"))
-    said = Said(Level.ERROR, "failed", [Delivery("amqp", {"n": 1}), Delivery("mail", {"to": "ada@example.org"})])
-    for each in (ref, Ref(other.number, "handover", "b")):
+    said = NewReport(Level.ERROR, "failed", [Delivery("amqp", {"n": 1}), Delivery("mail", {"to": "ada@example.org"})])
+    for each in (ref, JobRef(other.number, "handover", "b")):
         taken(jobs, each, 1).write({"state": State.FAILED}, [said])
     jobs.delete("handover", "a")
     with jobs.database.reading() as connection:
@@ -110,10 +110,10 @@ def test_mail_that_was_not_sent_goes_with_its_job(jobs: Jobs, ref: Ref) -> None:
     assert sorted(map(tuple, left), key=str) == [("amqp", {"n": 1}), ("amqp", {"n": 1}), ("mail", mail)]
 
 
-def test_a_change_of_which_nobody_knows_is_made_once(jobs: Jobs, ref: Ref, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_of_which_nobody_knows_is_made_once(jobs: Jobs, ref: JobRef, monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection breaks after the commit."""
     claim = taken(jobs, ref, 1)
-    said = [Said(Level.INFO, "done", [Delivery("amqp", {"n": 1})])]
+    said = [NewReport(Level.INFO, "done", [Delivery("amqp", {"n": 1})])]
 
     writing = jobs.database.writing
 
@@ -133,12 +133,12 @@ def test_a_change_of_which_nobody_knows_is_made_once(jobs: Jobs, ref: Ref, monke
     assert jobs.get("handover", "a").done == ("first", "second")
 
 
-def test_what_there_is_to_do(jobs: Jobs, ref: Ref) -> None:
+def test_what_there_is_to_do(jobs: Jobs, ref: JobRef) -> None:
     second = jobs.submit("handover", Submission({}, id="b"))
     jobs.submit("event", Submission({}, id="c"))
     database = jobs.database
     assert [each.id for each in queued(database, "handover", 10, [])] == ["a", "b"]
     assert [each.id for each in queued(database, "handover", 10, [ref.number])] == ["b"]
-    taken(jobs, Ref(second.number, "handover", "b"), 1).write({"state": State.RETRYING})
-    assert [each.id for each in begun(database, "handover", [])] == ["b"]
+    taken(jobs, JobRef(second.number, "handover", "b"), 1).write({"state": State.RETRYING})
+    assert [each.id for each in started(database, "handover", [])] == ["b"]
     assert [each.id for each in queued(database, "handover", 10, [])] == ["a"]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.jobs.locks import Circle, Hand, Lost
+from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
 from lockd.workflows.steps import TryAgain
 from lockd_client import LockdClient
 from lockd_client.errors import OutcomeUnknown
@@ -48,55 +48,55 @@ def deaf(cluster: Cluster) -> Iterator[Deaf]:
 
 
 @pytest.fixture
-def hand(deaf: Deaf) -> Iterator[Hand]:
-    hand = Hand(deaf, "handover:a", lambda: None)  # type: ignore[arg-type]  # it is one for all that a hand does
-    assert hand.take_job("job:handover:a")
+def hand(deaf: Deaf) -> Iterator[JobLocks]:
+    hand = JobLocks(deaf, "handover:a", lambda: None)  # type: ignore[arg-type]  # it is one for all that a hand does
+    assert hand.acquire_job_lock("job:handover:a")
     yield hand
     hand.close()
 
 
-def take(hand: Hand, **names: bool) -> bool:
+def take(hand: JobLocks, **names: bool) -> bool:
     """As a step does: each with whether it is shared."""
     missing = hand.keep(names)
-    return not missing or hand.take(missing, blocking=False) or hand.take(missing, blocking=True)
+    return not missing or hand.acquire(missing, blocking=False) or hand.acquire(missing, blocking=True)
 
 
 def holds(client: LockdClient) -> list[str]:
     return [f"{holder.name} {holder.mode}" for holder in client.list() if not holder.name.startswith("job:")]
 
 
-def test_a_shared_lock_does_not_do_for_an_exclusive_one(hand: Hand, client: LockdClient) -> None:
+def test_a_shared_lock_does_not_do_for_an_exclusive_one(hand: JobLocks, client: LockdClient) -> None:
     assert take(hand, a=True)
     assert take(hand, a=False)
     assert holds(client) == ["a EXCLUSIVE"]
     assert hand.keep({"a": True}) == {}
 
 
-def test_a_lock_that_others_share_is_waited_for(hand: Hand, client: LockdClient) -> None:
+def test_a_lock_that_others_share_is_waited_for(hand: JobLocks, client: LockdClient) -> None:
     assert take(hand, a=True)
     with client.lock("a", shared=True):
-        assert not hand.take(hand.keep({"a": False}), blocking=False)
+        assert not hand.acquire(hand.keep({"a": False}), blocking=False)
     assert take(hand, a=False)
 
 
-def test_what_was_taken_together_with_another_lock_is_not_freed_for_a_stronger_one(hand: Hand) -> None:
+def test_what_was_taken_together_with_another_lock_is_not_freed_for_a_stronger_one(hand: JobLocks) -> None:
     assert take(hand, a=True, b=False)
-    with pytest.raises(Circle, match="handover:a waits for a"):
+    with pytest.raises(Deadlock, match="handover:a waits for a"):
         take(hand, a=False)
 
 
-def test_a_lock_that_waits_for_others_to_be_freed_is_kept(hand: Hand, client: LockdClient) -> None:
+def test_a_lock_that_waits_for_others_to_be_freed_is_kept(hand: JobLocks, client: LockdClient) -> None:
     assert take(hand, a=True, b=False)
-    hand.free(["b"])
+    hand.release(["b"])
     assert holds(client) == ["a SHARED", "b EXCLUSIVE"]
     assert hand.keep({"a": True, "b": False}) == {}
-    hand.free(["a"])
+    hand.release(["a"])
     assert holds(client) == ["a SHARED", "b EXCLUSIVE"]
-    hand.free(["b"])
+    hand.release(["b"])
     assert holds(client) == []
 
 
-def test_what_lockd_gave_without_being_heard_is_in_nobodys_way(hand: Hand, deaf: Deaf, client: LockdClient) -> None:
+def test_what_lockd_gave_without_being_heard_is_in_nobodys_way(hand: JobLocks, deaf: Deaf, client: LockdClient) -> None:
     assert take(hand, b=False)
     deaf.is_deaf = True
     with pytest.raises(OutcomeUnknown):
@@ -106,12 +106,12 @@ def test_what_lockd_gave_without_being_heard_is_in_nobodys_way(hand: Hand, deaf:
     assert take(hand, a=False)
     assert holds(client) == ["a EXCLUSIVE", "b EXCLUSIVE"]
     hand.check()
-    hand.free(["a", "b"])
+    hand.release(["a", "b"])
     assert holds(client) == []
 
 
 def test_after_trouble_a_broken_lock_is_found_before_another_is_taken(
-    hand: Hand, deaf: Deaf, client: LockdClient
+    hand: JobLocks, deaf: Deaf, client: LockdClient
 ) -> None:
     assert take(hand, b=False)
     deaf.is_deaf = True
@@ -119,11 +119,11 @@ def test_after_trouble_a_broken_lock_is_found_before_another_is_taken(
         take(hand, a=False)
     deaf.is_deaf = False
     client.break_hold(client.holders("b")[0].token, reason="a test")
-    with pytest.raises(Lost, match="b may have been lost"):
+    with pytest.raises(LocksLost, match="b may have been lost"):
         take(hand, a=False)
 
 
-def test_what_arrives_late_costs_a_retry(hand: Hand, deaf: Deaf, client: LockdClient) -> None:
+def test_what_arrives_late_costs_a_retry(hand: JobLocks, deaf: Deaf, client: LockdClient) -> None:
     """lockd gives the lock only after it was asked what the job holds."""
     late = deaf.lock_all([("a", False)], session=hand._session, owner="handover:a")
     assert late.acquire(False)
@@ -135,9 +135,9 @@ def test_what_arrives_late_costs_a_retry(hand: Hand, deaf: Deaf, client: LockdCl
 
 def test_it_lets_go_without_lockd(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=1) as client:
-        hand = Hand(client, "handover:a", lambda: None)
+        hand = JobLocks(client, "handover:a", lambda: None)
         assert take(hand, a=False)
         cluster.kill(1)
         hand.close()
-        with pytest.raises(Lost):
+        with pytest.raises(LocksLost):
             hand.check()

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from lockd.workflows.jobs import Job, Jobs, State, Submission
-from lockd.workflows.jobs.broker import FINDS_EVERY_S
+from lockd.workflows.jobs.broker import SEARCH_INTERVAL_S
 from lockd.workflows.reports import Reports
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.worker_main import workers_of_service
 from lockd_client import LockdClient
 from tests.support.cluster import Cluster
@@ -139,7 +139,7 @@ def test_a_message_wakes_a_worker(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ, cluster: Cluster
 ) -> None:
     """Sooner than it would look by itself."""
-    common = Common.of(settings | {"broker_uri": broker.url}, tmp_path)
+    common = CommonSettings.of(settings | {"broker_uri": broker.url}, tmp_path)
     flow = workflow(tmp_path / "notes")
     announcer = workers_of_service(local_jobs, flow, common, Reports(local_jobs.database, common))
     announcer.start()
@@ -150,6 +150,6 @@ def test_a_message_wakes_a_worker(
             eventually(partial(has_succeeded, local_jobs, f"{number}"), SOON_S)
             job = local_jobs.get("handover", f"{number}")
             waited.append(job.changed - job.created)
-    assert announcer.trouble == ""
+    assert announcer.problem == ""
     assert announcer.stop()
-    assert min(waited) < FINDS_EVERY_S / 3
+    assert min(waited) < SEARCH_INTERVAL_S / 3

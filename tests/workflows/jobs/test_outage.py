@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from lockd.workflows.databases import Address
-from lockd.workflows.jobs import Database, DatabaseDown, Jobs, State, Submission, Workers
-from lockd.workflows.settings import Common, Lockd
+from lockd.workflows.jobs import Database, DatabaseDown, Jobs, State, Submission, WorkerPool
+from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd.workflows.steps import Run, Step, Workflow
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
@@ -32,8 +32,10 @@ def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Clust
     with Proxy(mariadb.port) as proxy, empty_database(replace(mariadb, port=proxy.port).uri) as address:
         database = Database(address)
         jobs = Jobs(database)
-        common = Common(jobs_uri="", lockd=Lockd(endpoints=tuple(cluster.endpoints())))
-        workers = Workers(jobs, [Workflow("handover", (Step("act", act),))], common, tell=lambda _job, said: said)
+        common = CommonSettings(jobs_uri="", lockd=LockdSettings(endpoints=tuple(cluster.endpoints())))
+        workers = WorkerPool(
+            jobs, [Workflow("handover", (Step("act", act),))], common, prepare_report=lambda _job, report: report
+        )
         workers.start()
         jobs.submit("handover", Submission({}, id="a"))
         assert reached.wait(SOON_S)
@@ -42,11 +44,11 @@ def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Clust
         with pytest.raises(DatabaseDown, match="does not answer|was lost") as caught:
             jobs.get("handover", "a")
         assert mariadb.password not in str(caught.value)
-        eventually(lambda: "does not answer" in workers.trouble, SOON_S)
+        eventually(lambda: "does not answer" in workers.problem, SOON_S)
         proxy.resume()
         eventually(lambda: jobs.get("handover", "a").state is State.SUCCEEDED, SOON_S)
         assert [report.message for report in jobs.reports("handover", "a")] == ["copied"]
         assert acts == ["a"]
-        eventually(lambda: not workers.trouble, SOON_S)
+        eventually(lambda: not workers.problem, SOON_S)
         assert workers.stop()
         database.close()

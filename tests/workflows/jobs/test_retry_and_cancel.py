@@ -7,7 +7,7 @@ import pytest
 from sqlalchemy import text
 
 from lockd.workflows.jobs import RETRIES, Jobs, State, Submission, WrongState, claims
-from lockd.workflows.jobs.claims import Cancelled, Claim, Taken
+from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost
 from lockd.workflows.steps import Failed, Run, Step, TryAgain, Workflow
 from lockd_client import LockdClient
 from tests.support.eventually import eventually
@@ -24,8 +24,8 @@ def test_cancel_and_retry_in_each_database(jobs: Jobs) -> None:
     job = jobs.cancel(KIND, "a", by="ada")
     assert (job.state, job.message) == (State.CANCELLED, "Handover cancelled by ada before it started")
     assert jobs.cancel(KIND, "a") == job
-    assert claims.begun(jobs.database, KIND, ()) == []
-    with pytest.raises(Taken):
+    assert claims.started(jobs.database, KIND, ()) == []
+    with pytest.raises(ClaimLost):
         Claim(jobs.database, number, 1).take(0)
 
     job = jobs.retry(KIND, "a", by="bob", rewind=lambda job: replace(job, memory={"from": "start"}))
@@ -35,11 +35,11 @@ def test_cancel_and_retry_in_each_database(jobs: Jobs) -> None:
     claim = Claim(jobs.database, number, 1)
     claim.take(0)
     assert jobs.cancel(KIND, "a").ended is None
-    assert claims.lost_to(jobs.database, {number: 1}) == {number: True}
+    assert claims.jobs_to_stop(jobs.database, {number: 1}) == {number: True}
     with pytest.raises(Cancelled):
         claim.write({"state": State.SUCCEEDED})
     assert not claim.write({"state": State.CANCELLED, "ended_ms": 1}, also_cancelled=True)
-    with pytest.raises(Taken):
+    with pytest.raises(ClaimLost):
         claim.write({"state": State.QUEUED})
     jobs.delete(KIND, "a")
     assert jobs.list().jobs == ()
@@ -76,7 +76,7 @@ def test_a_cancelled_job_is_rolled_back_and_kept(
         run.lock(exclusive=["db/target"])
         run.pause(600)
 
-    workflow = Workflow(KIND, (Step("act", act),), failed=lambda run, _reason: run.report("rolled back"))
+    workflow = Workflow(KIND, (Step("act", act),), rollback=lambda run, _reason: run.report("rolled back"))
     workers = serve(workflow=workflow)
     local_jobs.submit(KIND, Submission({}, id="a"))
     eventually(lambda: client.is_locked("db/target"), SOON_S)

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from lockd.workflows.jobs import Job, Jobs, State, Submission, UnknownJob, Workers
+from lockd.workflows.jobs import Job, Jobs, State, Submission, UnknownJob, WorkerPool
 from lockd.workflows.steps import Failed, Run, Step, Stopped, TryAgain, Workflow
 from lockd_client import LockdClient
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
-Serve = Callable[..., Workers]
+Serve = Callable[..., WorkerPool]
 SOON_S = 20.0
 
 
@@ -146,7 +146,7 @@ def undoing(act: Callable[[Run], None], client: LockdClient, undone: list[Any]) 
             raise ConnectionResetError
         run.remember(undone=True)
 
-    return Workflow("handover", (Step("act", act),), failed=undo)
+    return Workflow("handover", (Step("act", act),), rollback=undo)
 
 
 def test_what_a_failed_job_has_begun_is_undone_under_its_locks(
@@ -279,8 +279,8 @@ def test_without_lockd_jobs_wait_and_say_what_to_do(local_jobs: Jobs, serve: Ser
         assert job is not None
         assert job.state is State.QUEUED
         assert "start it with `lockd serve`" in job.message
-        assert "start it with `lockd serve`" in workers.trouble
+        assert "start it with `lockd serve`" in workers.problem
     finally:
         cluster.start(1)
     assert ended(local_jobs, "a").message == "done"
-    eventually(lambda: not workers.trouble, SOON_S)
+    eventually(lambda: not workers.problem, SOON_S)

@@ -16,15 +16,15 @@ from lockd.access.errors import Refused
 from lockd.workflows.jobs import (
     Database,
     DatabaseDown,
+    IdConflict,
     Jobs,
-    OtherJob,
     State,
     Submission,
     UnknownJob,
     WrongDatabase,
     tables,
 )
-from lockd.workflows.serving.job_api import Desk
+from lockd.workflows.serving.job_api import JobApi
 
 SPEC = {"src_uri": "mysql://ada:s3cret@db/homo_sapiens_core_100_38", "nested": {"n": 1, "list": [1.5, None, "ä"]}}
 
@@ -44,7 +44,7 @@ def test_a_job_is_there_after_its_database_was_opened_again(address: str) -> Non
 def test_submitted_again_it_is_the_same_job_and_another_is_refused(jobs: Jobs) -> None:
     job = jobs.submit("handover", Submission(SPEC, id="a"))
     assert jobs.submit("handover", Submission(SPEC, id="a")) == job
-    with pytest.raises(OtherJob, match="a different job already has the id a"):
+    with pytest.raises(IdConflict, match="a different job already has the id a"):
         jobs.submit("handover", Submission({"src_uri": "sqlite:////b"}, id="a"))
     jobs.submit("event", Submission(SPEC, id="a"))
     jobs.submit("handover", Submission(SPEC, id="A"))
@@ -69,7 +69,7 @@ def test_several_are_taken_in_or_none(jobs: Jobs) -> None:
     heard: list[str] = []
     jobs.on_submit(lambda job: heard.append(job.id))
     jobs.submit("event", Submission({"n": 2}, id="b"))
-    with pytest.raises(OtherJob):
+    with pytest.raises(IdConflict):
         jobs.submit_all("event", [Submission({"n": 1}, id="a"), Submission({"n": 3}, id="b")])
     assert [job.id for job in jobs.list().jobs] == ["b"]
     both = jobs.submit_all("event", [Submission({"n": 1}, id="a"), Submission({"n": 2}, id="b")])
@@ -131,7 +131,7 @@ def test_a_watch_ends_when_its_job_is_deleted(local_jobs: Jobs) -> None:
     jobs, caller = local_jobs, Caller("", None, "", "")
     jobs.submit("handover", Submission(SPEC, id="a"))
 
-    async def watch(desk: Desk) -> None:
+    async def watch(desk: JobApi) -> None:
         updates = desk.watch(caller, "handover", "a")
         assert (await anext(updates)).job.state is State.QUEUED
         jobs.delete("handover", "a")
@@ -139,7 +139,7 @@ def test_a_watch_ends_when_its_job_is_deleted(local_jobs: Jobs) -> None:
         with pytest.raises(Refused, match="there is no job a"):
             await anext(desk.watch(caller, "handover", "a"))
 
-    with closing(Desk(jobs)) as desk:
+    with closing(JobApi(jobs)) as desk:
         asyncio.run(watch(desk))
 
 

@@ -19,5 +19,5 @@ def database(tmp_path: Path) -> Iterator[Database]:
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sender, "POLL_S", 0.02)
-    monkeypatch.setattr(sender, "delay", lambda _failures: 0.02)
+    monkeypatch.setattr(sender, "backoff_delay", lambda _failures: 0.02)
     monkeypatch.setattr(outbox, "RETRY_MAX_MS", 50)

@@ -9,7 +9,7 @@ from sqlalchemy import func, select
 
 from lockd.workflows.jobs import Database, tables
 from lockd.workflows.reports import Reports
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 
 
 def waiting(database: Database) -> int:
@@ -25,7 +25,7 @@ def set_aside(database: Database, way: str) -> list[dict[str, Any]]:
 
 @contextmanager
 def sending(database: Database, **settings: Any) -> Iterator[Reports]:
-    reports = Reports(database, Common.of(settings, Path()))
+    reports = Reports(database, CommonSettings.of(settings, Path()))
     reports.start()
     try:
         yield reports

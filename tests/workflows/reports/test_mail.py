@@ -10,9 +10,9 @@ from sqlalchemy import update
 
 from lockd.pki.x509 import make_ca, make_node
 from lockd.workflows.jobs import Database, Jobs, Level, Submission, tables
-from lockd.workflows.jobs.claims import Claim, Said
+from lockd.workflows.jobs.claims import Claim, NewReport
 from lockd.workflows.reports import Reports, mail
-from lockd.workflows.settings import BadSetting, Common, Smtp
+from lockd.workflows.settings import BadSetting, CommonSettings, SmtpSettings
 from lockd_client._config.files import load_chain
 from tests.support.eventually import eventually
 from tests.workflows.reports.mailbox import HANG_UP, Mailbox
@@ -30,11 +30,11 @@ def mailbox() -> Iterator[Mailbox]:
 
 def fail(database: Database, contact: str, message: str = "failed") -> str:
     """Queues the mail about a failed job, and returns the job's id."""
-    reports = Reports(database, Common(jobs_uri="", smtp_server="unused"))
+    reports = Reports(database, CommonSettings(jobs_uri="", smtp_server="unused"))
     job = Jobs(database).submit("handover", Submission({"comment": "é"}, {"contact": contact}))
     claim = Claim(database, job.number, 1)
     claim.take(0)
-    claim.write({"state": "FAILED"}, [reports.tell(job, Said(Level.ERROR, message))])
+    claim.write({"state": "FAILED"}, [reports.prepare(job, NewReport(Level.ERROR, message))])
     return job.id
 
 
@@ -156,7 +156,7 @@ def test_the_password_is_only_sent_to_a_verified_server(mailbox, tmp_path, fault
     if fault == "no STARTTLS":
         mailbox.tls = None
     login = {"smtp_user": "lockd", "smtp_password_file": password_file(tmp_path, "s3cret")}
-    settings = Smtp.of(login if fault == "unknown CA" else {**login, "smtp_cacert": cacert})
+    settings = SmtpSettings.of(login if fault == "unknown CA" else {**login, "smtp_cacert": cacert})
     with pytest.raises(OSError, match="STARTTLS|certificate"), mail.connect(mailbox.address, ADA, settings):
         pass
     assert "AUTH" not in mailbox.commands
@@ -186,4 +186,4 @@ def test_mail_waits_until_the_login_is_right(database, mailbox, tmp_path):
 )
 def test_wrong_settings_are_refused(values, message):
     with pytest.raises(BadSetting, match=message):
-        Smtp.of(values)
+        SmtpSettings.of(values)

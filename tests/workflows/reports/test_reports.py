@@ -13,11 +13,11 @@ from kombu.connection import Connection
 from kombu.entity import Exchange, Queue
 
 from lockd.workflows.jobs import Database, Jobs, Level, Submission
-from lockd.workflows.jobs.broker import Announcer
-from lockd.workflows.jobs.claims import Claim, Said
+from lockd.workflows.jobs.broker import BrokerNotifier
+from lockd.workflows.jobs.claims import Claim, NewReport
 from lockd.workflows.reports import Reports
 from lockd.workflows.reports.formats import for_amqp, for_mail
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
 from tests.support.cluster import free_port
 from tests.support.eventually import eventually
@@ -44,7 +44,7 @@ def say(database: Database, reports: Reports, *messages: str, level: Level = Lev
     claim = Claim(database, job.number, 1)
     claim.take(0)
     for message in messages:
-        claim.write({}, [reports.tell(job, Said(level, message))])
+        claim.write({}, [reports.prepare(job, NewReport(level, message))])
 
 
 @contextmanager
@@ -64,7 +64,7 @@ def listening(url: str) -> Iterator[Callable[[], tuple[str, dict[str, Any]]]]:
 
 
 def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker: RabbitMQ) -> None:
-    reports = Reports(database, Common(jobs_uri="", report_server=broker.url))
+    reports = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
     with listening(broker.url) as get:
         reports.start()
         say(database, reports, "Copying")
@@ -86,13 +86,13 @@ def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker
 
 
 def test_what_was_reported_without_a_broker_arrives_later_and_in_order(database: Database, broker: RabbitMQ) -> None:
-    away = Reports(database, Common(jobs_uri="", report_server=f"amqp://127.0.0.1:{free_port()}//"))
+    away = Reports(database, CommonSettings(jobs_uri="", report_server=f"amqp://127.0.0.1:{free_port()}//"))
     away.start()
     say(database, away, "one", "two", "three")
     away.stop()
     assert waiting(database) == 3
     with listening(broker.url) as get:
-        back = Reports(database, Common(jobs_uri="", report_server=broker.url))
+        back = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
         back.start()
         assert [get()[1]["message"] for _ in range(3)] == ["one", "two", "three"]
         eventually(lambda: not waiting(database), SOON_S)
@@ -141,18 +141,20 @@ def test_the_announcer_survives_a_nack(database: Database, broker: RabbitMQ, mon
 
     monkeypatch.setattr(Celery, "send_task", send_task)
     jobs = Jobs(database)
-    announcer = Announcer(jobs, [Workflow("handover", ())], Common(jobs_uri="", broker_uri=broker.url))
+    announcer = BrokerNotifier(jobs, [Workflow("handover", ())], CommonSettings(jobs_uri="", broker_uri=broker.url))
     announcer.start()
     jobs.submit("handover", Submission(SPEC))
-    eventually(lambda: "MessageNacked" in announcer.trouble, SOON_S)
+    eventually(lambda: "MessageNacked" in announcer.problem, SOON_S)
     accepts.set()
-    eventually(lambda: not announcer.trouble, SOON_S)
+    eventually(lambda: not announcer.problem, SOON_S)
     assert announcer.stop()
 
 
 def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Database) -> None:
     port = free_port()
-    reports = Reports(database, Common(jobs_uri="", smtp_server=f"127.0.0.1:{port}", mail_from="lockd@example.org"))
+    reports = Reports(
+        database, CommonSettings(jobs_uri="", smtp_server=f"127.0.0.1:{port}", mail_from="lockd@example.org")
+    )
     reports.start()
     say(database, reports, "Copying")
     assert waiting(database) == 0
@@ -160,7 +162,7 @@ def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Data
     job = Jobs(database).get("handover", "a")
     claim = Claim(database, job.number, 2)
     claim.take(1)
-    claim.write({}, [reports.tell(job, Said(Level.ERROR, say_failed))])
+    claim.write({}, [reports.prepare(job, NewReport(Level.ERROR, say_failed))])
     assert waiting(database) == 1
     with Mailbox(port) as mailbox:
         eventually(lambda: mailbox.mails, SOON_S)
@@ -175,7 +177,7 @@ def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Data
 
 def test_a_recipient_that_is_refused_keeps_nobody_up(database: Database) -> None:
     port = free_port()
-    reports = Reports(database, Common(jobs_uri="", smtp_server=f"127.0.0.1:{port}"))
+    reports = Reports(database, CommonSettings(jobs_uri="", smtp_server=f"127.0.0.1:{port}"))
     with Mailbox(port) as mailbox:
         for id, contact in (
             ("a", "nobody@example.org"),
@@ -185,7 +187,7 @@ def test_a_recipient_that_is_refused_keeps_nobody_up(database: Database) -> None
             job = Jobs(database).submit("handover", Submission(SPEC, {"contact": contact}, id=id))
             claim = Claim(database, job.number, 1)
             claim.take(0)
-            claim.write({}, [reports.tell(job, Said(Level.ERROR, "failed"))])
+            claim.write({}, [reports.prepare(job, NewReport(Level.ERROR, "failed"))])
         reports.start()
         eventually(lambda: not waiting(database), SOON_S)
     reports.stop()

@@ -15,11 +15,11 @@ from sqlalchemy import insert, update
 from lockd.metrics.calls import Calls
 from lockd.workflows import handover
 from lockd.workflows.jobs import Database, Jobs, Level, tables
-from lockd.workflows.serving.callers import Callers, Everybody
-from lockd.workflows.serving.health import Condition
-from lockd.workflows.serving.job_api import Desk
-from lockd.workflows.serving.listen_settings import Place
-from lockd.workflows.serving.main import Make, handover_service
+from lockd.workflows.serving.callers import Callers, NoAuth
+from lockd.workflows.serving.health import ServiceHealth
+from lockd.workflows.serving.job_api import JobApi
+from lockd.workflows.serving.listen_settings import ListenSettings
+from lockd.workflows.serving.main import ServiceFactory, handover_service
 from lockd.workflows.serving.server import Server
 
 WITHIN_S = 30.0
@@ -49,7 +49,7 @@ async def serving(
     folder: Path,
     *,
     kind: str = "handover",
-    make: Make | None = None,
+    make: ServiceFactory | None = None,
     callers: Callers | None = None,
     place: Mapping[str, Any] | None = None,
 ) -> AsyncIterator[Service]:
@@ -59,10 +59,10 @@ async def serving(
         make = handover_service(handover.Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder))
     rejected: list[str] = []
     jobs = Jobs(Database(f"sqlite:///{folder}/jobs.db"))
-    desk, callers = Desk(jobs), callers or Everybody()
-    condition = Condition(kind, jobs, lambda: "", Calls(), desk.looks, callers)
+    desk, callers = JobApi(jobs), callers or NoAuth()
+    condition = ServiceHealth(kind, jobs, lambda: "", Calls(), desk.threads, callers)
     offer = make(desk, callers, condition, lambda _given, said: rejected.append(said))
-    server = Server(offer, Place.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0), callers, condition)
+    server = Server(offer, ListenSettings.of({"grpc_listen": "127.0.0.1:0", **(place or {})}, 0), callers, condition)
     await server.start()
     try:
         base = f"http://127.0.0.1:{server.http_port}"

@@ -11,8 +11,8 @@ import httpx
 import pytest
 
 from lockd.config import Auth, DeclaredToken, RoleName
-from lockd.workflows.serving.callers import Holders
-from lockd.workflows.settings import Lockd
+from lockd.workflows.serving.callers import TokenAuth
+from lockd.workflows.settings import LockdSettings
 from lockd_client.errors import InvalidArgument
 from tests.gateway.monitored import whole
 from tests.workflows.handover import samples
@@ -36,7 +36,7 @@ def run(test: Coroutine[Any, Any, None]) -> None:
 async def asking(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Service]:
     """A service that asks its callers, and the lockd that knows them."""
     async with whole(auth=Auth(tokens=tokens) if tokens else None) as (node, _):
-        callers = Holders(Lockd(endpoints=(f"127.0.0.1:{node.port}",)))
+        callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
         async with serving(folder, callers=callers) as service:
             yield service
 
@@ -116,11 +116,11 @@ def test_a_lockd_that_asks_nobody_lets_nobody_in(tmp_path: Path) -> None:
 def test_while_lockd_is_down_only_those_are_let_in_who_were_before(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("lockd.workflows.serving.callers.FRESH_S", 0.0)
+    monkeypatch.setattr("lockd.workflows.serving.callers.CACHE_S", 0.0)
 
     async def go() -> None:
         async with whole(auth=Auth(tokens=(token("ann", "read"), token("bob", "read")))) as (node, _):
-            callers = Holders(Lockd(endpoints=(f"127.0.0.1:{node.port}",)))
+            callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
             context = serving(tmp_path, callers=callers)
             service = await context.__aenter__()
             assert (await call(service, "GET", "/v1/handovers", "ann")).status_code == 200
@@ -151,4 +151,4 @@ def test_a_watch_is_begun_anew_now_and_then(tmp_path: Path, monkeypatch: pytest.
 
 def test_tokens_travel_to_other_hosts_by_tls_alone() -> None:
     with pytest.raises(InvalidArgument, match="in clear"):
-        Holders(Lockd(endpoints=("db1.example:2080",)))
+        TokenAuth(LockdSettings(endpoints=("db1.example:2080",)))

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from lockd.config import Auth
 from lockd.workflows.event import Events
-from lockd.workflows.serving.callers import Holders
+from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.serving.main import event_service
-from lockd.workflows.settings import Lockd
+from lockd.workflows.settings import LockdSettings
 from tests.gateway.monitored import whole
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.event.hives import Hive
@@ -34,7 +34,7 @@ def test_no_route_shows_a_job_outside_of_the_prefixes(tmp_path: Path, events: Ev
 
     async def go() -> None:
         async with whole(auth=Auth(tokens=TOKENS)) as (node, _):
-            callers = Holders(Lockd(endpoints=(f"127.0.0.1:{node.port}",)))
+            callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
             async with serving(tmp_path, kind="event", make=event_service(events), callers=callers) as service:
                 for name, process, id in forbidden:
                     requests = [

@@ -12,9 +12,9 @@ import pytest
 from lockd.cli import exits
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, metadata
-from lockd.workflows.jobs import Job, State, Workers
+from lockd.workflows.jobs import Job, State, WorkerPool
 from lockd.workflows.serving.main import handover_service
-from lockd.workflows.settings import Common
+from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Failed
 from lockd_client import LockdClient
 from lockd_client.handover import Conflict, HandoverClient
@@ -58,8 +58,11 @@ def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
     values = {"staging_uri": f"sqlite:///{tmp_path}/staging/", "dc_uri": f"{tmp_path}/checks.yml"}
     settings = handover.Settings.of(values, tmp_path)
     with started(tmp_path, make=handover_service(settings)) as service:
-        workers = Workers(
-            service.jobs, [handover.build_workflow(settings)], Common(jobs_uri=""), tell=lambda _, said: said
+        workers = WorkerPool(
+            service.jobs,
+            [handover.build_workflow(settings)],
+            CommonSettings(jobs_uri=""),
+            prepare_report=lambda _, report: report,
         )
         workers.start()
         yield Site(tmp_path, service)

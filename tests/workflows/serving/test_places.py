@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from lockd.cli import main
-from lockd.workflows.serving.listen_settings import Place
+from lockd.workflows.serving.listen_settings import ListenSettings
 from lockd.workflows.settings import BadSetting
 from tests.support.certificates import Authority
 from tests.support.eventually import async_eventually
@@ -18,34 +18,34 @@ from tests.workflows.serving.service import WITHIN_S, serving
 
 
 def test_by_default_it_is_on_loopback_and_asks_nobody() -> None:
-    place = Place.of({}, 2180)
+    place = ListenSettings.of({}, 2180)
     assert (place.grpc, place.http) == (("127.0.0.1", 2180), ("127.0.0.1", 2181))
-    assert (place.tls, place.asks, place.warnings) == (None, False, ())
+    assert (place.tls, place.requires_tokens, place.warnings) == (None, False, ())
 
 
 def test_beyond_this_machine_it_takes_tls_and_asks_for_tokens(tmp_path: Path) -> None:
     cert, key = Authority(tmp_path).node(1)
     files = {"tls_cert": str(cert), "tls_key": str(key)}
     with pytest.raises(BadSetting, match="set tls_cert and tls_key"):
-        Place.of({"grpc_listen": "0.0.0.0:2180"}, 2180)
-    assert Place.of({"grpc_listen": "0.0.0.0:2180", **files}, 2180).asks
-    assert Place.of({"http_listen": "0.0.0.0:2181", **files}, 2180).asks
-    open_place = Place.of({"grpc_listen": "0.0.0.0:2180", "allow_insecure": "true"}, 2180)
-    assert not open_place.asks
+        ListenSettings.of({"grpc_listen": "0.0.0.0:2180"}, 2180)
+    assert ListenSettings.of({"grpc_listen": "0.0.0.0:2180", **files}, 2180).requires_tokens
+    assert ListenSettings.of({"http_listen": "0.0.0.0:2181", **files}, 2180).requires_tokens
+    open_place = ListenSettings.of({"grpc_listen": "0.0.0.0:2180", "allow_insecure": "true"}, 2180)
+    assert not open_place.requires_tokens
     assert "anybody who reaches it" in open_place.warnings[0]
-    assert Place.of({"ask_tokens": "true"}, 2180).asks
+    assert ListenSettings.of({"ask_tokens": "true"}, 2180).requires_tokens
 
 
 def test_files_that_do_not_fit_are_named(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     (cert, _), (_, other) = authority.node(1), authority.node(2)
     with pytest.raises(BadSetting, match=f"{other} is not the key of the certificate in {cert}"):
-        Place.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
+        ListenSettings.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
     other.chmod(0o644)
     with pytest.raises(BadSetting, match="open to every user"):
-        Place.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
+        ListenSettings.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
     with pytest.raises(BadSetting, match="must be set together"):
-        Place.of({"tls_cert": str(cert)}, 2180)
+        ListenSettings.of({"tls_cert": str(cert)}, 2180)
 
 
 def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> None:

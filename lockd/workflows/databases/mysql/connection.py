@@ -9,7 +9,7 @@ import pymysql
 from pymysql.converters import encoders
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import raw_connection, trouble_of
+from lockd.workflows.databases.connections import raw_connection, translate_error
 
 SQL_MODE = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION"
 
@@ -23,7 +23,7 @@ COPY_SETTINGS = (
 """The statement that overrides server defaults which would alter a value, shorten a result, or end a long copy."""
 
 
-class Ask(Protocol):
+class Execute(Protocol):
     """A function that runs one SQL statement and returns its rows."""
 
     def __call__(self, statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]: ...
@@ -37,7 +37,7 @@ class Version(NamedTuple):
 
 
 @contextmanager
-def asking(server: Address, **options: Any) -> Iterator[Ask]:
+def open_session(server: Address, **options: Any) -> Iterator[Execute]:
     """Opens a connection. The options are passed to PyMySQL.
 
     Driver errors, including those inside the `with` block, are raised as TryAgain or Failed.
@@ -45,32 +45,32 @@ def asking(server: Address, **options: Any) -> Iterator[Ask]:
     try:
         with closing(raw_connection(server, autocommit=True, **options)) as connection:
 
-            def ask(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
+            def execute(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
                 with connection.cursor() as cursor:
                     cursor.execute(statement, values or None)
                     return list(cursor.fetchall())
 
-            yield ask
+            yield execute
     except pymysql.err.Error as error:
-        raise trouble_of(server, error) from None
+        raise translate_error(server, error) from None
 
 
 @contextmanager
-def copy_session(server: Address) -> Iterator[Ask]:
+def copy_session(server: Address) -> Iterator[Execute]:
     """Opens a connection with COPY_SETTINGS, on which text passes unconverted in both directions.
 
     Every value in a result is a string or None. Bytes that are not UTF-8, which a definition may contain, appear as
     surrogate escapes and so survive a round trip.
     """
-    with asking(server, use_unicode=False, conv=encoders) as ask_bytes:
+    with open_session(server, use_unicode=False, conv=encoders) as execute_bytes:
 
-        def ask(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
+        def execute(statement: str | bytes, *values: object) -> Sequence[tuple[Any, ...]]:
             if isinstance(statement, str) and not values:
                 statement = statement.encode(errors="surrogateescape")
-            return [tuple(map(_decoded, row)) for row in ask_bytes(statement, *values)]
+            return [tuple(map(_decoded, row)) for row in execute_bytes(statement, *values)]
 
-        ask(COPY_SETTINGS + ", character_set_results = binary")
-        yield ask
+        execute(COPY_SETTINGS + ", character_set_results = binary")
+        yield execute
 
 
 def _decoded(value: object) -> object:
@@ -78,20 +78,20 @@ def _decoded(value: object) -> object:
 
 
 @contextmanager
-def naming(server: Address, what: str) -> Iterator[None]:
+def labelling_errors(server: Address, what: str) -> Iterator[None]:
     """Adds the name of a table or object to the driver errors that are raised inside the `with` block."""
     try:
         yield
     except pymysql.err.Error as error:
-        trouble = trouble_of(server, error)
-        raise type(trouble)(f"{what}: {trouble}") from None
+        translated = translate_error(server, error)
+        raise type(translated)(f"{what}: {translated}") from None
 
 
-def names(ask: Ask, statement: str, *values: object) -> list[str]:
+def first_column(execute: Execute, statement: str, *values: object) -> list[str]:
     """Returns the first column of a query's result."""
-    return [str(row[0]) for row in ask(statement, *values)]
+    return [str(row[0]) for row in execute(statement, *values)]
 
 
-def version_of(ask: Ask) -> Version:
-    text = names(ask, "SELECT VERSION()")[0]
+def version_of(execute: Execute) -> Version:
+    text = first_column(execute, "SELECT VERSION()")[0]
     return Version("mariadb" in text.lower(), tuple(int(number) for number in re.findall(r"\d+", text)[:2]))

@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from lockd.workflows.databases.mysql.connection import Ask, names
+from lockd.workflows.databases.mysql.connection import Execute, first_column
 from lockd.workflows.databases.mysql.grants import Grants
 from lockd.workflows.databases.mysql.objects import StoredObject
 from lockd.workflows.databases.mysql.tokens import Token
@@ -59,7 +59,7 @@ class Adoption:
 
 
 def adopt(
-    ask: Ask, grants: Grants, objects: Sequence[StoredObject], database: str, origin: Origin, definer: str = ""
+    execute: Execute, grants: Grants, objects: Sequence[StoredObject], database: str, origin: Origin, definer: str = ""
 ) -> Adoption:
     """Prepares objects for creation in `database`, on the server that `execute` is connected to.
 
@@ -69,12 +69,12 @@ def adopt(
     """
     kept = {grants.account} if origin is not Origin.OTHER_SERVER else set()
     if kept and grants.has_global(*SET_DEFINER):
-        kept |= known_accounts(ask)
+        kept |= known_accounts(execute)
     if origin is Origin.SAME_SERVER:
         for account in {item.definer for item in objects} & kept - {grants.account}:
-            if Grants(ask, account).missing(database, definer_privileges(objects, account)):
+            if Grants(execute, account).missing(database, definer_privileges(objects, account)):
                 kept.remove(account)
-    others = {name.lower() for name in names(ask, "SHOW DATABASES") if name != database}
+    others = {name.lower() for name in first_column(execute, "SHOW DATABASES") if name != database}
     escapes = _escapes(objects, database, others)
     result = Adoption()
     for item in objects:
@@ -102,9 +102,9 @@ def definer_privileges(objects: Sequence[StoredObject], account: str) -> list[st
     return sorted({_NEEDED_BY_DEFINER.get(kind, "EXECUTE") for kind in kinds})
 
 
-def known_accounts(ask: Ask) -> set[str]:
+def known_accounts(execute: Execute) -> set[str]:
     """Returns the accounts that the user can see, written as user@host."""
-    grantees = names(ask, "SELECT DISTINCT GRANTEE FROM information_schema.USER_PRIVILEGES")
+    grantees = first_column(execute, "SELECT DISTINCT GRANTEE FROM information_schema.USER_PRIVILEGES")
     return {"@".join(grantee[1:-1].rsplit("'@'", 1)) for grantee in grantees}
 
 
@@ -132,8 +132,8 @@ def escape_of(item: StoredObject, database: str, others: Collection[str]) -> str
     """
     if item.charset in _UNSUPPORTED_CHARSETS or _UNSUPPORTED_MODES & set(item.sql_mode.split(",")):
         return "its character set or sql_mode cannot be analysed"
-    edge = Token("symbol", " ", 0)
-    words = [edge, *item.tokens[1:], edge, edge, edge]  # The first token is CREATE.
+    padding = Token("symbol", " ", 0)
+    words = [padding, *item.tokens[1:], padding, padding, padding]  # The first token is CREATE.
     in_expression = [False]  # There is one entry for each open parenthesis.
     for index, token in enumerate(words[1:-3], 1):
         before, after = words[index - 1], words[index + 1]

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable
 
-from lockd.workflows.databases.mysql.connection import Ask, names
+from lockd.workflows.databases.mysql.connection import Execute, first_column
 
 _GRANT = re.compile(r"(GRANT|REVOKE) ([A-Z_, ]+?) ON (?:\*|`((?:[^`]|``)*)`)\.\* (?:TO|FROM) ")
 _ALL = "ALL PRIVILEGES"
@@ -15,9 +15,13 @@ class Grants:
     Reading those of another account needs SELECT on the database mysql.
     """
 
-    def __init__(self, ask: Ask, account: str = "") -> None:
-        self.account = account or names(ask, "SELECT CURRENT_USER()")[0]
-        lines = names(ask, "SHOW GRANTS FOR %s@%s", *account.rsplit("@", 1)) if account else names(ask, "SHOW GRANTS")
+    def __init__(self, execute: Execute, account: str = "") -> None:
+        self.account = account or first_column(execute, "SELECT CURRENT_USER()")[0]
+        lines = (
+            first_column(execute, "SHOW GRANTS FOR %s@%s", *account.rsplit("@", 1))
+            if account
+            else first_column(execute, "SHOW GRANTS")
+        )
         self._global: set[str] = set()
         self._granted: list[tuple[re.Pattern[str], set[str]]] = []
         self._revoked: dict[str, set[str]] = {}

@@ -12,7 +12,7 @@ import pymysql
 from pymysql.converters import escape_string
 
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql.connection import Ask
+from lockd.workflows.databases.mysql.connection import Execute
 from lockd.workflows.databases.mysql.tokens import Token, column_clauses, tokens
 from lockd.workflows.steps import Failed
 
@@ -29,14 +29,14 @@ class Label(NamedTuple):
     is_set: bool
 
 
-def exact_statement(ask: Ask, table: str, statement: str, collations: Sequence[str], is_mariadb: bool) -> str:
+def exact_statement(execute: Execute, table: str, statement: str, collations: Sequence[str], is_mariadb: bool) -> str:
     """Returns the result of SHOW CREATE TABLE with exact values. `collations` are those of the columns, in order."""
     corrections: list[tuple[int, int, str]] = []
     for clause, collation in zip(column_clauses(tokens(statement)), collations, strict=False):
         is_wide = collation.startswith(_WIDE_CHARSETS)
-        corrections += _default(ask, table, clause, is_wide, is_mariadb)
+        corrections += _default(execute, table, clause, is_wide, is_mariadb)
         if is_wide and is_mariadb:
-            corrections += _labels(ask, table, clause)
+            corrections += _labels(execute, table, clause)
     for start, end, literal in sorted(corrections, reverse=True):
         statement = statement[:start] + literal + statement[end:]
     return statement
@@ -51,7 +51,7 @@ def doubtful_labels(statement: str, collations: Sequence[str]) -> Iterator[Label
                 yield Label(clause[0].name, label.text, 1 << index if is_set else index + 1, is_set)
 
 
-def is_printed_exactly(ask: Ask, table: str, label: Label) -> bool | None:
+def is_printed_exactly(execute: Execute, table: str, label: Label) -> bool | None:
     """Returns whether MySQL prints a doubtful label exactly, or None if the user has no way to find out.
 
     MySQL reveals a label only in a row. One is made in a temporary table, or else looked for in the table itself.
@@ -59,19 +59,19 @@ def is_printed_exactly(ask: Ask, table: str, label: Label) -> bool | None:
     name, column = quoted(table), quoted(label.column)
     select = f"SELECT CONVERT({column} USING utf8mb4) FROM"
     try:
-        ask(f"CREATE TEMPORARY TABLE {_PROBE} SELECT {column} FROM {name} LIMIT 0")  # noqa: S608 - quoted names
+        execute(f"CREATE TEMPORARY TABLE {_PROBE} SELECT {column} FROM {name} LIMIT 0")  # noqa: S608 - quoted names
         try:
-            ask(f"INSERT INTO {_PROBE} ({column}) VALUES ({label.number})")  # noqa: S608 - quoted names
-            rows = ask(f"{select} {_PROBE}")
+            execute(f"INSERT INTO {_PROBE} ({column}) VALUES ({label.number})")  # noqa: S608 - quoted names
+            rows = execute(f"{select} {_PROBE}")
         finally:
-            ask(f"DROP TEMPORARY TABLE {_PROBE}")
+            execute(f"DROP TEMPORARY TABLE {_PROBE}")
     except pymysql.err.Error:  # If the connection was lost, the next statement raises that again.
-        rows = ask(f"{select} {name} WHERE {column} + 0 {'&' if label.is_set else '='} {label.number} LIMIT 1")
+        rows = execute(f"{select} {name} WHERE {column} + 0 {'&' if label.is_set else '='} {label.number} LIMIT 1")
     return not _is_beyond_bmp(rows[0][0]) if rows else None
 
 
 def _default(
-    ask: Ask, table: str, clause: Sequence[Token], is_wide: bool, is_mariadb: bool
+    execute: Execute, table: str, clause: Sequence[Token], is_wide: bool, is_mariadb: bool
 ) -> Iterator[tuple[int, int, str]]:
     """Yields the position and the exact literal of a column's default, if it was printed inexactly."""
     keys = [token.key for token in clause]
@@ -83,35 +83,36 @@ def _default(
 
     if keys[1] == "FLOAT" and last.text.strip("'-")[:1].isdigit():
         printed = float((first.key if last is not first else "") + last.text.strip("'"))
-        exact = float(_evaluate(ask, f"DEFAULT(t.{column}) * 1e0", table, column, is_mariadb))
+        exact = float(_evaluate(execute, f"DEFAULT(t.{column}) * 1e0", table, column, is_mariadb))
         if struct.pack("f", printed) != struct.pack("f", exact):
             yield first.start, last.end, f"'{exact:.9g}'"
     elif is_wide and first.kind == "string" and "?" in first.text:
-        text = _evaluate(ask, f"CONVERT(DEFAULT(t.{column}) USING utf8mb4)", table, column, is_mariadb)
+        text = _evaluate(execute, f"CONVERT(DEFAULT(t.{column}) USING utf8mb4)", table, column, is_mariadb)
         if _is_beyond_bmp(text):
             yield first.start, first.end, f"'{escape_string(text)}'"
 
 
-def _evaluate(ask: Ask, expression: str, table: str, column: str, is_mariadb: bool) -> str:
+def _evaluate(execute: Execute, expression: str, table: str, column: str, is_mariadb: bool) -> str:
     """Evaluates an expression with DEFAULT() on the table `t`. That needs a row, so an empty table takes a detour."""
     name = quoted(table)
-    rows = ask(f"SELECT {expression} FROM {name} AS t LIMIT 1")  # noqa: S608 - quoted names
+    rows = execute(f"SELECT {expression} FROM {name} AS t LIMIT 1")  # noqa: S608 - quoted names
     if not rows and is_mariadb:
-        rows = ask(f"SELECT {expression} FROM (SELECT 1) AS one LEFT JOIN (SELECT {column} FROM {name} LIMIT 0) t ON 1")  # noqa: S608 - quoted names
+        empty = f"(SELECT {column} FROM {name} LIMIT 0)"  # noqa: S608 - quoted names
+        rows = execute(f"SELECT {expression} FROM (SELECT 1) AS one LEFT JOIN {empty} t ON 1")  # noqa: S608 - quoted names
     elif not rows:
-        rows = ask(f"SELECT {expression}, COUNT(*) FROM {name} AS t")  # noqa: S608 - quoted names
+        rows = execute(f"SELECT {expression}, COUNT(*) FROM {name} AS t")  # noqa: S608 - quoted names
     if rows[0][0] is None:
         raise Failed(f"the server does not reveal the exact default of column {column} in table {name}")
     return str(rows[0][0])
 
 
-def _labels(ask: Ask, table: str, clause: Sequence[Token]) -> Iterator[tuple[int, int, str]]:
+def _labels(execute: Execute, table: str, clause: Sequence[Token]) -> Iterator[tuple[int, int, str]]:
     """Yields the position and the exact literal of each ENUM or SET label that MariaDB printed inexactly."""
     for index, label in enumerate(_label_tokens(clause)):
         if "?" in label.text:
             number = index + 1 if clause[1].key == "ENUM" else 1 << index
             variable = f"DECLARE label TYPE OF {quoted(table)}.{quoted(clause[0].name)} DEFAULT {number}"
-            text = ask(f"BEGIN NOT ATOMIC {variable}; SELECT CONVERT(label USING utf8mb4); END")[0][0]
+            text = execute(f"BEGIN NOT ATOMIC {variable}; SELECT CONVERT(label USING utf8mb4); END")[0][0]
             if _is_beyond_bmp(text):
                 yield label.start, label.end, f"'{escape_string(text)}'"
 

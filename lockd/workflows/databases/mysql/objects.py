@@ -13,7 +13,7 @@ import pymysql
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql.connection import Ask, copy_session, names, naming, version_of
+from lockd.workflows.databases.mysql.connection import Execute, copy_session, first_column, labelling_errors, version_of
 from lockd.workflows.databases.mysql.tables import portable_name
 from lockd.workflows.databases.mysql.tokens import Token, tokens, without
 
@@ -109,22 +109,24 @@ class StoredObject:
         return self
 
 
-def read_objects(ask: Ask, database: str) -> list[StoredObject]:
+def read_objects(execute: Execute, database: str) -> list[StoredObject]:
     """Returns the objects that the user can see. `execute` must be a copy_session() on this database."""
-    return [_with_statement(ask, StoredObject(*row), database) for query in _LISTS for row in ask(query, database)]
+    return [
+        _with_statement(execute, StoredObject(*row), database) for query in _LISTS for row in execute(query, database)
+    ]
 
 
 def create_objects(database: Address, collation: str, objects: Sequence[StoredObject]) -> None:
     """Creates the objects in a database that has none, and leaves it with this default collation."""
-    with copy_session(database) as ask:
-        is_mariadb = version_of(ask).is_mariadb
+    with copy_session(database) as execute:
+        is_mariadb = version_of(execute).is_mariadb
         waiting = list(objects)
         postponed = 0
         while waiting:
             item = waiting.pop(0)
-            with naming(database, str(item)):
+            with labelling_errors(database, str(item)):
                 try:
-                    _create(ask, item, collation, is_mariadb)
+                    _create(execute, item, collation, is_mariadb)
                     postponed = 0
                 except pymysql.err.Error as error:
                     # A view may select from a view that has not been created yet.
@@ -132,7 +134,7 @@ def create_objects(database: Address, collation: str, objects: Sequence[StoredOb
                         raise
                     waiting.append(item)
                     postponed += 1
-        _set_collation(ask, collation)
+        _set_collation(execute, collation)
 
 
 def object_differences(
@@ -156,27 +158,29 @@ def portable_mode(sql_mode: str, is_mariadb: bool) -> str:
     return ",".join(flag for flag in sql_mode.split(",") if is_mariadb or flag != "NO_AUTO_CREATE_USER")
 
 
-def drop_objects(ask: Ask, database: str, kinds: Sequence[str] = ()) -> None:
+def drop_objects(execute: Execute, database: str, kinds: Sequence[str] = ()) -> None:
     """Drops the objects of these kinds, or all of them."""
     for query in reversed(_LISTS):
-        for kind, name, *_ in ask(query, database):
+        for kind, name, *_ in execute(query, database):
             if not kinds or kind in kinds:
-                ask(f"DROP {kind} IF EXISTS {quoted(database)}.{quoted(name)}")
+                execute(f"DROP {kind} IF EXISTS {quoted(database)}.{quoted(name)}")
 
 
-def trigger_names(ask: Ask, database: str) -> list[str]:
-    return names(ask, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA = %s", database)
+def trigger_names(execute: Execute, database: str) -> list[str]:
+    return first_column(
+        execute, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA = %s", database
+    )
 
 
-def view_names(ask: Ask, database: str) -> list[str]:
-    return names(ask, "SELECT TABLE_NAME FROM information_schema.VIEWS WHERE TABLE_SCHEMA = %s", database)
+def view_names(execute: Execute, database: str) -> list[str]:
+    return first_column(execute, "SELECT TABLE_NAME FROM information_schema.VIEWS WHERE TABLE_SCHEMA = %s", database)
 
 
-def _with_statement(ask: Ask, item: StoredObject, database: str) -> StoredObject:
+def _with_statement(execute: Execute, item: StoredObject, database: str) -> StoredObject:
     try:
         if item.kind == "VIEW":
-            item = replace(item, body=", ".join(names(ask, f"SHOW FIELDS FROM {quoted(item.name)}")))
-        row = ask(f"SHOW CREATE {item.kind} {quoted(item.name)}")[0]
+            item = replace(item, body=", ".join(first_column(execute, f"SHOW FIELDS FROM {quoted(item.name)}")))
+        row = execute(f"SHOW CREATE {item.kind} {quoted(item.name)}")[0]
     except pymysql.err.Error as error:
         if error.args[0] not in (*_ACCESS_DENIED, _VIEW_INVALID):
             raise
@@ -214,20 +218,20 @@ def _end_of_signature(statement: str, words: Sequence[Token]) -> int:
     raise AssertionError("the server printed a routine without a body")
 
 
-def _create(ask: Ask, item: StoredObject, default_collation: str, is_mariadb: bool) -> None:
-    _set_collation(ask, item.database_collation or default_collation)  # A stored program's variables inherit it.
+def _create(execute: Execute, item: StoredObject, default_collation: str, is_mariadb: bool) -> None:
+    _set_collation(execute, item.database_collation or default_collation)  # A stored program's variables inherit it.
     settings = "SET SESSION sql_mode = %s, time_zone = %s, collation_connection = %s, character_set_client = %s"
-    ask(settings, portable_mode(item.sql_mode, is_mariadb), item.time_zone, item.collation, item.charset)
+    execute(settings, portable_mode(item.sql_mode, is_mariadb), item.time_zone, item.collation, item.charset)
     try:
-        ask(item.statement)
+        execute(item.statement)
     finally:
-        ask("SET SESSION sql_mode = DEFAULT, character_set_client = utf8mb4, character_set_connection = utf8mb4")
+        execute("SET SESSION sql_mode = DEFAULT, character_set_client = utf8mb4, character_set_connection = utf8mb4")
 
 
-def _set_collation(ask: Ask, collation: str) -> None:
+def _set_collation(execute: Execute, collation: str) -> None:
     query = "SELECT DEFAULT_COLLATION_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = DATABASE()"
-    if portable_name(names(ask, query)[0]) != portable_name(collation):
-        ask(f"ALTER DATABASE COLLATE {quoted(collation)}")
+    if portable_name(first_column(execute, query)[0]) != portable_name(collation):
+        execute(f"ALTER DATABASE COLLATE {quoted(collation)}")
 
 
 def _compared(item: StoredObject, same_version: bool) -> dict[str, object]:

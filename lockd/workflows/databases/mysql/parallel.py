@@ -10,8 +10,8 @@ from typing import Generic, TypeVar
 import pymysql
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.heartbeat import Pulse
-from lockd.workflows.databases.mysql.connection import Ask, asking, copy_session
+from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.mysql.connection import Execute, copy_session, open_session
 from lockd.workflows.steps import Failed, TryAgain
 
 POLL_S = 0.2
@@ -23,10 +23,10 @@ Result = TypeVar("Result")
 
 def in_parallel(
     database: Address,
-    work: Callable[[Ask, Item], Result],
+    work: Callable[[Execute, Item], Result],
     items: Sequence[Item],
     threads: int,
-    pulse: Pulse,
+    heartbeat: Heartbeat,
     *,
     share: Callable[[], float] = lambda: 0.0,
     interrupt: Callable[[], None] = lambda: None,
@@ -42,13 +42,13 @@ def in_parallel(
         pool.connect(min(threads, len(items)))
         # No connection is opened after this check. A later attempt at the copy kills the existing ones, so a worker
         # that is paused and loses its locks cannot write into that attempt's tables.
-        pulse.check()
+        heartbeat.check()
         pool.start()
         while True:
             done, running = wait(pool.futures, POLL_S, FIRST_EXCEPTION)
             for future in done:
                 future.result()
-            pulse.beat(share())
+            heartbeat.beat(share())
             if not running:
                 return [pool.results[index] for index in range(len(items))]
     except BaseException:
@@ -62,12 +62,12 @@ class _Pool(Generic[Item, Result]):
     They are daemon threads, unlike those of ThreadPoolExecutor, so a server that hangs cannot block a shutdown.
     """
 
-    def __init__(self, database: Address, work: Callable[[Ask, Item], Result], items: Sequence[Item]) -> None:
+    def __init__(self, database: Address, work: Callable[[Execute, Item], Result], items: Sequence[Item]) -> None:
         self.futures: list[Future[None]] = []
         self.results: dict[int, Result] = {}
         self._database, self._work = database, work
         self._queue = deque(enumerate(items))
-        self._unused: list[tuple[ExitStack, Ask]] = []
+        self._unused: list[tuple[ExitStack, Execute]] = []
         self._connection_ids: list[int] = []
 
     def connect(self, count: int) -> None:
@@ -75,9 +75,9 @@ class _Pool(Generic[Item, Result]):
         for _ in range(count):
             try:
                 with ExitStack() as stack:
-                    ask = stack.enter_context(copy_session(self._database))
-                    self._connection_ids.append(int(ask("SELECT CONNECTION_ID()")[0][0]))
-                    self._unused.append((stack.pop_all(), ask))
+                    execute = stack.enter_context(copy_session(self._database))
+                    self._connection_ids.append(int(execute("SELECT CONNECTION_ID()")[0][0]))
+                    self._unused.append((stack.pop_all(), execute))
             except TryAgain:
                 if not self._unused:
                     raise
@@ -96,13 +96,13 @@ class _Pool(Generic[Item, Result]):
             stack.close()
         if all(future.done() for future in self.futures):
             return
-        with suppress(Failed, TryAgain), asking(self._database.place, read_timeout=STOP_TIMEOUT_S) as ask:
+        with suppress(Failed, TryAgain), open_session(self._database.location, read_timeout=STOP_TIMEOUT_S) as execute:
             for connection_id in self._connection_ids:
                 with suppress(pymysql.err.Error):  # It may have ended by itself.
-                    ask(f"KILL {connection_id}")
+                    execute(f"KILL {connection_id}")
         wait(self.futures, STOP_TIMEOUT_S)
 
-    def _run(self, connection: ExitStack, ask: Ask, future: Future[None]) -> None:
+    def _run(self, connection: ExitStack, execute: Execute, future: Future[None]) -> None:
         try:
             with connection:
                 while True:
@@ -110,7 +110,7 @@ class _Pool(Generic[Item, Result]):
                         index, item = self._queue.popleft()
                     except IndexError:
                         break
-                    self.results[index] = self._work(ask, item)
+                    self.results[index] = self._work(execute, item)
         except BaseException as error:  # noqa: BLE001 - the calling thread raises it
             future.set_exception(error)
         else:

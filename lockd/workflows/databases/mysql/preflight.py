@@ -10,7 +10,7 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists, quoted
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.mysql import swap, tools
-from lockd.workflows.databases.mysql.connection import Ask, asking, copy_session, names, version_of
+from lockd.workflows.databases.mysql.connection import Execute, copy_session, first_column, open_session, version_of
 from lockd.workflows.databases.mysql.definers import (
     SET_DEFINER,
     Adoption,
@@ -59,35 +59,37 @@ class Inspection:
     warnings: Sequence[str]
 
 
-def inspect(source: Address, target: Address, side: Address, definer: str, needs_client: bool) -> Inspection:
+def inspect(source: Address, target: Address, scratch: Address, definer: str, needs_client: bool) -> Inspection:
     """Runs all checks for a copy into `scratch` that will then replace `target`."""
     schema = read_schema(source)
     readable = [item for item in schema.objects if item.statement]
-    with asking(source) as ask:
-        grants = Grants(ask)
+    with open_session(source) as execute:
+        grants = Grants(execute)
         problems = list(_source_problems(source, schema, grants))
-        warnings = list(_omissions(ask, source, schema, grants))
+        warnings = list(_omissions(execute, source, schema, grants))
     if not schema.version.is_mariadb:
         problems += _label_problems(source, schema)
     if needs_client:
         problems += _client_problems(source)
-    with copy_session(target.place) as ask:
-        grants = Grants(ask)
-        origin = Origin.SAME_SERVER if source.place.resource == target.place.resource else Origin.OTHER_SERVER
-        adoption = adopt(ask, grants, readable, target.name, origin, definer)
+    with copy_session(target.location) as execute:
+        grants = Grants(execute)
+        origin = Origin.SAME_SERVER if source.location.resource == target.location.resource else Origin.OTHER_SERVER
+        adoption = adopt(execute, grants, readable, target.name, origin, definer)
         former = Adoption()
         if not grants.missing(target.name, ["SELECT"]) and exists(target):
             former = swap.former_objects(target)
         # The target's present objects count too, because they are created again if the handover is undone.
         created = [*adoption.objects, *former.objects]
-        variables = {name: str(value) for name, value in ask("SHOW VARIABLES WHERE Variable_name IN %s", _VARIABLES)}
-        problems += _missing_privileges(grants, target, side, created)
-        problems += _definer_problems(ask, grants, target, adoption.objects, definer)
+        variables = {
+            name: str(value) for name, value in execute("SHOW VARIABLES WHERE Variable_name IN %s", _VARIABLES)
+        }
+        problems += _missing_privileges(grants, target, scratch, created)
+        problems += _definer_problems(execute, grants, target, adoption.objects, definer)
         problems += [f"{problem}; remove it, or set copy_definer" for problem in adoption.problems]
         problems += former.problems
-        problems += _unsupported(ask, schema, adoption.objects, variables)
+        problems += _unsupported(execute, schema, adoption.objects, variables)
         problems += _restrictions(grants, schema, created, variables)
-        problems += _incoming_foreign_keys(ask, target)
+        problems += _incoming_foreign_keys(execute, target)
     if adoption.changes:
         warnings.append(f"On the target, {listed(adoption.changes)}")
     if former.changes:
@@ -98,7 +100,7 @@ def inspect(source: Address, target: Address, side: Address, definer: str, needs
 def _source_problems(source: Address, schema: Schema, grants: Grants) -> Iterator[str]:
     if grants.missing(source.name, ["SELECT"]):
         grant = grants.statement(["SELECT"], f"{quoted(source.name)}.*")
-        yield f"the source's user may not see all tables and columns: run {grant} on {source.place}"
+        yield f"the source's user may not see all tables and columns: run {grant} on {source.location}"
     for item in schema.objects:
         if item.is_broken:
             yield f"the {item} refers to something that does not exist, or that its definer may not read"
@@ -124,7 +126,7 @@ def _not_copyable(table: Table) -> str:
     return ""
 
 
-def _omissions(ask: Ask, source: Address, schema: Schema, grants: Grants) -> Iterator[str]:
+def _omissions(execute: Execute, source: Address, schema: Schema, grants: Grants) -> Iterator[str]:
     """Warns of objects that are left out because the source's user may not read them, or not even list them."""
     unreadable = [item for item in schema.objects if not item.statement and not item.is_broken]
     kinds = {item.kind for item in unreadable}
@@ -134,7 +136,7 @@ def _omissions(ask: Ask, source: Address, schema: Schema, grants: Grants) -> Ite
         needed.append("SHOW VIEW")
     advice = [grants.statement(needed, f"{quoted(source.name)}.*")] if needed else []
     listing = ("EXECUTE", *_ROUTINE_PRIVILEGES)
-    grant = _grant_to_read_routines(ask, grants)
+    grant = _grant_to_read_routines(execute, grants)
     lists_routines = not grant or len(grants.missing(source.name, listing)) < len(listing)
     if not lists_routines:
         hidden.append("routines")
@@ -148,11 +150,13 @@ def _omissions(ask: Ask, source: Address, schema: Schema, grants: Grants) -> Ite
         )
 
 
-def _grant_to_read_routines(ask: Ask, grants: Grants) -> str:
+def _grant_to_read_routines(execute: Execute, grants: Grants) -> str:
     """Returns the statement that lets the user read routines that others define, or "" if it already can."""
-    version = version_of(ask)
+    version = version_of(execute)
     if version.is_mariadb or version.series < (8, 0):
-        return "" if _succeeds(ask, "SELECT 1 FROM mysql.proc LIMIT 0") else grants.statement(["SELECT"], "mysql.proc")
+        return (
+            "" if _succeeds(execute, "SELECT 1 FROM mysql.proc LIMIT 0") else grants.statement(["SELECT"], "mysql.proc")
+        )
     return "" if grants.has_global("SELECT", "SHOW_ROUTINE") else grants.statement(["SHOW_ROUTINE"], "*.*")
 
 
@@ -165,12 +169,12 @@ def _label_problems(source: Address, schema: Schema) -> Iterator[str]:
     ]
     if not doubtful:
         return
-    with copy_session(source) as ask:
+    with copy_session(source) as execute:
         for table, label in doubtful:
             what = f"the label {label.printed} of column {table}.{label.column}"
-            is_exact = is_printed_exactly(ask, table, label)
+            is_exact = is_printed_exactly(execute, table, label)
             if is_exact is None:
-                grant = Grants(ask).statement(["CREATE TEMPORARY TABLES"], f"{quoted(source.name)}.*")
+                grant = Grants(execute).statement(["CREATE TEMPORARY TABLES"], f"{quoted(source.name)}.*")
                 yield f"{what} may contain a character that MySQL prints as ?: to let lockd check it, run {grant}"
             elif not is_exact:
                 yield f"{what} contains a character, such as an emoji, that MySQL prints as ?: rename the label"
@@ -190,43 +194,45 @@ def _client_problems(source: Address) -> Iterator[str]:
 
 
 def _missing_privileges(
-    grants: Grants, target: Address, side: Address, objects: Sequence[StoredObject]
+    grants: Grants, target: Address, scratch: Address, objects: Sequence[StoredObject]
 ) -> Iterator[str]:
     needed = list(_TABLE_PRIVILEGES)
     for kind in sorted({item.kind for item in objects}):
         needed += _OBJECT_PRIVILEGES.get(kind, _ROUTINE_PRIVILEGES)
     beside = swap.prefix(target.name).replace("_", r"\_") + "%"
-    for database, pattern in ((target.name, target.name), (side.name, beside)):
+    for database, pattern in ((target.name, target.name), (scratch.name, beside)):
         if missing := grants.missing(database, dict.fromkeys(needed)):
             grant = grants.statement(missing, f"{quoted(pattern)}.*")
-            yield f"the target's user lacks privileges: run {grant} on {target.place}"
+            yield f"the target's user lacks privileges: run {grant} on {target.location}"
 
 
 def _definer_problems(
-    ask: Ask, grants: Grants, target: Address, objects: Sequence[StoredObject], definer: str
+    execute: Execute, grants: Grants, target: Address, objects: Sequence[StoredObject], definer: str
 ) -> Iterator[str]:
     foreign = [item for item in objects if item.definer != grants.account]
-    if any(item.kind not in _OBJECT_PRIVILEGES for item in foreign) and (grant := _grant_to_read_routines(ask, grants)):
+    if any(item.kind not in _OBJECT_PRIVILEGES for item in foreign) and (
+        grant := _grant_to_read_routines(execute, grants)
+    ):
         yield f"the target's user may not read back the routines of other definers: run {grant}"
     if not any(item.definer == definer for item in foreign):
         return
     if not grants.has_global(*SET_DEFINER):
-        version = version_of(ask)
+        version = version_of(execute)
         needed = "SET USER" if version.is_mariadb else "SET_ANY_DEFINER" if version.series >= (8, 2) else "SET_USER_ID"
         yield f"the target's user may not create objects for copy_definer: run {grants.statement([needed], '*.*')}"
     if grants.missing("mysql", ["SELECT"]):
         return  # The user cannot look at other accounts.
-    if definer not in known_accounts(ask):
+    if definer not in known_accounts(execute):
         yield f"the account {definer}, which copy_definer names, does not exist on the target server"
-    elif missing := (account := Grants(ask, definer)).missing(target.name, definer_privileges(objects, definer)):
+    elif missing := (account := Grants(execute, definer)).missing(target.name, definer_privileges(objects, definer)):
         yield f"copy_definer lacks privileges: run {account.statement(missing, f'{quoted(target.name)}.*')}"
 
 
 def _unsupported(
-    ask: Ask, schema: Schema, objects: Sequence[StoredObject], variables: Mapping[str, str]
+    execute: Execute, schema: Schema, objects: Sequence[StoredObject], variables: Mapping[str, str]
 ) -> Iterator[str]:
     """Finds the collations, engines, types and modes that the target server does not have."""
-    is_mariadb = version_of(ask).is_mariadb
+    is_mariadb = version_of(execute).is_mariadb
     users = {portable_name(schema.collation): "the database's default"}
     for table in schema.tables.values():
         users.setdefault(table.collation, f"table {table.name}")
@@ -237,14 +243,14 @@ def _unsupported(
             users.setdefault(portable_name(collation), str(item))
     for collation, user in users.items():
         spellings = {collation, collation.replace("utf8mb3", "utf8")}
-        if collation and not any(_accepts(ask, "collation_server", name) for name in spellings):
+        if collation and not any(_accepts(execute, "collation_server", name) for name in spellings):
             yield f"the target server lacks the collation {collation} ({user}): convert the source to one that it has"
     for item in objects:
-        if not _accepts(ask, "sql_mode", portable_mode(item.sql_mode, is_mariadb)):
+        if not _accepts(execute, "sql_mode", portable_mode(item.sql_mode, is_mariadb)):
             yield f"the target server does not support the sql_mode of {item}: {item.sql_mode}"
-        if not _accepts(ask, "time_zone", item.time_zone):
+        if not _accepts(execute, "time_zone", item.time_zone):
             yield f"the target server lacks the time zone {item.time_zone} of {item}: load its time zone tables"
-    engines = {engine.lower() for engine, support, *_ in ask("SHOW ENGINES") if support in ("YES", "DEFAULT")}
+    engines = {engine.lower() for engine, support, *_ in execute("SHOW ENGINES") if support in ("YES", "DEFAULT")}
     engines -= {engine.strip() for engine in variables.get("disabled_storage_engines", "").lower().split(",")}
     foreign_types = ("json",) if is_mariadb else _ONLY_IN_MARIADB
     for table in schema.tables.values():
@@ -291,34 +297,36 @@ def _is_safe_to_log(function: StoredObject) -> bool:
     return any(f"\n    {line}\n" in function.statement for line in ("DETERMINISTIC", "NO SQL", "READS SQL DATA"))
 
 
-def _incoming_foreign_keys(ask: Ask, target: Address) -> list[str]:
+def _incoming_foreign_keys(execute: Execute, target: Address) -> list[str]:
     """Finds foreign keys from other databases to the target. They would follow its tables out of the target."""
-    if version_of(ask).is_mariadb:  # Its standard view opens every table of the server, so InnoDB's is preferred.
+    if version_of(execute).is_mariadb:  # Its standard view opens every table of the server, so InnoDB's is preferred.
         own = swap.in_innodb(target.name) + "/"
         query = "SELECT FOR_NAME FROM information_schema.INNODB_SYS_FOREIGN WHERE LEFT(REF_NAME, %s) = %s"
         with suppress(pymysql.err.Error):  # It needs the PROCESS privilege.
-            return _lost_keys([name for name in names(ask, query, len(own), own) if not name.startswith(own)])
+            return _lost_keys(
+                [name for name in first_column(execute, query, len(own), own) if not name.startswith(own)]
+            )
     query = (
         "SELECT CONCAT(CONSTRAINT_SCHEMA, '/', TABLE_NAME) FROM information_schema.REFERENTIAL_CONSTRAINTS"
         " WHERE UNIQUE_CONSTRAINT_SCHEMA = %s AND CONSTRAINT_SCHEMA <> UNIQUE_CONSTRAINT_SCHEMA"
     )
-    return _lost_keys(names(ask, query, target.name))
+    return _lost_keys(first_column(execute, query, target.name))
 
 
 def _lost_keys(tables: Sequence[str]) -> list[str]:
     return [f"a foreign key of {table} refers to the target and would be lost: drop it first" for table in tables]
 
 
-def _accepts(ask: Ask, variable: str, value: str) -> bool:
+def _accepts(execute: Execute, variable: str, value: str) -> bool:
     """Returns whether the server accepts this value for a session variable, which is then reset."""
-    accepted = _succeeds(ask, f"SET SESSION {variable} = %s", value)
-    ask(f"SET SESSION {variable} = DEFAULT")
+    accepted = _succeeds(execute, f"SET SESSION {variable} = %s", value)
+    execute(f"SET SESSION {variable} = DEFAULT")
     return accepted
 
 
-def _succeeds(ask: Ask, statement: str, *values: object) -> bool:
+def _succeeds(execute: Execute, statement: str, *values: object) -> bool:
     try:
-        ask(statement, *values)
+        execute(statement, *values)
     except pymysql.err.Error as error:
         if error.args[0] >= 2000 and error.args[0] < 3000:  # The connection failed, not the statement.
             raise

@@ -11,7 +11,7 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.fingerprint import Content
 from lockd.workflows.databases.mysql import tools
-from lockd.workflows.databases.mysql.connection import Ask, Version, naming
+from lockd.workflows.databases.mysql.connection import Execute, Version, labelling_errors
 from lockd.workflows.databases.mysql.tables import Column, Table
 from lockd.workflows.steps import Failed
 
@@ -35,45 +35,45 @@ class RowCopier:
         self._source, self._version, self._copy = source, version, copy
         self._clients: dict[str, tools.Client] = {}
 
-    def copy(self, ask: Ask, table: Table) -> None:
+    def copy(self, execute: Execute, table: Table) -> None:
         """Fills the empty table of the same name in the database that `execute` is connected to."""
         name = quoted(table.name)
         defers_indexes = table.engine in ("myisam", "aria") and table.kind != "SEQUENCE"
-        with naming(self._copy, f"table {table.name}"):
-            ask("SET SESSION character_set_connection = binary")  # String literals are stored without conversion.
+        with labelling_errors(self._copy, f"table {table.name}"):
+            execute("SET SESSION character_set_connection = binary")  # String literals are stored without conversion.
             if table.is_versioned:
-                ask("SET SESSION system_versioning_insert_history = 1")
+                execute("SET SESSION system_versioning_insert_history = 1")
             if defers_indexes:
-                ask(f"ALTER TABLE {name} DISABLE KEYS")
-            self._insert(ask, table)
+                execute(f"ALTER TABLE {name} DISABLE KEYS")
+            self._insert(execute, table)
             if defers_indexes:  # The source query has ended by now, so it cannot time out during a long index build.
-                ask(f"ALTER TABLE {name} ENABLE KEYS")
+                execute(f"ALTER TABLE {name} ENABLE KEYS")
 
     def interrupt(self) -> None:
         """Kills the running clients, which makes copy() raise."""
         for client in list(self._clients.values()):
             client.kill()
 
-    def _insert(self, ask: Ask, table: Table) -> None:
+    def _insert(self, execute: Execute, table: Table) -> None:
         columns = [column for column in table.columns if column.generated in ("", "period")]
         values = ", ',', ".join(_literal(column, self._version) for column in columns) or "''"
         # CONCAT() and QUOTE() return NULL if their result exceeds max_allowed_packet.
         query = f"SELECT IFNULL(CONCAT('(', {values}, ')', X'1A'), X'{_TOO_LARGE.hex()}') FROM {_all_rows(table)}"  # noqa: S608 - quoted names
         insert = f"INSERT INTO {quoted(table.name)} ({', '.join(quoted(c.name) for c in columns)}) VALUES ".encode()  # noqa: S608 - quoted names
-        room = int(ask("SELECT @@max_allowed_packet")[0][0]) - len(insert) - 2
+        capacity = int(execute("SELECT @@max_allowed_packet")[0][0]) - len(insert) - 2
         with tools.querying(self._source, query) as client:
             self._clients[table.name] = client
-            for batch in _batches(client.read, min(BATCH_BYTES, room)):
-                if _TOO_LARGE in batch or len(batch) > room:
+            for batch in _batches(client.read, min(BATCH_BYTES, capacity)):
+                if _TOO_LARGE in batch or len(batch) > capacity:
                     server = self._source if _TOO_LARGE in batch else self._copy
-                    raise Failed(f"table {table.name} has a row too large for max_allowed_packet on {server.place}")
-                ask(insert + batch[: -len(_END)].replace(_END, b","))
+                    raise Failed(f"table {table.name} has a row too large for max_allowed_packet on {server.location}")
+                execute(insert + batch[: -len(_END)].replace(_END, b","))
                 self.rows_copied[table.name] = self.rows_copied.get(table.name, 0) + batch.count(_END)
             client.finish()
         del self._clients[table.name]
 
 
-def content_of(ask: Ask, table: Table, columns: Sequence[Column] | None = None) -> Content:
+def content_of(execute: Execute, table: Table, columns: Sequence[Column] | None = None) -> Content:
     """Has the server count and checksum the rows of a table, or only some of its columns.
 
     The checksum is the sum of the first 64 bits of each row's SHA-256. It does not depend on the order of the rows, on
@@ -83,7 +83,7 @@ def content_of(ask: Ask, table: Table, columns: Sequence[Column] | None = None) 
     row = ", ',', ".join(map(_encoded, stored)) or "''"
     # CONCAT() returns NULL if its result exceeds max_allowed_packet. Such a row must not go unnoticed.
     value = f"IFNULL(CAST(CONV(LEFT(SHA2(CONCAT({row}), 256), 16), 16, 10) AS UNSIGNED), -1{'0' * 40})"
-    rows, total = ask(f"SELECT COUNT(*), SUM({value}) FROM {_all_rows(table)}")[0]  # noqa: S608 - quoted names
+    rows, total = execute(f"SELECT COUNT(*), SUM({value}) FROM {_all_rows(table)}")[0]  # noqa: S608 - quoted names
     if int(total or 0) < 0:
         raise Failed(f"table {table.name} has a row too large for the server's max_allowed_packet")
     return Content(int(rows), f"{int(total or 0):x}")

@@ -5,8 +5,15 @@ from dataclasses import astuple, dataclass
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.fingerprint import Content, Fingerprint, digest
-from lockd.workflows.databases.heartbeat import Pulse
-from lockd.workflows.databases.mysql.connection import Ask, Version, copy_session, names, naming, version_of
+from lockd.workflows.databases.heartbeat import Heartbeat
+from lockd.workflows.databases.mysql.connection import (
+    Execute,
+    Version,
+    copy_session,
+    first_column,
+    labelling_errors,
+    version_of,
+)
 from lockd.workflows.databases.mysql.objects import StoredObject, read_objects
 from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.databases.mysql.rows import content_of
@@ -29,27 +36,29 @@ class Schema:
 
 
 def read_schema(database: Address) -> Schema:
-    with copy_session(database) as ask:
-        return Schema(version_of(ask), default_collation(ask), read_tables(ask), read_objects(ask, database.name))
+    with copy_session(database) as execute:
+        return Schema(
+            version_of(execute), default_collation(execute), read_tables(execute), read_objects(execute, database.name)
+        )
 
 
-def default_collation(ask: Ask) -> str:
-    return names(ask, "SELECT @@collation_database")[0]
+def default_collation(execute: Execute) -> str:
+    return first_column(execute, "SELECT @@collation_database")[0]
 
 
-def fingerprint(database: Address, threads: int, pulse: Pulse) -> Fingerprint:
+def fingerprint(database: Address, threads: int, heartbeat: Heartbeat) -> Fingerprint:
     schema = read_schema(database)
-    return Fingerprint(schema.digest, contents(database, schema.tables.values(), threads, pulse))
+    return Fingerprint(schema.digest, contents(database, schema.tables.values(), threads, heartbeat))
 
 
-def contents(database: Address, tables: Iterable[Table], threads: int, pulse: Pulse) -> dict[str, Content]:
+def contents(database: Address, tables: Iterable[Table], threads: int, heartbeat: Heartbeat) -> dict[str, Content]:
     """Returns the row count and checksum of each of these tables that has rows of its own."""
 
-    def read(ask: Ask, table: Table) -> tuple[str, Content]:
-        with naming(database, f"table {table.name}"):
-            return table.name, content_of(ask, table)
+    def read(execute: Execute, table: Table) -> tuple[str, Content]:
+        with labelling_errors(database, f"table {table.name}"):
+            return table.name, content_of(execute, table)
 
-    return dict(in_parallel(database, read, largest_first(tables), threads, pulse))
+    return dict(in_parallel(database, read, largest_first(tables), threads, heartbeat))
 
 
 def largest_first(tables: Iterable[Table]) -> list[Table]:

@@ -29,7 +29,7 @@ from lockd.workflows.databases.address import MYSQL_NAME_MAX, Address
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.fingerprint import listed
 from lockd.workflows.databases.mysql import tools
-from lockd.workflows.databases.mysql.connection import Ask, asking, copy_session, names
+from lockd.workflows.databases.mysql.connection import Execute, copy_session, first_column, open_session
 from lockd.workflows.databases.mysql.definers import Adoption, Origin, adopt
 from lockd.workflows.databases.mysql.grants import Grants
 from lockd.workflows.databases.mysql.objects import (
@@ -47,102 +47,104 @@ from lockd.workflows.steps import Failed, TryAgain
 
 NOTES = "_lockd_copy"
 IDLE_S = 300  # The server ends a swap whose worker is paused or cut off for this long.
-TURN_S = 90
+SWAP_LOCK_S = 90
 IN_USE_S = 30  # A swap waits this long for programs that are using the target's tables.
 OWNER_LENGTH = 8
 
 _MARK = "_lockd_"
 
 
-class Places(NamedTuple):
+class WorkingNames(NamedTuple):
     """The names of the two databases beside a target."""
 
     new: str
     old: str
 
 
-def places(target: Address, owner: str) -> Places:
+def working_names(target: Address, owner: str) -> WorkingNames:
     stem = prefix(target.name) + owner
-    return Places(f"{stem}_new", f"{stem}_old")
+    return WorkingNames(f"{stem}_new", f"{stem}_old")
 
 
-def side(target: Address, owner: str) -> Address:
-    return changed(target, name=places(target, owner).new)
+def scratch(target: Address, owner: str) -> Address:
+    return changed(target, name=working_names(target, owner).new)
 
 
 def owners(target: Address) -> list[str]:
     """Returns the owner ids of all working databases beside this target."""
     form = re.compile(re.escape(prefix(target.name)) + rf"([0-9a-f]{{{OWNER_LENGTH}}})_(?:new|old)")
-    with asking(target.place) as ask:
-        found = map(form.fullmatch, names(ask, "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA"))
+    with open_session(target.location) as execute:
+        found = map(form.fullmatch, first_column(execute, "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA"))
         return sorted({match[1] for match in found if match})
 
 
-def is_placed(target: Address, owner: str) -> bool:
-    with asking(target.place) as ask:
-        return _is_noted(ask, places(target, owner).old)
+def is_swapped_in(target: Address, owner: str) -> bool:
+    with open_session(target.location) as execute:
+        return _is_noted(execute, working_names(target, owner).old)
 
 
 def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
-    beside = places(target, owner)
-    with _turn(target) as ask:
-        if _is_noted(ask, beside.old):
-            _complete(ask, target, beside.old, "after")
+    beside = working_names(target, owner)
+    with _swap_session(target) as execute:
+        if _is_noted(execute, beside.old):
+            _complete(execute, target, beside.old, "after")
             return
-        if not _is_there(ask, beside.new):
+        if not _exists(execute, beside.new):
             raise TryAgain(f"{target}: there is no copy to swap in")
-        noted = _noted(ask, beside.new)
+        noted = _noted(execute, beside.new)
         if "unverified" in noted:
             raise TryAgain(f"{target}: the copy has not been verified")
         if "pending" not in noted:
-            _prepare(ask, target, beside.new)
-        ask(f"CREATE DATABASE IF NOT EXISTS {quoted(beside.old)}")
-        _swap(ask, target, beside.new, beside.old, "before", check)
-        _complete(ask, target, beside.old, "after")
+            _prepare(execute, target, beside.new)
+        execute(f"CREATE DATABASE IF NOT EXISTS {quoted(beside.old)}")
+        _swap(execute, target, beside.new, beside.old, "before", check)
+        _complete(execute, target, beside.old, "after")
 
 
-def settle(target: Address, owner: str, check: Callable[[], None]) -> None:
-    beside = places(target, owner)
-    with _turn(target) as ask:
-        if not _is_noted(ask, beside.old):
+def finalize(target: Address, owner: str, check: Callable[[], None]) -> None:
+    beside = working_names(target, owner)
+    with _swap_session(target) as execute:
+        if not _is_noted(execute, beside.old):
             return
-        _complete(ask, target, beside.old, "after")
+        _complete(execute, target, beside.old, "after")
         check()
-        _drop(ask, beside)
+        _drop(execute, beside)
 
 
 def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
-    beside = places(target, owner)
-    with _turn(target) as ask:
-        if _is_noted(ask, beside.old):
-            _note(ask, beside.old, pending=b"1")
-            _swap(ask, target, beside.old, beside.new, "after", check)
+    beside = working_names(target, owner)
+    with _swap_session(target) as execute:
+        if _is_noted(execute, beside.old):
+            _note(execute, beside.old, pending=b"1")
+            _swap(execute, target, beside.old, beside.new, "after", check)
         check()
-        if "made" not in _noted(ask, beside.new):
-            _complete(ask, target, beside.new, "before")
-        elif _is_there(ask, target.name) and not table_names(ask, target.name):
-            ask(f"DROP DATABASE {quoted(target.name)}")
-        _drop(ask, beside)
+        if "made" not in _noted(execute, beside.new):
+            _complete(execute, target, beside.new, "before")
+        elif _exists(execute, target.name) and not table_names(execute, target.name):
+            execute(f"DROP DATABASE {quoted(target.name)}")
+        _drop(execute, beside)
 
 
 def mark_unverified(copy: Address) -> None:
     """Keeps replace() from accepting this copy until mark_verified() is called."""
-    with asking(copy.place) as ask:
-        _note(ask, copy.name, unverified=b"1")
+    with open_session(copy.location) as execute:
+        _note(execute, copy.name, unverified=b"1")
 
 
 def mark_verified(copy: Address, collation: str, objects: Sequence[StoredObject]) -> None:
     """Allows this copy to replace its target, which will then get this default collation and these objects."""
-    with asking(copy.place) as ask:
-        _note(ask, copy.name, after=_serialized(collation, objects))
-        _remove_note(ask, copy.name, "unverified")
+    with open_session(copy.location) as execute:
+        _note(execute, copy.name, after=_serialized(collation, objects))
+        _remove_note(execute, copy.name, "unverified")
 
 
 def former_objects(target: Address) -> Adoption:
     """Returns the objects of an existing database as restore() would create them again. Broken views are left out."""
-    with copy_session(target) as ask:
-        objects = [item for item in read_objects(ask, target.name) if not item.is_broken]
-        result = adopt(ask, Grants(ask), [item for item in objects if item.statement], target.name, Origin.TARGET)
+    with copy_session(target) as execute:
+        objects = [item for item in read_objects(execute, target.name) if not item.is_broken]
+        result = adopt(
+            execute, Grants(execute), [item for item in objects if item.statement], target.name, Origin.TARGET
+        )
     result.problems += [f"its user may not read {item}" for item in objects if not item.statement]
     result.problems = [
         f"the target could not be restored after a failure, because {problem}: drop that object first"
@@ -151,79 +153,81 @@ def former_objects(target: Address) -> Adoption:
     return result
 
 
-def _prepare(ask: Ask, target: Address, new: str) -> None:
+def _prepare(execute: Execute, target: Address, new: str) -> None:
     """Notes the objects that the target has and those that it will have. `pending` is written last."""
-    if "after" not in _noted(ask, new):
-        _note(ask, new, after=_objects_of(changed(target, name=new)))
-    if _is_there(ask, target.name):
-        _note(ask, new, before=_objects_of(target))
+    if "after" not in _noted(execute, new):
+        _note(execute, new, after=_objects_of(changed(target, name=new)))
+    if _exists(execute, target.name):
+        _note(execute, new, before=_objects_of(target))
     else:
-        _note(ask, new, made=b"1")
-    _note(ask, new, pending=b"1")
+        _note(execute, new, made=b"1")
+    _note(execute, new, pending=b"1")
 
 
 def _objects_of(database: Address) -> bytes:
     found = former_objects(database)
     if found.problems:
         raise Failed(f"{database}: {listed(found.problems)}")
-    with asking(database) as ask:
-        return _serialized(default_collation(ask), found.objects)
+    with open_session(database) as execute:
+        return _serialized(default_collation(execute), found.objects)
 
 
 def _serialized(collation: str, objects: Sequence[StoredObject]) -> bytes:
     return json.dumps({"collation": collation, "objects": [asdict(item) for item in objects]}).encode()
 
 
-def _swap(ask: Ask, target: Address, coming: str, going: str, present: str, check: Callable[[], None]) -> None:
+def _swap(execute: Execute, target: Address, coming: str, going: str, present: str, check: Callable[[], None]) -> None:
     """Moves the target's tables to `going`, and those of `coming` to the target.
 
     `present` names the note that holds the target's present objects.
     """
     here = quoted(target.name)
-    triggers = trigger_names(ask, target.name)
+    triggers = trigger_names(execute, target.name)
     if triggers:  # They must be dropped before the swap, so first make sure that nobody keeps the tables busy.
-        ask("LOCK TABLES " + ", ".join(f"{here}.{quoted(table)} WRITE" for table in table_names(ask, target.name)))
-        ask("UNLOCK TABLES")
-    former = _noted(ask, coming).get(present) if triggers else None
+        execute(
+            "LOCK TABLES " + ", ".join(f"{here}.{quoted(table)} WRITE" for table in table_names(execute, target.name))
+        )
+        execute("UNLOCK TABLES")
+    former = _noted(execute, coming).get(present) if triggers else None
     check()
-    ask(f"CREATE DATABASE IF NOT EXISTS {here}")
+    execute(f"CREATE DATABASE IF NOT EXISTS {here}")
     # Events would go on running there, and a table with triggers cannot leave its database.
-    drop_objects(ask, coming, ("EVENT", "TRIGGER"))
+    drop_objects(execute, coming, ("EVENT", "TRIGGER"))
     try:
-        drop_objects(ask, target.name, ("TRIGGER",))
-        ask(_renaming(ask, target.name, coming, going))
+        drop_objects(execute, target.name, ("TRIGGER",))
+        execute(_renaming(execute, target.name, coming, going))
     except pymysql.err.Error:
         if former:
             with suppress(Failed, TryAgain, pymysql.err.Error):  # The notes say `pending`, so a retry will do it.
-                _install(ask, target, former)
+                _install(execute, target, former)
         raise
 
 
-def _renaming(ask: Ask, target: str, coming: str, going: str) -> str:
+def _renaming(execute: Execute, target: str, coming: str, going: str) -> str:
     here, there, away = quoted(target), quoted(coming), quoted(going)
-    tables = [table for table in table_names(ask, coming) if table != NOTES]
-    moves = [f"{here}.{quoted(table)} TO {away}.{quoted(table)}" for table in table_names(ask, target)]
-    in_the_way = sorted(set(tables) & set(view_names(ask, target)))  # A view cannot move, so it is renamed.
+    tables = [table for table in table_names(execute, coming) if table != NOTES]
+    moves = [f"{here}.{quoted(table)} TO {away}.{quoted(table)}" for table in table_names(execute, target)]
+    in_the_way = sorted(set(tables) & set(view_names(execute, target)))  # A view cannot move, so it is renamed.
     moves += [f"{here}.{quoted(view)} TO {here}.{quoted(f'lockd_former_{n}')}" for n, view in enumerate(in_the_way)]
     moves += [f"{there}.{quoted(table)} TO {here}.{quoted(table)}" for table in tables]
     moves.append(f"{there}.{quoted(NOTES)} TO {away}.{quoted(NOTES)}")
     return "RENAME TABLE " + ", ".join(moves)
 
 
-def _complete(ask: Ask, target: Address, database: str, part: str) -> None:
+def _complete(execute: Execute, target: Address, database: str, part: str) -> None:
     """Creates the target's objects if that is still pending. `database` is the one that holds the notes."""
-    noted = _noted(ask, database)
+    noted = _noted(execute, database)
     if "pending" not in noted:
         return
-    objects = _install(ask, target, noted[part])
+    objects = _install(execute, target, noted[part])
     if part == "after" and objects:
         _check_objects(target, objects)
-    _remove_note(ask, database, "pending")
+    _remove_note(execute, database, "pending")
 
 
-def _install(ask: Ask, target: Address, note: bytes) -> list[StoredObject]:
+def _install(execute: Execute, target: Address, note: bytes) -> list[StoredObject]:
     """Replaces the target's objects with those of a note, and returns them if the note lists them."""
-    drop_objects(ask, target.name)
+    drop_objects(execute, target.name)
     if not note.startswith(b"{"):  # Up to version 0.4.5, the note was an SQL script.
         tools.run(target, note)
         return []
@@ -235,56 +239,58 @@ def _install(ask: Ask, target: Address, note: bytes) -> list[StoredObject]:
 
 def _check_objects(target: Address, expected: Sequence[StoredObject]) -> None:
     """Compares the target's objects with the expected ones, except for events, which may have run and expired."""
-    with copy_session(target) as ask:
-        found = read_objects(ask, target.name)
+    with copy_session(target) as execute:
+        found = read_objects(execute, target.name)
     expected, found = ([item for item in items if item.kind != "EVENT"] for items in (expected, found))
     if differences := list(object_differences(expected, found, same_version=False)):
         raise Failed(f"{target}: {listed(differences)}")
 
 
-def _drop(ask: Ask, beside: Places) -> None:
+def _drop(execute: Execute, beside: WorkingNames) -> None:
     """Drops both databases. The notes go first, so that a half-dropped database is never taken for a complete one."""
     query = "SELECT ID FROM information_schema.PROCESSLIST WHERE DB IN (%s, %s)"
-    for (connection,) in ask(query, *beside):  # They belong to a worker that was killed or paused.
+    for (connection,) in execute(query, *beside):  # They belong to a worker that was killed or paused.
         with suppress(pymysql.err.Error):
-            ask(f"KILL {int(connection)}")
+            execute(f"KILL {int(connection)}")
     for database in beside:
-        ask(f"DROP TABLE IF EXISTS {quoted(database)}.{quoted(NOTES)}")
+        execute(f"DROP TABLE IF EXISTS {quoted(database)}.{quoted(NOTES)}")
     for database in beside:
-        ask(f"DROP DATABASE IF EXISTS {quoted(database)}")
+        execute(f"DROP DATABASE IF EXISTS {quoted(database)}")
 
 
-def _note(ask: Ask, database: str, **parts: bytes) -> None:
+def _note(execute: Execute, database: str, **parts: bytes) -> None:
     table = f"{quoted(database)}.{quoted(NOTES)}"
-    ask(f"CREATE TABLE IF NOT EXISTS {table} (part VARCHAR(16) PRIMARY KEY, script LONGBLOB NOT NULL) ENGINE=InnoDB")
+    execute(
+        f"CREATE TABLE IF NOT EXISTS {table} (part VARCHAR(16) PRIMARY KEY, script LONGBLOB NOT NULL) ENGINE=InnoDB"
+    )
     for part, script in parts.items():
-        ask(f"REPLACE INTO {table} VALUES (%s, %s)", part, script)  # noqa: S608 - a quoted name
+        execute(f"REPLACE INTO {table} VALUES (%s, %s)", part, script)  # noqa: S608 - a quoted name
 
 
-def _remove_note(ask: Ask, database: str, part: str) -> None:
-    ask(f"DELETE FROM {quoted(database)}.{NOTES} WHERE part = %s", part)  # noqa: S608 - a quoted name
+def _remove_note(execute: Execute, database: str, part: str) -> None:
+    execute(f"DELETE FROM {quoted(database)}.{NOTES} WHERE part = %s", part)  # noqa: S608 - a quoted name
 
 
-def _noted(ask: Ask, database: str) -> dict[str, bytes]:
-    if not _is_noted(ask, database):
+def _noted(execute: Execute, database: str) -> dict[str, bytes]:
+    if not _is_noted(execute, database):
         return {}
-    rows = ask(f"SELECT part, script FROM {quoted(database)}.{NOTES}")  # noqa: S608 - a quoted name
+    rows = execute(f"SELECT part, script FROM {quoted(database)}.{NOTES}")  # noqa: S608 - a quoted name
     return {str(part): bytes(script) for part, script in rows}
 
 
-def _is_noted(ask: Ask, database: str) -> bool:
-    return NOTES in table_names(ask, database)
+def _is_noted(execute: Execute, database: str) -> bool:
+    return NOTES in table_names(execute, database)
 
 
-def _is_there(ask: Ask, database: str) -> bool:
-    return bool(ask("SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = %s", database))
+def _exists(execute: Execute, database: str) -> bool:
+    return bool(execute("SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = %s", database))
 
 
 def prefix(target: str) -> str:
     """Returns the common prefix of the names of all working databases beside this target."""
-    room = MYSQL_NAME_MAX - len(_MARK) - OWNER_LENGTH - len("_new")
-    if len(target) > room:
-        target = f"{target[: room - 9]}_{hashlib.sha256(target.encode()).hexdigest()[:8]}"
+    capacity = MYSQL_NAME_MAX - len(_MARK) - OWNER_LENGTH - len("_new")
+    if len(target) > capacity:
+        target = f"{target[: capacity - 9]}_{hashlib.sha256(target.encode()).hexdigest()[:8]}"
     return target + _MARK
 
 
@@ -294,11 +300,11 @@ def in_innodb(name: str) -> str:
 
 
 @contextmanager
-def _turn(target: Address) -> Iterator[Ask]:
+def _swap_session(target: Address) -> Iterator[Execute]:
     """Opens the only session that may swap this target. A worker that is paused for too long loses it."""
     lock = "lockd-copy-" + hashlib.sha256(target.name.lower().encode()).hexdigest()[:40]
-    with asking(target.place) as ask:
-        ask(f"SET SESSION wait_timeout = {IDLE_S}, lock_wait_timeout = {IN_USE_S}, foreign_key_checks = 0")
-        if ask("SELECT GET_LOCK(%s, %s)", lock, TURN_S)[0][0] != 1:
+    with open_session(target.location) as execute:
+        execute(f"SET SESSION wait_timeout = {IDLE_S}, lock_wait_timeout = {IN_USE_S}, foreign_key_checks = 0")
+        if execute("SELECT GET_LOCK(%s, %s)", lock, SWAP_LOCK_S)[0][0] != 1:
             raise TryAgain(f"{target}: another copy is being swapped in")
-        yield ask
+        yield execute

@@ -8,7 +8,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from lockd.workflows.databases.connections import quoted
-from lockd.workflows.databases.mysql.connection import Ask, names, version_of
+from lockd.workflows.databases.mysql.connection import Execute, first_column, version_of
 from lockd.workflows.databases.mysql.literals import exact_statement
 from lockd.workflows.databases.mysql.tokens import Token, column_clauses, tokens
 
@@ -70,29 +70,29 @@ class Table:
         return int(found[2]) if found else 1
 
 
-def table_names(ask: Ask, database: str) -> list[str]:
+def table_names(execute: Execute, database: str) -> list[str]:
     """Returns the names of the tables and sequences, without views."""
     query = "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = %s AND TABLE_TYPE <> 'VIEW'"
-    return sorted(names(ask, query, database))
+    return sorted(first_column(execute, query, database))
 
 
-def read_tables(ask: Ask) -> dict[str, Table]:
+def read_tables(execute: Execute) -> dict[str, Table]:
     """Returns the tables of the current database by name. `execute` must be a copy_session()."""
     columns = _by_table(
-        ask,
+        execute,
         "COLUMN_NAME, DATA_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA, COLUMN_TYPE, COLUMN_COMMENT",
         "COLUMNS",
         "ORDINAL_POSITION",
     )
-    keys = _keys(ask)
-    is_mariadb = version_of(ask).is_mariadb
+    keys = _keys(execute)
+    is_mariadb = version_of(execute).is_mariadb
     tables = {}
-    rows = _by_table(ask, "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_COMMENT", "TABLES", "TABLE_NAME")
+    rows = _by_table(execute, "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_COMMENT", "TABLES", "TABLE_NAME")
     for name, [(kind, engine, collation, size, comment)] in rows.items():
         if kind in ("VIEW", "TEMPORARY"):
             continue
-        printed = ask(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
-        statement = exact_statement(ask, name, printed, [row[3] or "" for row in columns[name]], is_mariadb)
+        printed = execute(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
+        statement = exact_statement(execute, name, printed, [row[3] or "" for row in columns[name]], is_mariadb)
         engine, collation = (engine or "").lower(), portable_name(collation or "")
         words = tokens(statement)
         parts = {
@@ -140,17 +140,17 @@ def _lines(table: Table) -> set[str]:
 
 
 def _by_table(
-    ask: Ask, fields: str, view: str, order: str, schema: str = "TABLE_SCHEMA"
+    execute: Execute, fields: str, view: str, order: str, schema: str = "TABLE_SCHEMA"
 ) -> defaultdict[str, list[tuple[Any, ...]]]:
     """Reads a view of information_schema for the current database, and groups its rows by table."""
     grouped = defaultdict(list)
     query = f"SELECT TABLE_NAME, {fields} FROM information_schema.{view} WHERE {schema} = DATABASE() ORDER BY {order}"  # noqa: S608 - constants
-    for row in ask(query):
+    for row in execute(query):
         grouped[row[0]].append(row[1:])
     return grouped
 
 
-def _keys(ask: Ask) -> defaultdict[str, dict[str, str]]:
+def _keys(execute: Execute) -> defaultdict[str, dict[str, str]]:
     """Describes the indexes, foreign keys and partitions of each table."""
     parts: defaultdict[str, dict[str, str]] = defaultdict(dict)
 
@@ -158,7 +158,7 @@ def _keys(ask: Ask) -> defaultdict[str, dict[str, str]]:
         parts[table][part] = f"{parts[table].get(part, '')} {text}".strip()
 
     fields = "INDEX_NAME, SEQ_IN_INDEX, NON_UNIQUE, INDEX_TYPE, COLUMN_NAME, SUB_PART, COLLATION"
-    for table, rows in _by_table(ask, fields, "STATISTICS", "SEQ_IN_INDEX").items():
+    for table, rows in _by_table(execute, fields, "STATISTICS", "SEQ_IN_INDEX").items():
         for index, position, non_unique, kind, column, prefix, order in rows:
             if int(position) == 1:
                 add(table, f"index {index}", kind if int(non_unique) else f"UNIQUE {kind}")
@@ -166,19 +166,19 @@ def _keys(ask: Ask) -> defaultdict[str, dict[str, str]]:
             add(table, f"index {index}", f"{column}{length}{' DESC' if order == 'D' else ''}")
     fields = "CONSTRAINT_NAME, COLUMN_NAME, NULLIF(REFERENCED_TABLE_SCHEMA, DATABASE()), REFERENCED_TABLE_NAME"
     for table, rows in _by_table(
-        ask, f"{fields}, REFERENCED_COLUMN_NAME", "KEY_COLUMN_USAGE", "ORDINAL_POSITION"
+        execute, f"{fields}, REFERENCED_COLUMN_NAME", "KEY_COLUMN_USAGE", "ORDINAL_POSITION"
     ).items():
         for key, column, *referenced in rows:
             if referenced[1]:
                 add(table, f"foreign key {key}", f"{column} -> {'.'.join(filter(None, referenced))}")
     fields = "CONSTRAINT_NAME, UPDATE_RULE, DELETE_RULE"
     for table, rows in _by_table(
-        ask, fields, "REFERENTIAL_CONSTRAINTS", "CONSTRAINT_NAME", "CONSTRAINT_SCHEMA"
+        execute, fields, "REFERENTIAL_CONSTRAINTS", "CONSTRAINT_NAME", "CONSTRAINT_SCHEMA"
     ).items():
         for key, update, delete in rows:  # MariaDB's default is RESTRICT, MySQL's is NO ACTION. They are the same.
             add(table, f"foreign key {key}", f"ON UPDATE {update} ON DELETE {delete}".replace("NO ACTION", "RESTRICT"))
     fields, order = "PARTITION_NAME, PARTITION_METHOD", "PARTITION_ORDINAL_POSITION"
-    for table, rows in _by_table(ask, fields, "PARTITIONS", order).items():
+    for table, rows in _by_table(execute, fields, "PARTITIONS", order).items():
         for partition, method in rows:
             if partition:
                 add(table, "the partitions", f"{partition} by {method}")

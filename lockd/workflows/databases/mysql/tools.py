@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import IO
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import CONNECT_S, trouble_of
+from lockd.workflows.databases.connections import CONNECT_S, translate_error
 from lockd.workflows.databases.mysql.connection import COPY_SETTINGS
 from lockd.workflows.steps import Failed, TryAgain
 
@@ -55,7 +55,7 @@ class Client:
                 f" comes with the server, and put it first in PATH ({text})"
             )
         if error := _ERROR.search(text):  # The client prints the statement first, which may contain data.
-            raise trouble_of(self._address, Exception(int(error[1]), text[error.start() :]))
+            raise translate_error(self._address, Exception(int(error[1]), text[error.start() :]))
         raise TryAgain(f"{self._address}: the client exited with {self._process.returncode}: {text or 'no message'}")
 
 

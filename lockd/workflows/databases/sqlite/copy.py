@@ -20,7 +20,7 @@ from lockd.workflows.databases.fingerprint import (
     digest,
     listed,
 )
-from lockd.workflows.databases.heartbeat import Pulse
+from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.sqlite.swap import sync, translating_errors
 from lockd.workflows.steps import Failed
 
@@ -32,41 +32,41 @@ _MARSHAL_VERSION = 2  # Later versions encode equal values differently if they a
 _VIRTUAL_COLUMN = 2
 
 
-def copy(source: Address, target: Address, side: Address, expected: Fingerprint, pulse: Pulse) -> None:
+def copy(source: Address, target: Address, scratch: Address, expected: Fingerprint, heartbeat: Heartbeat) -> None:
     """Copies the source with SQLite's backup API. The file `scratch` appears only once the copy is verified."""
     path = os.path.realpath(target.path)
-    growing = f"{side.path}.{secrets.token_hex(4)}"  # A paused worker has another name, and so does no harm.
+    growing = f"{scratch.path}.{secrets.token_hex(4)}"  # A paused worker has another name, and so does no harm.
     try:
         with _reading(source) as reading, closing(sqlite3.connect(growing)) as writing:
             writing.execute("PRAGMA synchronous = OFF")  # The file is synced once, at the end.
             reading.backup(
-                writing, pages=PAGES_PER_STEP, progress=lambda _, left, total: pulse.beat(1 - left / max(total, 1))
+                writing, pages=PAGES_PER_STEP, progress=lambda _, left, total: heartbeat.beat(1 - left / max(total, 1))
             )
-        verify(source, Address("sqlite", side.name, path=growing), expected, pulse)
+        verify(source, Address("sqlite", scratch.name, path=growing), expected, heartbeat)
         with translating_errors(target):
             shutil.copymode(path if os.path.exists(path) else source.path, growing)
             sync(growing)
-            os.replace(growing, side.path)
+            os.replace(growing, scratch.path)
             sync(os.path.dirname(path))
     finally:
         remove_database(growing)
 
 
-def verify(source: Address, copy: Address, expected: Fingerprint, pulse: Pulse) -> None:
+def verify(source: Address, copy: Address, expected: Fingerprint, heartbeat: Heartbeat) -> None:
     """Raises SourceChanged or CopyDiffers unless the copy has the expected fingerprint, and Failed if it is corrupt."""
-    found = fingerprint(copy, pulse)
+    found = fingerprint(copy, heartbeat)
     if found != expected:
-        if fingerprint(source, pulse) != expected:
+        if fingerprint(source, heartbeat) != expected:
             raise SourceChanged(source, "its definitions or rows")
         if found.definitions != expected.definitions:
             raise CopyDiffers(source, ["it has different definitions"])
         wrong = [name for name, content in expected.tables.items() if found.tables[name] != content]
         raise CopyDiffers(source, [content_difference(n, expected.tables[n], found.tables[n]) for n in wrong])
-    if damage := _damage(copy, pulse):
+    if damage := _damage(copy, heartbeat):
         raise Failed(f"the copy of {source} fails SQLite's integrity check: {listed(damage)}")
 
 
-def fingerprint(database: Address, pulse: Pulse) -> Fingerprint:
+def fingerprint(database: Address, heartbeat: Heartbeat) -> Fingerprint:
     """Reads all definitions and rows in one transaction."""
     with _reading(database) as connection:
         schema = connection.execute("SELECT type, name, rootpage > 0, sql FROM sqlite_master ORDER BY 1, 2").fetchall()
@@ -77,7 +77,7 @@ def fingerprint(database: Address, pulse: Pulse) -> Fingerprint:
                 connection.create_collation(name, lambda _left, _right: 0)
         # A virtual table has no pages of its own. What it stores is in ordinary tables.
         tables = [name for kind, name, has_pages, _ in schema if kind == "table" and has_pages]
-        return Fingerprint(digest([schema, header]), {name: _content(connection, name, pulse) for name in tables})
+        return Fingerprint(digest([schema, header]), {name: _content(connection, name, heartbeat) for name in tables})
 
 
 def count_tables(database: Address) -> int:
@@ -86,24 +86,24 @@ def count_tables(database: Address) -> int:
         return int(connection.execute(query).fetchone()[0])
 
 
-def _content(connection: sqlite3.Connection, table: str, pulse: Pulse) -> Content:
+def _content(connection: sqlite3.Connection, table: str, heartbeat: Heartbeat) -> Content:
     described = connection.execute("SELECT name, hidden FROM pragma_table_xinfo(?)", (table,))
     columns = ", ".join(quoted(name) for name, hidden in described if hidden != _VIRTUAL_COLUMN)
     checksum, rows = hashlib.sha256(), 0
     for rows, row in enumerate(connection.execute(f"SELECT {columns} FROM {quoted(table)} NOT INDEXED"), 1):  # noqa: S608 - quoted names
         checksum.update(marshal.dumps(row, _MARSHAL_VERSION))
         if rows % ROWS_PER_BEAT == 0:
-            pulse.beat()
+            heartbeat.beat()
     return Content(rows, checksum.hexdigest()[:32])
 
 
-def _damage(database: Address, pulse: Pulse) -> list[str]:
+def _damage(database: Address, heartbeat: Heartbeat) -> list[str]:
     """Returns what SQLite's integrity check finds. Unlike the fingerprint, it also reads the indexes."""
     stopped: list[Exception] = []
 
     def beat() -> bool:
         try:
-            pulse.beat()
+            heartbeat.beat()
         except Exception as error:  # noqa: BLE001 - sqlite3 would discard it, so it is raised below
             stopped.append(error)
         return bool(stopped)

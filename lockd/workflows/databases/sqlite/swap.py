@@ -14,11 +14,17 @@ from contextlib import closing, contextmanager
 from dataclasses import replace as changed
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import SQLITE_BESIDE, raw_connection, remove, remove_database, trouble_of
+from lockd.workflows.databases.connections import (
+    SQLITE_JOURNALS,
+    raw_connection,
+    remove,
+    remove_database,
+    translate_error,
+)
 from lockd.workflows.steps import TryAgain
 
 
-def side(target: Address, owner: str) -> Address:
+def scratch(target: Address, owner: str) -> Address:
     return changed(target, path=_beside(target, owner, "new"))
 
 
@@ -31,24 +37,24 @@ def owners(target: Address) -> list[str]:
     return sorted({match[1] for match in found if match})
 
 
-def is_placed(target: Address, owner: str) -> bool:
+def is_swapped_in(target: Address, owner: str) -> bool:
     new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
     return not os.path.exists(new) and (os.path.exists(old) or os.path.exists(none))
 
 
 def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
-    if is_placed(target, owner):
+    if is_swapped_in(target, owner):
         return
     path = os.path.realpath(target.path)
     new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
     if not os.path.exists(new):
         raise TryAgain(f"{target}: there is no copy to swap in")
     with translating_errors(target):
-        _gather(changed(target, path=new))
+        _checkpoint(changed(target, path=new))
         remove(old)
         remove(none)
         if os.path.exists(path):
-            _gather(target)
+            _checkpoint(target)
             os.link(path, old)
         else:
             open(none, "xb").close()
@@ -60,8 +66,8 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
         sync(os.path.dirname(path))
 
 
-def settle(target: Address, owner: str, check: Callable[[], None]) -> None:
-    if not is_placed(target, owner):
+def finalize(target: Address, owner: str, check: Callable[[], None]) -> None:
+    if not is_swapped_in(target, owner):
         return
     check()
     with translating_errors(target):
@@ -72,11 +78,11 @@ def settle(target: Address, owner: str, check: Callable[[], None]) -> None:
 def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
     path = os.path.realpath(target.path)
     new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
-    if is_placed(target, owner):
+    if is_swapped_in(target, owner):
         check()
         with translating_errors(target):
             if os.path.exists(old):
-                _gather(target)
+                _checkpoint(target)
                 os.replace(old, path)
             else:
                 remove_database(path)
@@ -90,13 +96,13 @@ def _beside(target: Address, owner: str, what: str) -> str:
     return f"{os.path.realpath(target.path)}.lockd-{owner}-{what}"
 
 
-def _gather(target: Address) -> None:
+def _checkpoint(target: Address) -> None:
     """Merges a file's journal or write-ahead log into it. SQLite would otherwise apply them to its replacement."""
     with closing(raw_connection(target, write=True)) as connection:
         connection.execute("BEGIN IMMEDIATE")  # This rolls back the transaction of a writer that died.
         connection.execute("ROLLBACK")
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-    if any(os.path.exists(os.path.realpath(target.path) + ending) for ending in SQLITE_BESIDE):
+    if any(os.path.exists(os.path.realpath(target.path) + ending) for ending in SQLITE_JOURNALS):
         raise TryAgain(f"{target} is open in another program, which has to close it before it can be replaced")
 
 
@@ -114,6 +120,6 @@ def translating_errors(address: Address) -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        raise trouble_of(address, error) from None
+        raise translate_error(address, error) from None
     except OSError as error:
         raise TryAgain(f"{address}: {error.strerror or error}") from None

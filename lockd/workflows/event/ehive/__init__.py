@@ -8,20 +8,20 @@ encoding       reads text in any encoding
 tables         declares the eHive tables and job statuses that lockd uses
 """
 
-from lockd.workflows.event.ehive.pipeline import InHand, add, check, forget, reset_failed, start, withdraw
-from lockd.workflows.event.ehive.status import NoSuchJob, Seen, Status, look, look_at, newest
+from lockd.workflows.event.ehive.pipeline import JobInProgress, add, check, remove, reset_failed, start, withdraw
+from lockd.workflows.event.ehive.status import JobState, NoSuchJob, Status, newest, read_state, read_states
 
 __all__ = [
-    "InHand",
+    "JobInProgress",
+    "JobState",
     "NoSuchJob",
-    "Seen",
     "Status",
     "add",
     "check",
-    "forget",
-    "look",
-    "look_at",
     "newest",
+    "read_state",
+    "read_states",
+    "remove",
     "reset_failed",
     "start",
     "withdraw",

@@ -14,14 +14,14 @@ _INTEGER_MAX: Final = 2**63  # Perl stores larger integers as floats, so they ar
 _SHORT: Final = {"\n": "\\n", "\t": "\\t", "\r": "\\r", '"': '\\"', "\\": "\\\\", "$": "\\$", "@": "\\@"}
 _TO_ESCAPE: Final = re.compile(r'["\\$@]|[^ -~]')
 
-_BLANKS: Final = re.compile(r"(?:\s+|#[^\n]*)*")
+_WHITESPACE: Final = re.compile(r"(?:\s+|#[^\n]*)*")
 _NUMBER: Final = re.compile(r"[-+]?(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?(?![\w.])")
 _WORD: Final = re.compile(r"-?[A-Za-z_]\w*")
 _SINGLE: Final = re.compile(r"'((?:[^'\\]++|\\.)*+)'", re.DOTALL)
 _DOUBLE: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(x\{\s*[0-9A-Fa-f]{1,6}\s*\}|x[0-9A-Fa-f]{1,2}|[0-7]{1,3}|.)", re.DOTALL)
 _VARIABLE: Final = re.compile(r"(?<!\\)(?:\\\\)*(?:\$[\w{$:]|@[A-Za-z_{$:])")
-_MEANT: Final = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a", "e": "\x1b"}
+_UNESCAPED: Final = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a", "e": "\x1b"}
 _OTHER_ESCAPES: Final = "cNlLuUEQFx"  # escapes such as \L change the text that follows, and do not occur in data
 
 
@@ -34,7 +34,7 @@ def write(value: Any) -> str:
 
     True becomes 1, False becomes 0, and None becomes undef.
     """
-    return _written(value, 0)
+    return _write(value, 0)
 
 
 def read(text: str) -> Any:
@@ -47,7 +47,7 @@ def read(text: str) -> Any:
     return value
 
 
-def _written(value: Any, depth: int) -> str:
+def _write(value: Any, depth: int) -> str:
     if depth > DEPTH_MAX:
         raise ValueError(f"it is nested more than {DEPTH_MAX} levels deep")
     match value:
@@ -62,10 +62,10 @@ def _written(value: Any, depth: int) -> str:
         case str():
             return f'"{_TO_ESCAPE.sub(_escaped, value)}"'
         case dict():
-            pairs = (f"{_written(str(key), depth)} => {_written(value[key], depth + 1)}" for key in sorted(value))
+            pairs = (f"{_write(str(key), depth)} => {_write(value[key], depth + 1)}" for key in sorted(value))
             return "{" + ",".join(pairs) + "}"
         case list() | tuple():
-            return "[" + ",".join(_written(each, depth + 1) for each in value) + "]"
+            return "[" + ",".join(_write(each, depth + 1) for each in value) + "]"
     raise TypeError(f"{type(value).__name__} is not a JSON type")
 
 
@@ -83,7 +83,7 @@ class _Reader:
         raise NotData(f"is not a Perl literal: {why} (character {self.at + 1})")
 
     def skip(self) -> None:
-        found = _BLANKS.match(self._text, self.at)
+        found = _WHITESPACE.match(self._text, self.at)
         assert found
         self.at = found.end()
 
@@ -139,9 +139,9 @@ class _Reader:
             self.refuse("unterminated string")
         if _VARIABLE.search(double[1]):
             self.refuse("the string that ends here has a variable")
-        return _ESCAPED.sub(self._meant, double[1])
+        return _ESCAPED.sub(self._unescape, double[1])
 
-    def _meant(self, found: re.Match[str]) -> str:
+    def _unescape(self, found: re.Match[str]) -> str:
         code = found[1]
         is_hex = len(code) > 1 and code[0] == "x"
         if is_hex or code[0] in "01234567":
@@ -151,7 +151,7 @@ class _Reader:
             return chr(number)
         if code in _OTHER_ESCAPES:
             self.refuse(f"the string that ends here has \\{code}")
-        return _MEANT.get(code, code)
+        return _UNESCAPED.get(code, code)
 
     def _closes(self, bracket: str) -> bool:
         self.skip()

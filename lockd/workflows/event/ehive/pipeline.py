@@ -17,11 +17,11 @@ from lockd.workflows.databases import Address
 from lockd.workflows.event.ehive import perl
 from lockd.workflows.event.ehive.dependencies import Dependencies, batches
 from lockd.workflows.event.ehive.encoding import open_hive
-from lockd.workflows.event.ehive.status import NoSuchJob, Status, look
+from lockd.workflows.event.ehive.status import NoSuchJob, Status, read_state
 from lockd.workflows.event.ehive.tables import (
-    AT_REST,
     EXTENDED,
     FAILED,
+    IDLE,
     INPUT_MAX,
     NEEDED,
     READY,
@@ -47,7 +47,7 @@ _COUNTED: Final = {  # the column of analysis_stats that counts each status, bes
 }
 
 
-class InHand(Failed):
+class JobInProgress(Failed):
     """The job cannot be removed, because an eHive worker is running it or one of its dependencies."""
 
 
@@ -106,15 +106,15 @@ def withdraw(address: Address, ids: Iterable[int]) -> None:
                 _remove(connection, _pipeline(connection, address), found)
 
 
-def forget(address: Address, id: int) -> None:
+def remove(address: Address, id: int) -> None:
     """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress."""
-    seen = look(address, id)
+    seen = read_state(address, id)
     with open_hive(address, write=True) as connection:
         found = _job(connection, id)
         if found is None:
             raise NoSuchJob(f"{address} no longer has job {id}")
-        if seen.working or seen.status is Status.RUNNING or found.status not in AT_REST:
-            raise InHand(f"job {id} of {seen.analysis} is running in eHive; it can be deleted once it has ended")
+        if seen.working or seen.status is Status.RUNNING or found.status not in IDLE:
+            raise JobInProgress(f"job {id} of {seen.analysis} is running in eHive; it can be deleted once it has ended")
         _remove(connection, _pipeline(connection, address), found)
 
 

@@ -20,10 +20,10 @@ from lockd.workflows.event.ehive import perl
 from lockd.workflows.event.ehive.dependencies import Dependencies, JobSet
 from lockd.workflows.event.ehive.encoding import decode, open_hive, undecoded
 from lockd.workflows.event.ehive.tables import (
-    AT_REST,
     ENDED,
     EXTENDED,
     FAILED,
+    IDLE,
     READY,
     SEMAPHORED,
     analysis_base,
@@ -38,7 +38,7 @@ from lockd.workflows.steps import Failed
 
 MESSAGE_MAX: Final = 1000  # characters of an eHive job's message
 _MESSAGE_READ_MAX: Final = 64 * 1024
-_FAILURES_TOLD: Final = 3
+_FAILURES_SHOWN: Final = 3
 
 
 class Status(StrEnum):
@@ -53,7 +53,7 @@ class NoSuchJob(Failed, LookupError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Seen:
+class JobState:
     """The state of a job at one moment.
 
     The counts cover the job and its dependencies: `working` are claimed by workers, `waiting` are ready to be claimed,
@@ -73,15 +73,15 @@ class Seen:
     completed: str | None
 
 
-def look(address: Address, id: int) -> Seen:
+def read_state(address: Address, id: int) -> JobState:
     """Returns the current state of one job. Raises NoSuchJob if the pipeline does not have it."""
-    found = look_at(address, [id])
+    found = read_states(address, [id])
     if id not in found:
         raise NoSuchJob(f"{address} has no job {id}")
     return found[id]
 
 
-def look_at(address: Address, ids: Iterable[int]) -> Mapping[int, Seen]:
+def read_states(address: Address, ids: Iterable[int]) -> Mapping[int, JobState]:
     """Returns the current state of each job by id. Jobs that do not exist are left out."""
     with open_hive(address) as connection:
         if connection.dialect.name != "sqlite":  # SQLite always uses UTC
@@ -93,7 +93,9 @@ def look_at(address: Address, ids: Iterable[int]) -> Mapping[int, Seen]:
         )
         dependencies = Dependencies(connection)
         own = {id: connection.execute(query.where(job.c.job_id == id)).one_or_none() for id in ids}
-        return {id: _seen(connection, row, dependencies.of(id), tables) for id, row in own.items() if row is not None}
+        return {
+            id: _job_state(connection, row, dependencies.of(id), tables) for id, row in own.items() if row is not None
+        }
 
 
 def newest(address: Address, analysis: str, limit: int) -> Sequence[int]:
@@ -118,21 +120,21 @@ def status_of(own: str, counts: Counter[str]) -> Status:
 
 def working(counts: Counter[str]) -> int:
     """Returns the number of jobs that eHive workers are running."""
-    return sum(count for status, count in counts.items() if status not in AT_REST)
+    return sum(count for status, count in counts.items() if status not in IDLE)
 
 
-def _seen(connection: Connection, own: Any, jobs: JobSet, tables: Collection[str]) -> Seen:
+def _job_state(connection: Connection, own: Any, jobs: JobSet, tables: Collection[str]) -> JobState:
     status = status_of(own.status, jobs.statuses)
     message, output = "", None
     if status is Status.FAILED:
-        message = _failures(connection, jobs.failed[:_FAILURES_TOLD], jobs.statuses[FAILED])
+        message = _failures(connection, jobs.failed[:_FAILURES_SHOWN], jobs.statuses[FAILED])
     elif job_progress.name in tables:
-        own_or_led_to = job_progress.c.job_id.in_(jobs.sample)
-        message = _last(connection, job_progress.c.message, job_progress.c.job_progress_id, own_or_led_to)
+        is_related = job_progress.c.job_id.in_(jobs.sample)
+        message = _last(connection, job_progress.c.message, job_progress.c.job_progress_id, is_related)
     if status is Status.COMPLETE and result.name in tables:
         stored = connection.scalar(select(undecoded(connection, result.c.output)).where(result.c.job_id == own.job_id))
         output = None if stored is None else _parsed(decode(stored))
-    return Seen(
+    return JobState(
         analysis=own.logic_name,
         input=_input(connection, decode(own.input)),
         status=status,
@@ -152,13 +154,13 @@ def _failures(connection: Connection, ids: Sequence[int], count: int) -> str:
     query = select(job.c.job_id, analysis_base.c.logic_name).join(
         analysis_base, analysis_base.c.analysis_id == job.c.analysis_id
     )
-    told = []
+    failures = []
     for row in connection.execute(query.where(job.c.job_id.in_(ids)).order_by(job.c.job_id)).all():
         errors = (log_message.c.job_id == row.job_id) & log_message.c.message_class.like("%ERROR")
-        said = _last(connection, log_message.c.msg, log_message.c.log_message_id, errors)
-        told.append(f"job {row.job_id} of {row.logic_name} failed{': ' if said else ''}{said}")
-    more = f"; and {count - len(told)} more" if count > len(told) else ""
-    return "; ".join(told) + more
+        error = _last(connection, log_message.c.msg, log_message.c.log_message_id, errors)
+        failures.append(f"job {row.job_id} of {row.logic_name} failed{': ' if error else ''}{error}")
+    more = f"; and {count - len(failures)} more" if count > len(failures) else ""
+    return "; ".join(failures) + more
 
 
 def _last(

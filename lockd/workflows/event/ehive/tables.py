@@ -43,5 +43,5 @@ SEMAPHORED: Final = "SEMAPHORED"
 READY: Final = "READY"
 FAILED: Final = "FAILED"
 ENDED: Final = frozenset({"DONE", "PASSED_ON"})  # PASSED_ON means that a child job does the work instead
-AT_REST: Final = ENDED | {FAILED, SEMAPHORED, READY}
+IDLE: Final = ENDED | {FAILED, SEMAPHORED, READY}
 """The statuses of jobs that no worker is running. All others, such as CLAIMED and RUN, mean that a worker is."""

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from lockd.workflows.handover.ensembl_services import Service, ask
+from lockd.workflows.handover.ensembl_services import Service, call
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.steps import Failed, Run
@@ -13,12 +13,12 @@ def send_events(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     events: list[Mapping[str, Any]] = run.recall("events", [])
     if not settings.events:
-        said = "no events were sent, since event_uri is not set"
+        outcome = "no events were sent, since event_uri is not set"
     elif not events:
-        said = "there were no events to send"
+        outcome = "there were no events to send"
     else:
-        said = _send(settings, run, plan, events)
-    run.report(f"Handover successful: {plan.target} has the new content; {said}")
+        outcome = _send(settings, run, plan, events)
+    run.report(f"Handover successful: {plan.target} has the new content; {outcome}")
 
 
 def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[str, Any]]) -> str:
@@ -29,31 +29,36 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[s
     service = Service("the event service", f"{settings.events}/jobs", settings.credentials, takes_token=True)
     known = _known_types(settings, service)
     sent: list[str] = run.recall("sent", [])
-    for place, event in enumerate(events):
-        id = f"{run.job_id}-{place}"
+    for index, event in enumerate(events):
+        id = f"{run.job_id}-{index}"
         if id in sent or (known is not None and event["type"] not in known):
             continue
         run.check()
-        about = {"type": event["type"], "genome": event["genome"], "event_id": id, "database_uri": plan.target.shown}
+        payload = {
+            "type": event["type"],
+            "genome": event["genome"],
+            "event_id": id,
+            "database_uri": plan.target.safe_uri,
+        }
         try:
-            ask(service, "POST", service.jobs, about)
+            call(service, "POST", service.jobs, payload)
         except Failed as error:
             # Resubmitting would not help, because another handover would find nothing new in the same content.
             name = f"{event['type']} of {event['genome']}"
             raise Failed(f"{plan.target} has the new content, but its event {name} was not sent: {error}") from None
         sent = [*sent, id]
         run.remember(sent=sent)
-    left = sorted({event["type"] for event in events if known is not None and event["type"] not in known})
+    skipped = sorted({event["type"] for event in events if known is not None and event["type"] not in known})
     if not sent:
-        return f"no process is configured for its events ({', '.join(left)})"
-    note = f"; no process is configured for {', '.join(left)}" if left else ""
+        return f"no process is configured for its events ({', '.join(skipped)})"
+    note = f"; no process is configured for {', '.join(skipped)}" if skipped else ""
     return f"{len(sent)} event{'s' * (len(sent) > 1)} sent{note}"
 
 
 def _known_types(settings: Settings, service: Service) -> Collection[str] | None:
     """Returns the event types that the event service accepts, or None if it does not list them."""
     try:
-        answer = ask(service, "GET", f"{settings.events}/events")
+        answer = call(service, "GET", f"{settings.events}/events")
     except Failed:
         return None
     return answer if isinstance(answer, list | dict) else None

@@ -12,7 +12,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.copy_progress import CopyProgress
-from lockd.workflows.handover.ensembl_services import Bounds, Service, finished, forgotten, words
+from lockd.workflows.handover.ensembl_services import PollLimits, Service, clean_message, reset_jobs, run_remote_job
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
 from lockd.workflows.handover.spec import Plan
@@ -39,7 +39,7 @@ def copy_to_target(settings: Settings, run: Run) -> None:
             run.report(f"{plan.source} {reason}: repeating the datachecks", "WARN")
             check_data(settings, run)
         try:
-            _place(settings, run, COPY, plan.source, plan.target)
+            _copy_and_swap(settings, run, COPY, plan.source, plan.target)
             break
         except SourceChanged as error:
             if attempt == TRIES:
@@ -60,10 +60,10 @@ def dispatch(settings: Settings, run: Run) -> None:
     if not is_as_checked(run, plan):
         raise _changed_before_dispatch(plan)
     try:
-        _place(settings, run, DISPATCH, plan.source, plan.dispatch)
+        _copy_and_swap(settings, run, DISPATCH, plan.source, plan.dispatch)
     except SourceChanged:
         raise _changed_before_dispatch(plan) from None
-    keep(run, DISPATCH, plan.dispatch)
+    make_final(run, DISPATCH, plan.dispatch)
     run.unlock(plan.dispatch.resource, plan.source.resource)
     run.progress(4, plan.total)
     run.report(f"Database dispatch complete: {plan.dispatch}")
@@ -75,12 +75,12 @@ def _changed_before_dispatch(plan: Plan) -> Failed:
     )
 
 
-def _place(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+def _copy_and_swap(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
     """Replaces the target with a verified copy of the checked content, unless an earlier attempt has made that copy."""
     token, state = run.job_id, run.recall(CHECKED)
     if run.recall(_begun(key), False) and run.recall(_content(key)) != digest(state):
         _discard(settings, run, key, source, target)
-    if not databases.is_placed(target, token):
+    if not databases.is_swapped_in(target, token):
         found = check_copy(source, target, settings.copy_options)
         found.raise_for_problems(source, target)
         for warning in found.warnings:
@@ -88,7 +88,7 @@ def _place(settings: Settings, run: Run, key: str, source: Address, target: Addr
         run.remember(**{_begun(key): True, _content(key): digest(state)})
         expected, options = fingerprint_in(state), settings.copy_options
         if settings.copies:
-            _ask_service(settings, run, key, source, target)
+            _copy_with_service(settings, run, key, source, target)
             databases.verify_external(source, target, token, expected, options, run.check)
         else:
             progress = CopyProgress(run, target, found.size)
@@ -100,11 +100,11 @@ def _place(settings: Settings, run: Run, key: str, source: Address, target: Addr
 
 def _discard(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
     """Undoes an earlier attempt, which copied content that the source no longer has."""
-    give_back(settings, run, key, source, target)
-    run.remember(**forgotten(key))
+    roll_back(settings, run, key, source, target)
+    run.remember(**reset_jobs(key))
 
 
-def give_back(
+def roll_back(
     settings: Settings,
     run: Run,
     key: str,
@@ -121,18 +121,18 @@ def give_back(
     run.lock(exclusive=[target.resource])
     if settings.copies and run.recall(key):
         with suppress(Failed):  # The copy service's job cannot be stopped, so wait until it no longer writes.
-            _finished(settings, run, key, source, target)
-    was_placed = databases.is_placed(target, run.job_id)
-    if was_placed:
+            _run_copy_job(settings, run, key, source, target)
+    was_swapped_in = databases.is_swapped_in(target, run.job_id)
+    if was_swapped_in:
         withdraw()
     databases.restore(target, run.job_id, run.check)
-    if was_placed:
+    if was_swapped_in:
         run.report(f"{target} was restored to its former content", "WARN")
 
 
-def keep(run: Run, key: str, target: Address) -> None:
+def make_final(run: Run, key: str, target: Address) -> None:
     """Drops the target's former content, which makes the new content final."""
-    databases.settle(target, run.job_id, run.check)
+    databases.finalize(target, run.job_id, run.check)
     run.remember(**{_begun(key): False})
 
 
@@ -160,27 +160,27 @@ def _content(key: str) -> str:
     return f"{key}_content"
 
 
-def _ask_service(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
-    side = databases.side(target, run.job_id)
+def _copy_with_service(settings: Settings, run: Run, key: str, source: Address, target: Address) -> None:
+    scratch = databases.scratch(target, run.job_id)
     if not run.recall(f"{key}_asked", False):
         databases.restore_all(target, run.check)
-    job = _finished(settings, run, key, source, target)
+    job = _run_copy_job(settings, run, key, source, target)
     id = run.recall(key)["id"]
     if job["overall_status"] == "Failed":
-        said = words(str((job.get("detailed_status") or {}).get("status") or "no reason was given"))
-        raise Failed(f"the copy service could not copy {source}: {said}; see {hidden(settings.copies)}/{id}")
-    missing = set(databases.tables(source)) - set(databases.tables(side) if databases.exists(side) else ())
+        reason = clean_message(str((job.get("detailed_status") or {}).get("status") or "no reason was given"))
+        raise Failed(f"the copy service could not copy {source}: {reason}; see {hidden(settings.copies)}/{id}")
+    missing = set(databases.tables(source)) - set(databases.tables(scratch) if databases.exists(scratch) else ())
     if missing:
         # While this handover was stalled, another one may have locked the target and removed the copy beside it.
         what = f"the copy that the copy service made of {source} lacks {len(missing)} tables, such as {min(missing)}"
         tries = run.recall(f"{key}_tries", 0) + 1
         if tries == TRIES:
             raise Failed(what)
-        run.remember(**forgotten(key), **{f"{key}_tries": tries})
+        run.remember(**reset_jobs(key), **{f"{key}_tries": tries})
         raise TryAgain(f"{what}; copying again")
 
 
-def _finished(settings: Settings, run: Run, key: str, source: Address, target: Address) -> Mapping[str, Any]:
+def _run_copy_job(settings: Settings, run: Run, key: str, source: Address, target: Address) -> Mapping[str, Any]:
     """Submits the job to the copy service if necessary, and returns it once it has ended."""
     request = {
         "src_host": f"{source.host}:{source.port}",
@@ -189,7 +189,7 @@ def _finished(settings: Settings, run: Run, key: str, source: Address, target: A
         "src_incl_tables": None,
         "src_skip_tables": None,
         "tgt_host": f"{target.host}:{target.port}",
-        "tgt_db_name": databases.side(target, run.job_id).name,
+        "tgt_db_name": databases.scratch(target, run.job_id).name,
         "skip_optimize": False,
         "wipe_target": True,
         "convert_innodb": False,
@@ -197,12 +197,12 @@ def _finished(settings: Settings, run: Run, key: str, source: Address, target: A
         "user": settings.copy_user,
     }
 
-    def is_it(job: Mapping[str, Any]) -> bool:
+    def matches(job: Mapping[str, Any]) -> bool:
         return all(job.get(name) == request[name] for name in ("src_host", "src_incl_db", "tgt_host", "tgt_db_name"))
 
     service = Service("the copy service", settings.copies)
-    return finished(
-        run, key, service, request, is_it, _has_ended, Bounds(settings.retry_wait_s, settings.service_max_s)
+    return run_remote_job(
+        run, key, service, request, matches, _has_ended, PollLimits(settings.retry_wait_s, settings.service_max_s)
     )
 
 

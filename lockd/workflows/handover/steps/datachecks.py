@@ -8,14 +8,14 @@ from urllib.parse import urlencode
 from lockd.workflows.databases import datachecks
 from lockd.workflows.handover.checks import check_access, check_source
 from lockd.workflows.handover.ensembl_services import (
-    Bounds,
+    PollLimits,
     Service,
-    ask,
-    finished,
-    forgotten,
+    call,
+    clean_message,
     part_of,
+    reset_jobs,
+    run_remote_job,
     shared_uri,
-    words,
 )
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import state_of
@@ -26,7 +26,7 @@ from lockd.workflows.steps import Failed, Run
 KEY = "datachecks"
 CHECKED = "checked"  # the state of the source that passed the datachecks
 CHECKING = "checking"  # the state of the source that is being checked
-UNDER_WAY = ("incomplete", "running", "submitted")
+IN_PROGRESS = ("incomplete", "running", "submitted")
 
 
 def check_data(settings: Settings, run: Run) -> None:
@@ -47,7 +47,7 @@ def check_content(settings: Settings, run: Run, plan: Plan) -> str:
     check_access(settings, plan)
     state = state_of(plan.source, run.check, settings.copy_options.threads)
     before = run.recall(CHECKING) or run.recall(CHECKED)
-    outdated = forgotten(KEY) if before and before != state else {}  # that job saw other content
+    outdated = reset_jobs(KEY) if before and before != state else {}  # that job saw other content
     run.remember(**outdated, **{CHECKING: state, CHECKED: None})
     check_source(settings, plan.source, plan.name)  # the source may have changed since it was submitted
     outcome = run_checks(settings, run, plan)
@@ -58,7 +58,7 @@ def check_content(settings: Settings, run: Run, plan: Plan) -> str:
 def run_checks(settings: Settings, run: Run, plan: Plan) -> str:
     """Runs the configured datachecks and describes the outcome. Raises Failed if they find a problem."""
     if settings.datachecks:
-        _ask_service(settings, run, plan)
+        _check_with_service(settings, run, plan)
     elif settings.datachecks_file:
         groups = [plan.name.type, groups_of(plan.name.type)]
         checks = [check for check in datachecks.read(settings.datachecks_file) if check.applies_to(groups)]
@@ -82,8 +82,8 @@ def groups_of(database_type: str) -> str:
     return "corelike" if database_type in ("rnaseq", "cdna", "otherfeatures") else database_type
 
 
-def _ask_service(settings: Settings, run: Run, plan: Plan) -> None:
-    server_url = shared_uri(plan.source.place, settings.read_only_user)
+def _check_with_service(settings: Settings, run: Run, plan: Plan) -> None:
+    server_url = shared_uri(plan.source.location, settings.read_only_user)
     hint = f"This happens if its list of servers lacks the exact entry {server_url} (see read_only_user)"
     service = Service("the datacheck service", f"{settings.datachecks}/jobs", settings.credentials, hint=hint)
     request = {
@@ -97,11 +97,11 @@ def _ask_service(settings: Settings, run: Run, plan: Plan) -> None:
         "datacheck_types": ["critical"],
         "email": None,
         "tag": run.job_id,
-        "target_url": shared_uri(plan.target.place, settings.read_only_user),
+        "target_url": shared_uri(plan.target.location, settings.read_only_user),
     }
-    bounds = Bounds(settings.retry_wait_s, settings.service_max_s)
-    job = finished(
-        run, KEY, service, request, lambda job: _tag(job) == run.job_id, partial(_has_ended, service), bounds
+    limits = PollLimits(settings.retry_wait_s, settings.service_max_s)
+    job = run_remote_job(
+        run, KEY, service, request, lambda job: _tag(job) == run.job_id, partial(_has_ended, service), limits
     )
     output = part_of(job, "output")
     id = run.recall(KEY)["id"]
@@ -111,7 +111,7 @@ def _ask_service(settings: Settings, run: Run, plan: Plan) -> None:
     if _count(output, "passed_total") == 0:
         raise Failed(f"the datacheck service ran no datachecks on {plan.source}: {hidden(service.jobs)}/{id}")
     if job["status"] != "complete":
-        status = "their pipeline has failed" if job["status"] in UNDER_WAY else job["status"]
+        status = "their pipeline has failed" if job["status"] in IN_PROGRESS else job["status"]
         raise Failed(f"datachecks did not finish ({status}): {hidden(service.jobs)}/{id}")
 
 
@@ -125,7 +125,9 @@ def _count(values: Mapping[str, Any], name: str) -> int | None:
     try:
         return None if value is None else int(value)
     except (TypeError, ValueError):
-        raise Failed(f"the datacheck service gave {words(repr(value))} as {name}, which is not a number") from None
+        raise Failed(
+            f"the datacheck service gave {clean_message(repr(value))} as {name}, which is not a number"
+        ) from None
 
 
 def _has_ended(service: Service, job: Mapping[str, Any]) -> bool:
@@ -133,7 +135,7 @@ def _has_ended(service: Service, job: Mapping[str, Any]) -> bool:
 
     A job without output is reported as incomplete forever. Only the service's list shows its true status.
     """
-    if job.get("status") not in UNDER_WAY:
+    if job.get("status") not in IN_PROGRESS:
         return True
     progress = part_of(job, "progress")
     failed, running = _count(progress, "failed"), _count(progress, "inprogress")
@@ -142,7 +144,7 @@ def _has_ended(service: Service, job: Mapping[str, Any]) -> bool:
     if not failed and running != 0:
         return False
     try:
-        listed = ask(service, "GET", f"{service.jobs}?{urlencode({'job_id': job.get('id')})}")
+        listed = call(service, "GET", f"{service.jobs}?{urlencode({'job_id': job.get('id')})}")
     except Failed:
         return False
     entries = [each for each in listed if isinstance(each, dict)] if isinstance(listed, list) else []

@@ -42,7 +42,7 @@ def would_drop(settings: Settings, plan: Plan) -> Sequence[Address]:
         return []
     names = metadata.would_supersede(settings.metadata_store, plan.target, plan.source, plan.name.release)
     found = [old for old in map(plan.target.with_name, names) if is_covered(plan.prefixes, old)]
-    return [old for old in found if databases.exists(old) and not _doubt_about_content(settings, old)]
+    return [old for old in found if databases.exists(old) and not _content_problem(settings, old)]
 
 
 def _reason_to_keep(settings: Settings, run: Run, plan: Plan, old: Address) -> str:
@@ -50,10 +50,10 @@ def _reason_to_keep(settings: Settings, run: Run, plan: Plan, old: Address) -> s
         return f"this service's records do not show that {plan.target.name} supersedes it"
     if not databases.exists(plan.target):
         return f"{plan.target.name}, which supersedes it, no longer exists"
-    return _doubt_about_content(settings, old)
+    return _content_problem(settings, old)
 
 
-def _doubt_about_content(settings: Settings, old: Address) -> str:
+def _content_problem(settings: Settings, old: Address) -> str:
     try:
         check_not_own(settings, old)
         if not metadata.is_as_recorded(settings.metadata_store, old):

@@ -13,14 +13,14 @@ from typing import Any
 from lockd.workflows import databases
 from lockd.workflows.databases import metadata
 from lockd.workflows.handover.ensembl_services import (
-    Bounds,
+    PollLimits,
     Service,
-    ask,
-    finished,
-    forgotten,
+    call,
+    clean_message,
     part_of,
+    reset_jobs,
+    run_remote_job,
     shared_uri,
-    words,
 )
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
@@ -31,7 +31,7 @@ from lockd.workflows.steps import Failed, Run
 
 KEY = "metadata"
 LOADED = "loaded"  # set once the target keeps its new content, whatever happens next
-UNDER_WAY = ("incomplete", "running", "submitted")
+IN_PROGRESS = ("incomplete", "running", "submitted")
 
 
 def load_metadata(settings: Settings, run: Run) -> None:
@@ -42,12 +42,12 @@ def load_metadata(settings: Settings, run: Run) -> None:
     plan = Plan.of(settings, run.spec)
     if not run.recall(LOADED, False):
         run.lock(exclusive=[plan.target.resource], shared=[plan.source.resource] if plan.dispatch else [])
-        if not databases.is_placed(plan.target, run.job_id):
-            _begin_again(settings, run, plan, f"The lock on {plan.target} was lost in the meantime")
+        if not databases.is_swapped_in(plan.target, run.job_id):
+            _start_over(settings, run, plan, f"The lock on {plan.target} was lost in the meantime")
         elif not copy.is_verified(run, copy.COPY) and not run.recall(f"{KEY}_asked"):
             # A job in the metadata service cannot be stopped. If there is one, verify_legacy checks the copy later.
             roll_back_target(settings, run, plan)
-            _begin_again(settings, run, plan, f"An earlier version of lockd did not verify its copy to {plan.target}")
+            _start_over(settings, run, plan, f"An earlier version of lockd did not verify its copy to {plan.target}")
         _load_and_keep(settings, run, plan)
     run.unlock(plan.target.resource)
     if plan.has_metadata:
@@ -58,14 +58,14 @@ def load_metadata(settings: Settings, run: Run) -> None:
 def roll_back_target(settings: Settings, run: Run, plan: Plan) -> None:
     """Gives the target its former content back, and withdraws the record of the content that is gone."""
     withdraw = partial(metadata.withdraw, settings.metadata_store, run.job_id)
-    copy.give_back(settings, run, copy.COPY, plan.source, plan.target, withdraw)
+    copy.roll_back(settings, run, copy.COPY, plan.source, plan.target, withdraw)
 
 
-def _begin_again(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
+def _start_over(settings: Settings, run: Run, plan: Plan, reason: str) -> None:
     """Repeats the datachecks and the copy, because the source may have changed while this handover was stalled."""
     run.report(f"{reason}: repeating the datachecks and the copy", "WARN")
     run.unlock(plan.target.resource)
-    run.remember(**forgotten(datachecks.KEY, copy.COPY, KEY))
+    run.remember(**reset_jobs(datachecks.KEY, copy.COPY, KEY))
     datachecks.check_data(settings, run)
     copy.copy_to_target(settings, run)
 
@@ -78,7 +78,7 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
     if not settings.metadata or not run.recall(KEY) or run.recall(LOADED, False):
         return
     run.lock(exclusive=[plan.target.resource])
-    if not databases.is_placed(plan.target, run.job_id):
+    if not databases.is_swapped_in(plan.target, run.job_id):
         return
     with suppress(Failed):  # then the target is rolled back
         _load_and_keep(settings, run, plan)
@@ -86,7 +86,7 @@ def keep_if_loaded(settings: Settings, run: Run, plan: Plan) -> None:
 
 def _load_and_keep(settings: Settings, run: Run, plan: Plan) -> None:
     run.remember(**_load(settings, run, plan))
-    copy.keep(run, copy.COPY, plan.target)
+    copy.make_final(run, copy.COPY, plan.target)
     run.remember(**{LOADED: True})
 
 
@@ -109,11 +109,11 @@ def _load(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
         source=plan.source,
     )
     if settings.metadata:
-        return _ask_service(settings, run, plan)
+        return _load_with_service(settings, run, plan)
     return {"events": list(loaded.events), "superseded": list(loaded.supersedes)}
 
 
-def _ask_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
+def _load_with_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
     service = Service("the metadata service", f"{settings.metadata}/jobs", settings.credentials)
     comment = f"{hidden(run.spec['comment'])} (handover {run.job_id})"  # identifies the job in the service's list
     request = {
@@ -127,18 +127,24 @@ def _ask_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str, Any]:
         "source": "Handover",
     }
 
-    def is_it(job: Mapping[str, Any]) -> bool:
+    def matches(job: Mapping[str, Any]) -> bool:
         return bool(part_of(job, "input").get("comment") == comment)
 
-    job = finished(run, KEY, service, request, is_it, _has_ended, Bounds(settings.retry_wait_s, settings.service_max_s))
+    job = run_remote_job(
+        run, KEY, service, request, matches, _has_ended, PollLimits(settings.retry_wait_s, settings.service_max_s)
+    )
     if job.get("status") != "complete":
         url = f"{service.jobs}/{run.recall(KEY)['id']}?format=failures"
-        raise Failed(f"metadata of {plan.target} could not be loaded: {_why(service, url)}; see {hidden(url)}")
+        raise Failed(
+            f"metadata of {plan.target} could not be loaded: {_failure_reason(service, url)}; see {hidden(url)}"
+        )
     # The metadata are loaded now, so a malformed event must not fail the step and roll the target back.
     listed = part_of(job, "output").get("events") or []
     events = [each for each in (listed if isinstance(listed, list) else ()) if _is_event(each)]
     if events != listed:
-        run.report(f"The metadata service listed events without a type or genome: {words(json.dumps(listed))}", "WARN")
+        run.report(
+            f"The metadata service listed events without a type or genome: {clean_message(json.dumps(listed))}", "WARN"
+        )
     return {"events": events, "superseded": _superseded(events, plan)}
 
 
@@ -147,15 +153,15 @@ def _is_event(value: Any) -> bool:
 
 
 def _has_ended(job: Mapping[str, Any]) -> bool:
-    return job.get("status") not in UNDER_WAY
+    return job.get("status") not in IN_PROGRESS
 
 
-def _why(service: Service, url: str) -> str:
+def _failure_reason(service: Service, url: str) -> str:
     try:
-        answer = ask(service, "GET", url)
+        answer = call(service, "GET", url)
     except Failed:
         answer = None
-    return words(str(answer.get("msg"))) if isinstance(answer, dict) else "the service gave no reason"
+    return clean_message(str(answer.get("msg"))) if isinstance(answer, dict) else "the service gave no reason"
 
 
 def _superseded(events: Sequence[Mapping[str, Any]], plan: Plan) -> list[str]:
