@@ -13,8 +13,7 @@ import click
 from lockd.cli import exits
 from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_cluster_changed
 from lockd.cli.diagnosis.health import no_majority, plainly
-from lockd.cli.output.hints import arguments_of
-from lockd.cli.output.suggestions import within_bounds
+from lockd.cli.output.hints import arguments_of, within_bounds
 from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 

@@ -35,7 +35,7 @@ from lockd.cli.commands.watch import watch_command
 from lockd.cli.completion import shells
 from lockd.cli.groups import InOrder
 from lockd.cli.output.hints import ARGUMENTS
-from lockd.cli.output.stderr import give_up, say, tell
+from lockd.cli.output.terminal import give_up, say, tell
 from lockd.cli.usage_errors import explained
 from lockd.escape import escaped
 

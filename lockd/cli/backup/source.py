@@ -12,7 +12,7 @@ from typing import NamedTuple
 from lockd.backup.format import Head, read_head
 from lockd.cli.diagnosis.cluster_ids import clusters_of, several_clusters
 from lockd.cli.diagnosis.health import Asked
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.escape import escaped
 from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
 from lockd_client._sync.operator import Part, backup

@@ -16,7 +16,7 @@ from lockd.cli.groups import InOrder
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned, duration, shell_word
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (

@@ -14,7 +14,7 @@ from lockd.cli import exits
 from lockd.cli.bulk_file import BadLine, entries
 from lockd.cli.connect import output_option
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import HANDOVER, Access, Connection, access_options, as_content, connected
 from lockd.escape import escaped

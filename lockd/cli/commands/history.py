@@ -12,8 +12,7 @@ from lockd.cli import exits
 from lockd.cli.connect import Cluster, cluster_options, connected, output_option
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.stderr import say
-from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import CUT, aligned, duration
 from lockd.cli.params import NAME, NumberType
 from lockd.escape import escaped

@@ -10,13 +10,12 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.filters import without_process
 from lockd.cli.output.hints import WHY, break_line, command_line, same_with, unlock_line
 from lockd.cli.output.locks import all_json, as_json, held_line, in_the_way, info_json, is_free
-from lockd.cli.output.stderr import say
-from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import duration, since
 from lockd.cli.output.wait_status import told
-from lockd.cli.owner_filter import without_process
 from lockd.cli.params import NAME, SECONDS, TEXT, TOKEN, WAIT
 from lockd.escape import escaped
 

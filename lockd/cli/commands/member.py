@@ -14,7 +14,7 @@ from lockd.cli.diagnosis.health import ask
 from lockd.cli.groups import InOrder
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned
 from lockd.escape import escaped
 

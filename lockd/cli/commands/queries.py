@@ -13,15 +13,13 @@ import click
 from lockd.cli import exits
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster, access_options, cluster_options, connected, output_option
+from lockd.cli.filters import is_of, is_whole, seen_prefixes
 from lockd.cli.output.locks import all_json, as_json, in_the_way, info_json, is_free, state_line
-from lockd.cli.output.stderr import say
 from lockd.cli.output.tables import holders_table, listed, waiters_table
-from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import CUT
 from lockd.cli.output.wait_status import Change
-from lockd.cli.owner_filter import is_of, is_whole
 from lockd.cli.params import NAME, TEXT, WAIT
-from lockd.cli.visible_prefixes import seen_prefixes
 from lockd.escape import escaped
 
 if TYPE_CHECKING:

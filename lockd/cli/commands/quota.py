@@ -12,7 +12,7 @@ from lockd.cli.connect import Cluster, cluster_options, connected, output_option
 from lockd.cli.groups import InOrder
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned
 from lockd.cli.params import TEXT
 from lockd.escape import escaped

@@ -3,6 +3,7 @@
 import math
 import os
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -15,8 +16,8 @@ from lockd.cli import exits
 from lockd.cli.commands.locks import Attempt
 from lockd.cli.connect import Cluster, cluster_options, connected
 from lockd.cli.diagnosis.cluster_ids import warn_if_cluster_changed
-from lockd.cli.output import suggestions
-from lockd.cli.output.stderr import clock, is_terminal, say, stamp
+from lockd.cli.output import hints
+from lockd.cli.output.terminal import clock, is_terminal, say, stamp
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME, SECONDS, TEXT, WAIT
 from lockd.cli.run.child import NOT_FOUND, Child
@@ -52,7 +53,7 @@ class _WithCommand(click.Command):
             raise click.UsageError(f"{error.format_message()} {self.without_dashes(ctx)}", ctx) from None
 
     def without_dashes(self, ctx: click.Context) -> str:
-        meant = suggestions.with_dashes(self, ctx, ctx.meta[_ALL])
+        meant = hints.with_dashes(self, ctx, ctx.meta[_ALL])
         return f"Say what to run after `--`, which ends the names. Type:\n  {meant}"
 
 
@@ -206,7 +207,7 @@ def _reason(command: list[str], at_least: float) -> str:
 def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -> str:
     text = f"{escaped(command[0])}: not found, or not to be executed"
     if any(shutil.which(name) for name in names[1:]):  # its own `--` was taken for ours
-        meant = suggestions.with_dashes(ctx.command, ctx, ctx.meta[_ALL])
+        meant = hints.with_dashes(ctx.command, ctx, ctx.meta[_ALL])
         text += f". If that `--` is the command's own, another stands before the command. Type:\n  {meant}"
     return text
 
@@ -214,12 +215,12 @@ def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -
 def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
     if ttl == 0:
         text = "--ttl is 0: a lock that outlives this host is taken with `lockd lock`"
-        exits.fail(f"{text}. {suggestions.instead(ctx.meta[_ALL], '--ttl', TTL_S)}", exits.DATA)
+        exits.fail(f"{text}. {hints.instead(ctx.meta[_ALL], '--ttl', TTL_S)}", exits.DATA)
     if grace is None:
         return min(GRACE_MAX_S, ttl / GRACE_PART)
     if grace > ttl / 2:
         text = f"--grace is {grace:g}; with a ttl of {ttl:g} it is at most {ttl / 2:g}"
-        exits.fail(f"{text}. {suggestions.instead(ctx.meta[_ALL], '--grace', ttl / 2)}", exits.DATA)
+        exits.fail(f"{text}. {hints.instead(ctx.meta[_ALL], '--grace', ttl / 2)}", exits.DATA)
     return grace
 
 
@@ -231,7 +232,7 @@ def _times_explained(ctx: click.Context, ttl_option: str) -> Iterator[None]:
     try:
         yield
     except InvalidArgument as error:
-        text = suggestions.within_bounds(ctx.meta[_ALL], error.last_error, ttl_option=ttl_option)
+        text = hints.within_bounds(ctx.meta[_ALL], error.last_error, ttl_option=ttl_option)
         if text is None:
             raise
         exits.fail(text, exits.DATA)
@@ -270,7 +271,7 @@ class _AtLeast:
         if not left:
             return False
         leaves = self.may_expire and left >= self.lock.remaining()
-        if is_terminal():
+        if is_terminal(sys.stderr):
             how = "" if leaves else "; Ctrl-C leaves it until its ttl has passed"
             say(f"lockd: --at-least keeps the lock for another {duration(left)}, until {clock(left)}{how}")
         while not leaves and (left := self.left()) and self.lock.remaining() > 0:

@@ -16,7 +16,7 @@ from lockd.cli.diagnosis.findings import quotas
 from lockd.cli.diagnosis.health import Asked, ask, expiring, health, held_back, plainly, why_no_leader
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned, duration
 from lockd.escape import escaped
 

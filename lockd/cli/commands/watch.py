@@ -12,12 +12,11 @@ import click
 from lockd.cli import exits
 from lockd.cli.completion import candidates as known
 from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.filters import seen_prefixes
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.stderr import say
-from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import shell_word
 from lockd.cli.params import TEXT
-from lockd.cli.visible_prefixes import seen_prefixes
 from lockd.escape import escaped
 
 if TYPE_CHECKING:

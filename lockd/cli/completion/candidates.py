@@ -10,9 +10,9 @@ import click
 from click.shell_completion import CompletionItem
 
 from lockd.cli.connect import Cluster
+from lockd.cli.filters import own_prefixes
 from lockd.cli.output.locks import held_line
 from lockd.cli.output.text import duration
-from lockd.cli.visible_prefixes import own_prefixes
 from lockd.escape import escaped
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lockd.cli.diagnosis.health import Asked
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.escape import escaped
 
 if TYPE_CHECKING:

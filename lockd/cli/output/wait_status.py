@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.locks import delay, is_free, waiting
-from lockd.cli.output.stderr import say
+from lockd.cli.output.terminal import say
 from lockd.cli.output.text import duration, since
 from lockd.escape import escaped
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.stderr import clock
+from lockd.cli.output.terminal import clock
 from lockd.cli.output.text import duration
 from lockd.escape import escaped
 

@@ -3,12 +3,13 @@
 import contextlib
 import os
 import signal
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.stderr import clock, is_terminal, say, stamp
+from lockd.cli.output.terminal import clock, is_terminal, say, stamp
 from lockd.cli.output.text import duration
 from lockd.cli.run.child import BY_SIGNAL, Child
 from lockd.cli.run.processes import Process
@@ -172,7 +173,7 @@ class Holding:
         first = rest[0].described()
         processes = first if len(rest) == 1 else f"{len(rest)} processes, as {first}"
         until = "it has" if len(rest) == 1 else "they have"
-        how = "Ctrl-C ends it" if is_terminal() else "a signal to `lockd run` is passed on to it"
+        how = "Ctrl-C ends it" if is_terminal(sys.stderr) else "a signal to `lockd run` is passed on to it"
         if len(rest) > 1:
             how = how.replace(" it", " them")
         return [

@@ -1,5 +1,6 @@
 """What a caller may see whose token is for some names alone."""
 
+import re
 from typing import TYPE_CHECKING
 
 import click
@@ -8,6 +9,8 @@ from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import LockdClient
+
+_WITH_PROCESS = re.compile(r"@.*:\d+$")
 
 
 def own_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
@@ -30,3 +33,24 @@ def seen_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
             f"this token is for names that begin with {escaped(', '.join(seen))}: only those are shown", err=True
         )
     return seen
+
+
+def without_process() -> str:
+    """user@host: for what outlives the process that did it."""
+    from lockd_client._rpc.calls import default_owner
+
+    return default_owner().rpartition(":")[0]
+
+
+def is_whole(asked: str) -> bool:
+    """Whether no label but this one is meant."""
+    return _WITH_PROCESS.search(asked) is not None
+
+
+def is_of(owner: str, asked: str) -> bool:
+    """asked: a whole label, or what it begins with (a user, or user@host), or @host; empty: any."""
+    if not asked:
+        return True
+    if asked.startswith("@"):
+        return f"{asked}:" in f"{owner}:"
+    return owner == asked or owner.startswith((f"{asked}@", f"{asked}:"))
