@@ -1,12 +1,11 @@
 """The options that client verbs share, and their way to the cluster."""
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -18,28 +17,10 @@ from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd.cli.completion.candidates import Items
     from lockd_client import LockdClient
 
-Command = Callable[..., object]
 
 TIMEOUT_S = 10.0
-
-output_option = click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    help="Print text for people, or JSON for programs. Default: text.",
-)
-
-timeout_option = click.option(
-    "--timeout",
-    type=click.FloatRange(min=0, min_open=True, max=86400),
-    default=TIMEOUT_S,
-    metavar="SECONDS",
-    help="How long to try to get an answer. Default: 10.",
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,75 +77,6 @@ class Cluster:
         given += [(option, str(path)) for option, path in files.items() if path is not None]
         words = [f"{option} {shell_word(value)}" for option, value in given]
         return " ".join([*words, "--insecure"] if self.insecure else words)
-
-
-def _endpoints(ctx: click.Context, param: click.Parameter, incomplete: str) -> "Items":
-    from lockd.cli.completion import candidates  # which needs this module
-
-    return candidates.endpoints(ctx, param, incomplete)
-
-
-def _file(option: str, help: str) -> Callable[[Any], Any]:
-    return click.option(option, type=click.Path(path_type=Path), metavar="FILE", help=help)
-
-
-_OPTIONS: tuple[Callable[[Any], Any], ...] = (
-    click.option(
-        "--endpoint",
-        "endpoints",
-        multiple=True,
-        metavar="HOST:PORT",
-        shell_complete=_endpoints,
-        help="The address of a node; may be repeated. Default: LOCKD_ENDPOINTS, else 127.0.0.1:2080.",
-    ),
-    _file("--cluster", "The nodes' cluster.yml: it gives the addresses, the cacert and the token of an admin."),
-    _file(
-        "--cacert", "The authorities whose nodes are believed, in PEM. With it TLS is spoken. Default: LOCKD_CACERT."
-    ),
-    _file("--cert", "Your certificate, in PEM. Default: LOCKD_CERT."),
-    _file("--key", "The key of your certificate, in PEM. Default: LOCKD_KEY."),
-    _file("--token-file", "The file with your token. Default: LOCKD_TOKEN, else LOCKD_TOKEN_FILE."),
-    click.option(
-        "--insecure",
-        is_flag=True,
-        help="Send the token to other hosts without TLS, too. Default: LOCKD_INSECURE=1.",
-    ),
-)
-
-
-def access_options(command: Command) -> Command:
-    """--endpoint and those that say who calls, as one argument `cluster`."""
-
-    @wraps(command)
-    def gathered(
-        endpoints: tuple[str, ...],
-        cluster: Path | None,
-        cacert: Path | None,
-        cert: Path | None,
-        key: Path | None,
-        token_file: Path | None,
-        insecure: bool,
-        **rest: object,
-    ) -> object:
-        given = Cluster(
-            endpoints=endpoints,
-            cluster=cluster,
-            cacert=cacert,
-            cert=cert,
-            key=key,
-            token_file=token_file,
-            insecure=insecure,
-        )
-        return command(cluster=given, **rest)
-
-    for option in reversed(_OPTIONS):
-        gathered = option(gathered)
-    return gathered
-
-
-def cluster_options(command: Command) -> Command:
-    """The same, and --timeout."""
-    return access_options(timeout_option(command))
 
 
 @contextmanager

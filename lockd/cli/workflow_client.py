@@ -4,17 +4,14 @@ import json
 import os
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import wraps
 from pathlib import Path
 from typing import Any
 
-import click
-
 from lockd.cli import exits
-from lockd.cli.connect import Command
+from lockd.cli.connect import TIMEOUT_S
 from lockd.cli.diagnosis.health import plainly
 from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
@@ -53,75 +50,18 @@ class Access:
     """What the command line says of where the service is, and who calls."""
 
     service: Service
-    at: str | None = None
+    address: str | None = None
     cacert: Path | None = None
     token_file: Path | None = None
     insecure: bool = False
-    timeout: float = 10.0
+    timeout: float = TIMEOUT_S
 
     @property
     def words(self) -> str:
         """The options as they were given, for the next command that somebody types."""
         files = {"--cacert": self.cacert, "--token-file": self.token_file}
-        given = [("--service", self.at)] + [(option, str(path)) for option, path in files.items() if path]
+        given = [("--service", self.address)] + [(option, str(path)) for option, path in files.items() if path]
         return "".join(f" {option} {shell_word(value)}" for option, value in given if value)
-
-
-def access_options(service: Service, timeout: float = 10.0) -> Callable[[Command], Command]:
-    """As one argument `access`."""
-    options = (
-        click.option(
-            "--service",
-            "at",
-            metavar="HOST:PORT",
-            help=f"The address of the service. Default: {service.variable}, else {service.default}.",
-        ),
-        click.option(
-            "--cacert",
-            type=click.Path(path_type=Path),
-            metavar="FILE",
-            help="The authorities whose services are believed, in PEM. With it TLS is spoken. Default: LOCKD_CACERT.",
-        ),
-        click.option(
-            "--token-file",
-            type=click.Path(path_type=Path),
-            metavar="FILE",
-            help="The file with your token of lockd. Default: LOCKD_TOKEN, else LOCKD_TOKEN_FILE.",
-        ),
-        click.option(
-            "--insecure",
-            is_flag=True,
-            help="Send the token to other hosts without TLS, too. Default: LOCKD_INSECURE=1.",
-        ),
-        click.option(
-            "--timeout",
-            type=click.FloatRange(min=0, min_open=True, max=86400),
-            default=timeout,
-            metavar="SECONDS",
-            help=f"How long to try to get an answer. Default: {timeout:g}.",
-        ),
-    )
-
-    def decorate(command: Command) -> Command:
-        @wraps(command)
-        def gathered(
-            at: str | None,
-            cacert: Path | None,
-            token_file: Path | None,
-            insecure: bool,
-            timeout: float,
-            **rest: object,
-        ) -> object:
-            access = Access(
-                service=service, at=at, cacert=cacert, token_file=token_file, insecure=insecure, timeout=timeout
-            )
-            return command(access=access, **rest)
-
-        for option in reversed(options):
-            gathered = option(gathered)
-        return gathered
-
-    return decorate
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,7 +172,7 @@ def connected(access: Access) -> Iterator[Connection]:
     from lockd_client.errors import InvalidArgument
 
     service = access.service
-    at = access.at or os.environ.get(service.variable) or service.default
+    at = access.address or os.environ.get(service.variable) or service.default
     try:
         given = Given(
             endpoints=[at if ":" in at else f"{at}:{service.port}"],

@@ -2,7 +2,6 @@
 
 import os
 import sys
-from collections.abc import Callable
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -10,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.commands.serve import FORMATS, LEVELS
-from lockd.cli.connect import Command
+from lockd.cli.options import Command, Decorator, combined, log_options
+from lockd.cli.workflow_client import Service
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password, hidden
 
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
 
 MISSING = "this needs more packages than lockd alone: pip install 'lockd[workflows]'"
 
-_OPTIONS: tuple[Callable[[Any], Any], ...] = (
+_options = combined(
     click.option(
         "--config",
         type=click.Path(path_type=Path),
@@ -36,18 +35,11 @@ _OPTIONS: tuple[Callable[[Any], Any], ...] = (
     ),
     click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Where to keep the state."),
     click.option("--settings", is_flag=True, help="Print all settings as a YAML file to begin with, and exit."),
-    click.option("--log-level", type=click.Choice(LEVELS), default="info", show_default=True),
-    click.option(
-        "--log-format",
-        type=click.Choice(FORMATS),
-        default="auto",
-        show_default=True,
-        help="auto: text on a terminal, JSON lines elsewhere.",
-    ),
+    log_options,
 )
 
 
-def service_options(command: Command) -> Command:
+def server_options(command: Command) -> Command:
     """As one argument `options`: settings by their names, and data_dir."""
 
     @wraps(command)
@@ -65,9 +57,20 @@ def service_options(command: Command) -> Command:
         options = dict(map(_pair, given)) | {name: value for name, value in rest.items() if value not in (None, "")}
         return command(config=config, options=options, data_dir=data_dir, settings=settings)
 
-    for option in reversed(_OPTIONS):
-        gathered = option(gathered)
-    return gathered
+    return _options(gathered)
+
+
+def listen_options(service: Service) -> Decorator:
+    """Adds the options for the addresses on which a workflow service listens."""
+    return combined(
+        click.option("--listen", "grpc_listen", metavar="HOST:PORT", help=f"gRPC address. Default: {service.default}."),
+        click.option(
+            "--http",
+            "http_listen",
+            metavar="HOST:PORT",
+            help="HTTP address, for the web pages and the REST API. Default: the gRPC port plus 1.",
+        ),
+    )
 
 
 def run(

@@ -7,7 +7,7 @@ from copy import copy
 import click
 
 from lockd.cli import main
-from lockd.cli.connect import cluster_options
+from lockd.cli.options import cluster_options
 from tests.cli.command import ROOT
 
 DOCS = ROOT / "docs" / "cli.md"

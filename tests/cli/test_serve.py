@@ -7,7 +7,7 @@ from click.testing import CliRunner, Result
 
 from lockd import logs
 from lockd.cli import main
-from lockd.cli.commands.serve import FORMATS, LEVELS
+from lockd.cli.options import FORMATS, LEVELS
 
 
 def run(folder: Path, *arguments: str) -> Result:

@@ -13,11 +13,16 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.backup.target import open_target
-from lockd.cli.connect import Cluster, access_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
+from lockd.cli.options import (
+    cluster_options_without_timeout,
+    output_option,
+    timeout_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
-from lockd.cli.output.text import duration
+from lockd.cli.output.text import counted, duration
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -31,14 +36,8 @@ STDIN = "-"
 @click.command("backup", short_help="Save all that the cluster keeps.")
 @click.argument("file", type=click.Path(allow_dash=True, readable=False))
 @output_option
-@access_options
-@click.option(
-    "--timeout",
-    type=click.FloatRange(min=0, min_open=True, max=86400),
-    default=TIMEOUT_S,
-    metavar="SECONDS",
-    help="How long to wait for a node to answer, or to send the next part of the backup. Default: 60.",
-)
+@cluster_options_without_timeout
+@timeout_option(TIMEOUT_S, "How long to wait for a node to respond, or to send the next part of the backup.")
 def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> None:
     """Save locks, waits, sessions and callers' tokens to FILE, as they are at one moment. The nodes go on serving.
 
@@ -223,5 +222,5 @@ def _about(found: "Backup") -> str:
 
 def _counts(head: "Head") -> str:
     counts = {"lock": head.locks, "wait": head.waiters, "lease": head.leases, "token": head.tokens}
-    said = [f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items()]
+    said = [counted(count, noun) for noun, count in counts.items()]
     return f"{', '.join(said[:-1])} and {said[-1]}"

@@ -11,12 +11,17 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis import findings
 from lockd.cli.diagnosis.cluster_ids import clusters_of
 from lockd.cli.diagnosis.findings import Finding
 from lockd.cli.diagnosis.health import Asked, ask, expiring
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output.locks import as_json
+from lockd.cli.output.text import counted
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -70,10 +75,8 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
             click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
         for each in found:
             click.echo(f"{each.about}: {each.what}\n    {each.do}")
-        count = f"{len(found)} thing{'' if len(found) == 1 else 's'} to look at"
-        click.echo(
-            f"{count}" if found else f"Nothing is wrong: {len(answers)} node{'s' if len(answers) > 1 else ''} looked at"
-        )
+        healthy = f"Nothing is wrong: {counted(len(answers), 'node')} looked at"
+        click.echo(f"{counted(len(found), 'thing')} to look at" if found else healthy)
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)
 
 

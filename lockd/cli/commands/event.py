@@ -2,7 +2,6 @@
 
 import json
 import queue
-import sys
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -12,25 +11,30 @@ from typing import Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import output_option
 from lockd.cli.groups import InOrder
+from lockd.cli.options import (
+    follow_option,
+    last_option,
+    output_option,
+    service_options,
+    yes_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import say
-from lockd.cli.output.text import aligned, duration
+from lockd.cli.output.text import aligned, duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (
     EVENT,
     Access,
     Connection,
-    access_options,
     as_content,
     connected,
     new_id,
     refuse_password,
 )
-from lockd.cli.workflow_options import run, service_options
+from lockd.cli.workflow_options import listen_options, run, server_options
 from lockd.escape import escaped
 
 SUBMIT_S = 60.0
@@ -57,11 +61,8 @@ def event_command() -> None:
 
 
 @event_command.command("serve", short_help="Run the service.")
-@click.option("--listen", "grpc_listen", metavar="HOST:PORT", help="Where to serve gRPC. Default: 127.0.0.1:2190.")
-@click.option(
-    "--http", "http_listen", metavar="HOST:PORT", help="Where to serve HTTP: pages and REST. Default: the next port."
-)
-@service_options
+@listen_options(EVENT)
+@server_options
 def serve_command(**given: Any) -> None:
     """Run the event service.
 
@@ -78,7 +79,7 @@ def serve_command(**given: Any) -> None:
 
 
 @event_command.command("worker", short_help="Run a worker on another machine.")
-@service_options
+@server_options
 def worker_command(**given: Any) -> None:
     """Follow the jobs of events that a service elsewhere has taken in.
 
@@ -103,9 +104,9 @@ def worker_command(**given: Any) -> None:
     show_default=True,
     help="What to do where one of its processes runs for GENOME.",
 )
-@click.option("-f", "--follow", is_flag=True, help="Show how far its jobs are, until all have ended.")
+@follow_option
 @output_option
-@access_options(EVENT, SUBMIT_S)
+@service_options(EVENT, SUBMIT_S)
 def submit_command(
     type: str, genome: str, fields: tuple[str, ...], if_running: str, follow: bool, output: str, access: Access
 ) -> None:
@@ -207,9 +208,9 @@ def _watch(service: Connection, process: str, id: str, news: "queue.SimpleQueue[
 @event_command.command("get", short_help="Show one job of an event.")
 @click.argument("process", type=TEXT)
 @click.argument("id", type=TEXT)
-@click.option("-f", "--follow", is_flag=True, help="Show how far it is, until it has ended.")
+@follow_option
 @output_option
-@access_options(EVENT)
+@service_options(EVENT)
 def get_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
     """Show the job ID of PROCESS: how it stands, whom it waits for, and what came out.
 
@@ -227,8 +228,7 @@ def get_command(process: str, id: str, follow: bool, output: str, access: Access
     if output == "json":
         click.echo(as_json(as_content(job)))
         return
-    for line in _described(job):
-        click.echo(line)
+    click.echo("\n".join(_described(job)))
 
 
 def _described(job: Any) -> Iterator[str]:
@@ -240,8 +240,8 @@ def _described(job: Any) -> Iterator[str]:
         "Event": as_json(content["event"]) if content["event"] else "",
         "Output": as_json(content["output"]) if content["output"] else "",
         "Omitted": f"{', '.join(job.omitted)} (too large to send)" if job.omitted else "",
-        "Submitted": _time(job.created_ms),
-        "Ended": _time(job.completed_ms),
+        "Submitted": timestamp(job.created_ms),
+        "Ended": timestamp(job.completed_ms),
     }
     for name, value in facts.items():
         if value:
@@ -260,19 +260,13 @@ def _state(job: Any) -> str:
     return str(pb.State.Name(job.state))
 
 
-def _time(moment_ms: int) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(moment_ms / 1000)) if moment_ms else ""
-
-
 @event_command.command("list", short_help="List the jobs of events, the newest first.")
 @click.argument("process", type=TEXT, default="")
 @click.option("--genome", type=TEXT, default="", help="Only those of this genome.")
 @click.option("--state", "states", type=click.Choice(STATES), multiple=True, help="Only those; may be repeated.")
-@click.option(
-    "-n", "--last", "limit", type=click.IntRange(1, 100_000), default=20, show_default=True, help="At most so many."
-)
+@last_option
 @output_option
-@access_options(EVENT)
+@service_options(EVENT)
 def list_command(process: str, genome: str, states: tuple[str, ...], limit: int, output: str, access: Access) -> None:
     """List the jobs of events, the newest first: all of them, or those of PROCESS.
 
@@ -302,8 +296,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     if output == "json":
         click.echo(as_json({"jobs": list(map(as_content, found))}))
     elif found:
-        for line in aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE):
-            click.echo(line)
+        click.echo("\n".join(aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE)))
     else:
         say("no such jobs")
 
@@ -324,9 +317,9 @@ def _row(job: Any) -> tuple[str, ...]:
 @event_command.command("retry", short_help="Run a failed job again.")
 @click.argument("process", type=TEXT)
 @click.argument("id", type=TEXT)
-@click.option("-f", "--follow", is_flag=True, help="Show its progress until it has ended.")
+@follow_option
 @output_option
-@access_options(EVENT)
+@service_options(EVENT)
 def retry_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
     """Run the failed job ID of PROCESS again, under the same id. The other jobs of its event are not affected.
 
@@ -351,8 +344,8 @@ def retry_command(process: str, id: str, follow: bool, output: str, access: Acce
 @event_command.command("delete", short_help="Delete one job; if it has not ended, it is not done any more.")
 @click.argument("process", type=TEXT)
 @click.argument("id", type=TEXT)
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@access_options(EVENT)
+@yes_option
+@service_options(EVENT)
 def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
     """Delete the job ID of PROCESS, and nothing else. If a worker of eHive has it at the moment, it stays, and the exit
     code is 1.
@@ -369,8 +362,5 @@ def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
         if not yes:
             job = service.ask("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
             click.echo("\n".join(_described(job)), err=True)
-            if not terminal.is_terminal(sys.stdin):
-                exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
-            if not click.confirm("Delete it?", err=True):
-                exits.fail("nothing was changed", exits.ANSWER_IS_NO)
+            terminal.confirm("Delete it?")
         service.ask("Delete", pb.DeleteRequest(process=process, id=id), pb.DeleteResponse)

@@ -6,7 +6,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output.hints import break_line, unlock_line
 from lockd.cli.output.locks import HOLDERS_SAID, as_json, held_line, in_the_way, info_json, is_free, renewals
 from lockd.cli.output.terminal import is_terminal

@@ -10,29 +10,33 @@ from typing import Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.commands.handover_bulk import bulk_command
-from lockd.cli.connect import output_option
+from lockd.cli.commands.handover_bulk import CHECKS_S, bulk_command
 from lockd.cli.groups import InOrder
+from lockd.cli.options import (
+    follow_option,
+    last_option,
+    output_option,
+    service_options,
+    yes_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import say
-from lockd.cli.output.text import aligned, duration, shell_word
+from lockd.cli.output.text import aligned, duration, shell_word, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (
     HANDOVER,
     Access,
     Connection,
-    access_options,
     as_content,
     connected,
     new_id,
     refuse_password,
 )
-from lockd.cli.workflow_options import run, service_options
+from lockd.cli.workflow_options import listen_options, run, server_options
 from lockd.escape import escaped
 
-CHECKS_S = 120.0  # what a submission may take: databases are asked
 DRY_RUN_S = 3600.0  # a dry run includes the datachecks
 PAGE = 500
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
@@ -59,11 +63,8 @@ def handover_command() -> None:
 
 
 @handover_command.command("serve", short_help="Run the service.")
-@click.option("--listen", "grpc_listen", metavar="HOST:PORT", help="Where to serve gRPC. Default: 127.0.0.1:2180.")
-@click.option(
-    "--http", "http_listen", metavar="HOST:PORT", help="Where to serve HTTP: pages and REST. Default: the next port."
-)
-@service_options
+@listen_options(HANDOVER)
+@server_options
 def serve_command(**given: Any) -> None:
     """Run the handover service.
 
@@ -80,7 +81,7 @@ def serve_command(**given: Any) -> None:
 
 
 @handover_command.command("worker", short_help="Run a worker on another machine.")
-@service_options
+@server_options
 def worker_command(**given: Any) -> None:
     """Work on handovers that a service elsewhere has taken in.
 
@@ -103,10 +104,10 @@ def worker_command(**given: Any) -> None:
 @click.option("--contact", type=TEXT, required=True, metavar="MAIL", help="Who is told if it fails.")
 @click.option("--comment", type=TEXT, required=True, help="What is new in it.")
 @click.option("-p", "--password", is_flag=True, help="Ask for the password of URI, or read it from a pipe.")
-@click.option("-f", "--follow", is_flag=True, help="Show how far it is, until it has ended.")
+@follow_option
 @click.option("--dry-run", is_flag=True, help="Run all checks and show what would change, without changing anything.")
 @output_option
-@access_options(HANDOVER, CHECKS_S)
+@service_options(HANDOVER, CHECKS_S)
 def submit_command(
     uri: str,
     target: str,
@@ -235,11 +236,7 @@ def _going_on(handover: Any) -> str:
 
 def _report_line(report: Any) -> str:
     level = "" if report.level == "INFO" else f"{report.level}: "
-    return f"{_time(report.time_ms)}  {level}{escaped(report.message)}"
-
-
-def _time(moment_ms: int) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(moment_ms / 1000))
+    return f"{timestamp(report.time_ms)}  {level}{escaped(report.message)}"
 
 
 # ---- looking
@@ -247,9 +244,9 @@ def _time(moment_ms: int) -> str:
 
 @handover_command.command("get", short_help="Show one handover, with all reports.")
 @click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
-@click.option("-f", "--follow", is_flag=True, help="Show how far it is, until it has ended.")
+@follow_option
 @output_option
-@access_options(HANDOVER)
+@service_options(HANDOVER)
 def get_command(what: str, follow: bool, output: str, access: Access) -> None:
     """Show a handover: how it stands, whom it waits for, and what was reported.
 
@@ -271,8 +268,7 @@ def get_command(what: str, follow: bool, output: str, access: Access) -> None:
     if output == "json":
         click.echo(as_json(as_content(found.handover) | {"reports": list(map(as_content, found.reports))}))
         return
-    for line in _described(found.handover):
-        click.echo(line)
+    click.echo("\n".join(_described(found.handover)))
     if found.reports:
         click.echo("\nReports")
     for report in found.reports:
@@ -299,8 +295,8 @@ def _described(handover: Any) -> Iterator[str]:
         "To": handover.tgt_uri,
         "Contact": handover.contact,
         "Comment": handover.comment,
-        "Submitted": _time(handover.created_ms) + (f" by {handover.submitted_by}" if handover.submitted_by else ""),
-        "Ended": _time(handover.ended_ms) if handover.ended_ms else "",
+        "Submitted": timestamp(handover.created_ms) + (f" by {handover.submitted_by}" if handover.submitted_by else ""),
+        "Ended": timestamp(handover.ended_ms),
         "Token": handover.token,
     }
     for name, value in facts.items():
@@ -318,11 +314,9 @@ def _state(handover: Any) -> str:
 @click.option("--release", type=click.IntRange(min=1), metavar="N", help="Only those of this release, such as 100.")
 @click.option("--contact", type=TEXT, default="", metavar="MAIL", help="Only those of this person.")
 @click.option("--state", "states", type=click.Choice(STATES), multiple=True, help="Only those; may be repeated.")
-@click.option(
-    "-n", "--last", "limit", type=click.IntRange(1, 100_000), default=20, show_default=True, help="At most so many."
-)
+@last_option
 @output_option
-@access_options(HANDOVER)
+@service_options(HANDOVER)
 def list_command(
     release: int | None, contact: str, states: tuple[str, ...], limit: int, output: str, access: Access
 ) -> None:
@@ -361,8 +355,9 @@ def _show(found: Sequence[Any], output: str) -> None:
     if not found:
         say("no such handovers")
         return
-    for line in aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE, spare=_SPARE):
-        click.echo(line)
+    click.echo(
+        "\n".join(aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE, spare=_SPARE))
+    )
 
 
 def _row(handover: Any) -> tuple[str, ...]:
@@ -381,7 +376,7 @@ def _row(handover: Any) -> tuple[str, ...]:
 @click.argument("contact", metavar="MAIL", type=TEXT)
 @click.option("--release", type=click.IntRange(min=1), metavar="N", help="Only those of this release, such as 100.")
 @output_option
-@access_options(HANDOVER)
+@service_options(HANDOVER)
 def summary_command(contact: str, release: int | None, output: str, access: Access) -> None:
     """Show the last handover of each database that MAIL has handed over.
 
@@ -404,9 +399,9 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
 @handover_command.command("retry", short_help="Resume a failed or cancelled handover.")
 @click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
 @click.option("--recheck", is_flag=True, help="Run the datachecks again, even if they have passed.")
-@click.option("-f", "--follow", is_flag=True, help="Show its progress until it has ended.")
+@follow_option
 @output_option
-@access_options(HANDOVER)
+@service_options(HANDOVER)
 def retry_command(what: str, recheck: bool, follow: bool, output: str, access: Access) -> None:
     """Resume a failed or cancelled handover at the step that did not finish. It keeps its token and its reports.
 
@@ -433,7 +428,7 @@ def retry_command(what: str, recheck: bool, follow: bool, output: str, access: A
 @click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
 @click.option("-f", "--follow", is_flag=True, help="Wait until it has been rolled back.")
 @output_option
-@access_options(HANDOVER)
+@service_options(HANDOVER)
 def cancel_command(what: str, follow: bool, output: str, access: Access) -> None:
     """Stop a handover. Its record and reports are kept, and `lockd handover retry` resumes it.
 
@@ -464,8 +459,8 @@ def _last_report(service: Connection, token: str) -> int:
 
 @handover_command.command("delete", short_help="Delete a handover; one that is under way is stopped.")
 @click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
-@access_options(HANDOVER)
+@yes_option
+@service_options(HANDOVER)
 def delete_command(what: str, yes: bool, access: Access) -> None:
     """Delete a handover and its reports. One that is under way is stopped before its next step, and its target gets its
     former content back. Databases that were handed over stay as they are.
@@ -483,10 +478,7 @@ def delete_command(what: str, yes: bool, access: Access) -> None:
         if not yes:
             found = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse).handover
             click.echo("\n".join(_described(found)), err=True)
-            if not terminal.is_terminal(sys.stdin):
-                exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
-            if not click.confirm("Delete it?", err=True):
-                exits.fail("nothing was changed", exits.ANSWER_IS_NO)
+            terminal.confirm("Delete it?")
         service.ask("Delete", pb.DeleteRequest(token=token), pb.DeleteResponse)
 
 

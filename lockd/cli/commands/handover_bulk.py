@@ -12,11 +12,14 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.bulk_file import BadLine, entries
-from lockd.cli.connect import output_option
+from lockd.cli.options import (
+    output_option,
+    service_options,
+)
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
 from lockd.cli.params import TEXT
-from lockd.cli.workflow_client import HANDOVER, Access, Connection, access_options, as_content, connected
+from lockd.cli.workflow_client import HANDOVER, Access, Connection, as_content, connected
 from lockd.escape import escaped
 
 CHECKS_S = 120.0
@@ -41,7 +44,7 @@ class Line(NamedTuple):
 @click.option("--contact", type=TEXT, default="", metavar="MAIL", help="Who is told, where a line does not say.")
 @click.option("--comment", type=TEXT, default="", help="What is new, where a line does not say.")
 @output_option
-@access_options(HANDOVER, CHECKS_S)
+@service_options(HANDOVER, CHECKS_S)
 def bulk_command(file: Path, contact: str, comment: str, output: str, access: Access) -> None:
     """Hand over the databases that FILE lists, one a line. With - they are read from a pipe.
 

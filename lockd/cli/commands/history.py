@@ -9,9 +9,14 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
+from lockd.cli.options import (
+    cluster_options,
+    last_option,
+    output_option,
+)
 from lockd.cli.output import terminal
-from lockd.cli.output.locks import as_json
+from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import CUT, aligned, duration
 from lockd.cli.params import NAME, NumberType
@@ -27,8 +32,6 @@ _SPARE = ("IDENTITY", "REASON", "MODE")
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _TIMES = ("%H:%M", "%H:%M:%S")
 _MOMENTS = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
-
-_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
 
 
 class Moment(NumberType):
@@ -71,9 +74,7 @@ def _local(day: tuple[int, ...], then: time.struct_time) -> float:
 @click.command("history", short_help="Show who held a lock, when, and why that ended.")
 @click.argument("name", type=NAME)
 @click.option("--prefix", is_flag=True, help="All locks whose names begin with NAME.")
-@click.option(
-    "-n", "--last", "limit", type=click.IntRange(1, 100_000), default=20, show_default=True, help="At most so many."
-)
+@last_option
 @click.option(
     "--at", "moment", type=Moment(), metavar="WHEN", help="Only who held it, or waited in vain, at that time."
 )
@@ -135,7 +136,7 @@ def _content(found: "History") -> dict[str, object]:
 
 
 def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
-    shared = any(each.mode == _SHARED for each in entries)
+    shared = any(each.mode == SHARED for each in entries)
     rows = [
         (
             escaped(each.name) if names else "",

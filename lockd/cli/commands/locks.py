@@ -9,11 +9,16 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import without_process
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+    yes_option,
+)
 from lockd.cli.output.hints import WHY, break_line, command_line, same_with, unlock_line
 from lockd.cli.output.locks import all_json, as_json, held_line, in_the_way, info_json, is_free
-from lockd.cli.output.terminal import is_terminal, say
+from lockd.cli.output.terminal import confirm, is_terminal, say
 from lockd.cli.output.text import duration, since
 from lockd.cli.output.wait_status import told
 from lockd.cli.params import NAME, SECONDS, TEXT, TOKEN, WAIT
@@ -224,7 +229,7 @@ def _seen(client: "LockdClient", name: str, access: str) -> "LockInfo":
 )
 @click.option("--reason", type=TEXT, default="", help="Why you take the lock away. Watchers and the audit log get it.")
 @click.option("--owner", type=TEXT, help="Who takes the lock away. Default: user@host.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @output_option
 @cluster_options
 def break_command(
@@ -261,17 +266,10 @@ def break_command(
         if not reason.strip() or (reason == WHY and may_ask):
             reason = click.prompt("Why do you take it away? Others will read this", err=True)
         if not yes:
-            _ask(hold)
+            what = f"its {hold.names} locks" if hold.names > 1 else "it"
+            confirm(f"Take {what} away from {escaped(hold.owner)}?")
         answer = client.break_hold(token, reason=reason, owner=without_process() if owner is None else owner)
     _show_freed(name, token, answer, output)
-
-
-def _ask(hold: "Holder") -> None:
-    if not is_terminal(sys.stdin):
-        exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
-    what = f"its {hold.names} locks" if hold.names > 1 else "it"
-    if not click.confirm(f"Take {what} away from {escaped(hold.owner)}?", err=True):
-        exits.fail("nothing was changed", exits.ANSWER_IS_NO)
 
 
 def _show_freed(name: str, token: int, answer: "UnlockAnswer", output: str) -> None:

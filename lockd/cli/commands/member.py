@@ -9,9 +9,13 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.health import ask
 from lockd.cli.groups import InOrder
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
@@ -67,8 +71,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
         click.echo(as_json({"members": [asdict(member) for member in status.members]}))
         return
     rows = [_row(member) for member in status.members]
-    for line in aligned(_HEADINGS, rows, terminal.width(), flexible=("ADDRESS",)):
-        click.echo(line)
+    click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=("ADDRESS",))))
     if status.members_complaint:
         say(f"node {status.node_id}: {escaped(status.members_complaint)}")
 

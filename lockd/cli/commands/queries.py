@@ -12,8 +12,13 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.completion import candidates
-from lockd.cli.connect import TIMEOUT_S, Cluster, access_options, cluster_options, connected, output_option
+from lockd.cli.connect import TIMEOUT_S, Cluster, connected
 from lockd.cli.filters import is_of, is_whole, seen_prefixes
+from lockd.cli.options import (
+    cluster_options,
+    cluster_options_without_timeout,
+    output_option,
+)
 from lockd.cli.output.locks import all_json, as_json, in_the_way, info_json, is_free, state_line
 from lockd.cli.output.tables import holders_table, listed, waiters_table
 from lockd.cli.output.terminal import is_terminal, say
@@ -108,12 +113,10 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
     click.echo(state_line(info), err=is_free(info))
     if info.holders:
         click.echo("\nHeld by")
-        for line in holders_table(info.holders):
-            click.echo(line)
+        click.echo("\n".join(holders_table(info.holders)))
     if info.waiters:
         click.echo("\nWaiting")
-        for line in waiters_table(info.waiters, info.clock_ms):
-            click.echo(line)
+        click.echo("\n".join(waiters_table(info.waiters, info.clock_ms)))
     for count, shown in ((info.holders_count, len(info.holders)), (info.waiters_count, len(info.waiters))):
         if count > shown:
             click.echo(f"only {shown} of {count} are shown", err=True)
@@ -129,7 +132,7 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
     help="How long to wait; 0 only looks. If the lock is not free then, the exit code is 1. Default: forever.",
 )
 @output_option
-@access_options
+@cluster_options_without_timeout
 def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> None:
     """Wait until the lock NAME is free: nobody holds it, nobody waits for it, and it has no lock delay.
 

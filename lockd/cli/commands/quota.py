@@ -8,8 +8,12 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.groups import InOrder
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
@@ -101,8 +105,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
         click.echo(as_json({"quotas": [asdict(quota) for quota in quotas]}))
     elif quotas:
         rows = [_row(quota) for quota in quotas]
-        for line in aligned(_HEADINGS, rows, terminal.width(), flexible=("PREFIX", "IDENTITY")):
-            click.echo(line)
+        click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=("PREFIX", "IDENTITY"))))
     else:
         say("there are no quotas")
 

@@ -14,8 +14,11 @@ from click.core import ParameterSource
 
 from lockd.cli import exits
 from lockd.cli.commands.locks import Attempt
-from lockd.cli.connect import Cluster, cluster_options, connected
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.cluster_ids import warn_if_cluster_changed
+from lockd.cli.options import (
+    cluster_options,
+)
 from lockd.cli.output import hints
 from lockd.cli.output.terminal import clock, is_terminal, say, stamp
 from lockd.cli.output.text import duration

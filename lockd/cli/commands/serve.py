@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
+from lockd.cli.options import (
+    log_options,
+)
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd.config import Config, Flags, Persistence
     from lockd.logs import Format, Level
-
-FORMATS = ("auto", "json", "text")  # logs.FORMATS: importing it would load structlog for the client verbs too
-LEVELS = ("debug", "info", "warning", "error")
 
 DNS_WAIT_S = 120.0
 """How long a starting node waits for its host name to resolve. Then it exits with a code that allows a restart."""
@@ -40,16 +40,7 @@ DNS_RETRY_S = 1.0
 @click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Where to keep log and locks.")
 @click.option("--persistence", type=click.Choice(["leveldb", "memory"]), default="leveldb", show_default=True)
 @click.option("--insecure", is_flag=True, help="Listen beyond loopback without TLS, or with it for everybody.")
-@click.option(
-    "--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info", show_default=True
-)
-@click.option(
-    "--log-format",
-    type=click.Choice(FORMATS),
-    default="auto",
-    show_default=True,
-    help="auto: text on a terminal, JSON lines elsewhere.",
-)
+@log_options
 def serve_command(
     cluster: Path | None,
     id: int | None,

@@ -9,11 +9,15 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.cluster_ids import clusters_of, problems_of, several_clusters
 from lockd.cli.diagnosis.convergence import Whole
 from lockd.cli.diagnosis.findings import quotas
 from lockd.cli.diagnosis.health import Asked, ask, expiring, health, held_back, plainly, why_no_leader
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
@@ -90,8 +94,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
         click.echo(as_json([_json(answer) for answer in answers]))
     else:
         rows = [_row(answer) for answer in answers]
-        for line in aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE):
-            click.echo(line)
+        click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE)))
     known = [answer.status for answer in answers if answer.status is not None]
     for line in filter(None, [several_clusters(answers), *(escaped(each.message) for each in problems_of(known))]):
         click.echo(f"lockd: {line}", err=True)

@@ -1,7 +1,6 @@
 """token: who may call the cluster, and by which secret."""
 
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
@@ -11,8 +10,13 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.groups import InOrder
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+    yes_option,
+)
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.text import aligned, shell_word
@@ -130,15 +134,16 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     if output == "json":
         click.echo(as_json({"tokens": [asdict(token) for token in tokens]}))
     elif tokens:
-        for line in aligned(_HEADINGS, [_row(token) for token in tokens], terminal.width(), flexible=_FLEXIBLE):
-            click.echo(line)
+        click.echo(
+            "\n".join(aligned(_HEADINGS, [_row(token) for token in tokens], terminal.width(), flexible=_FLEXIBLE))
+        )
     else:
         click.echo("no tokens were made", err=True)
 
 
 @token_command.command("revoke", short_help="Let a caller in no more.")
 @click.argument("id", type=_ID)
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @cluster_options
 def revoke_command(id: int, yes: bool, cluster: Cluster, timeout: float) -> None:
     """Revoke the token with this ID. `lockd token list` shows the ids. From then on no node accepts the token.
@@ -232,7 +237,4 @@ def _ask(client: "LockdClient", id: int) -> None:
         exits.fail(_no_such(id), exits.ANSWER_IS_NO)
     for line in aligned(_HEADINGS, [_row(token)]):
         click.echo(line, err=True)
-    if not sys.stdin.isatty():
-        exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
-    if not click.confirm(f"Revoke the token of {escaped(token.name)}?", err=True):
-        exits.fail("nothing was changed", exits.ANSWER_IS_NO)
+    terminal.confirm(f"Revoke the token of {escaped(token.name)}?")

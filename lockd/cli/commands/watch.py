@@ -10,10 +10,14 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.completion import candidates as known
-from lockd.cli.connect import Cluster, cluster_options, connected, output_option
+from lockd.cli.completion import candidates
+from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import seen_prefixes
-from lockd.cli.output.locks import as_json
+from lockd.cli.options import (
+    cluster_options,
+    output_option,
+)
+from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import shell_word
 from lockd.cli.params import TEXT
@@ -22,12 +26,11 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Event, LockdClient, Status
 
-_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
 _KIND_WIDTH = len("delay ended")
 
 
 @click.command("watch", short_help="Print what happens to locks, as it happens.")
-@click.argument("prefix", default="", type=TEXT, shell_complete=known.names)
+@click.argument("prefix", default="", type=TEXT, shell_complete=candidates.names)
 @click.option(
     "--from",
     "revision",
@@ -101,7 +104,7 @@ def _for_people(status: "Status") -> "Callable[[Event], str]":
 
 def _said(event: "Event", moment: str) -> str:
     kind = event.kind.lower().replace("_", " ")
-    names = ", ".join(escaped(name) + (" (shared)" if mode == _SHARED else "") for name, mode in event.wants)
+    names = ", ".join(escaped(name) + (" (shared)" if mode == SHARED else "") for name, mode in event.wants)
     who = [f"token {event.token}"] if event.token else []
     if event.owner:
         who.append(escaped(event.owner))

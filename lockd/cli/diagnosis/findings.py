@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from lockd.cli.diagnosis.cluster_ids import problems_of, several_clusters
 from lockd.cli.diagnosis.health import Asked, plainly, waiting_in, why_no_leader
-from lockd.cli.output.text import duration, shell_word
+from lockd.cli.output.text import counted, duration, shell_word
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -172,7 +172,7 @@ def limits(known: Known) -> Iterator[Finding]:
             if not limit.isupper():
                 yield Finding(
                     "limits",
-                    f"node {status.node_id} refused {count} call{'' if count == 1 else 's'} since its start because of "
+                    f"node {status.node_id} refused {counted(count, 'call')} since its start because of "
                     f"{escaped(limit)}",
                     f"Find the caller: it was told LIMIT_REACHED. If it needs more, raise limits.{escaped(limit)} in "
                     "cluster.yml.",
@@ -192,14 +192,14 @@ def quotas(known: Known) -> Iterator[Finding]:
     found = {(quota.prefix, quota.identity): quota for status in known for quota in status.quotas}
     for (prefix, identity), quota in sorted(found.items()):
         whose, option = escaped(prefix or identity), "--prefix" if prefix else "--identity"
-        for counted in ("holds", "waiters", "sessions"):
-            if bound := getattr(quota, counted):
+        for field in ("holds", "waiters", "sessions"):
+            if bound := getattr(quota, field):
                 what = "is used up" if bound.used >= bound.most else "is nearly used up"
                 yield Finding(
                     "quotas",
-                    f"the quota of {whose} {what}: {bound.used} of {bound.most} {counted}",
+                    f"the quota of {whose} {what}: {bound.used} of {bound.most} {field}",
                     f"Find out who takes so many ({_look(prefix)}), or raise it: lockd quota set {option} "
-                    f"{shell_word(prefix or identity)} --{counted} N",
+                    f"{shell_word(prefix or identity)} --{field} N",
                 )
 
 

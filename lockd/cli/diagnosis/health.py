@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.text import duration, shell_word
+from lockd.cli.output.text import counted, duration, shell_word
 
 if TYPE_CHECKING:
     from lockd_client import LockdClient, LockdError, Status
@@ -137,7 +137,7 @@ def held_back(answers: tuple[Asked, ...]) -> list[str]:
 
 
 def _are_up(up: int, of: int) -> str:
-    return f"{up} of {of} node{'' if of == 1 else 's'} {'is' if up == 1 else 'are'} up"
+    return f"{up} of {counted(of, 'node')} {'is' if up == 1 else 'are'} up"
 
 
 def plainly(error: str) -> str:

@@ -18,7 +18,7 @@ MINUTE_S = 60.0  # what is older is said with the time of day, too
 
 RENEWED_S = 0.2  # by so much a renewal is later than the grant
 
-_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
+SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
 
 
 # ---- sentences
@@ -26,7 +26,7 @@ _SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
 
 def held_line(holder: "Holder") -> str:
     """Who holds a lock, since when, until when and why."""
-    shared = " shared" if holder.mode == _SHARED else ""
+    shared = " shared" if holder.mode == SHARED else ""
     parts = [f"for {duration(holder.age)}", f"token {holder.token}", _until(holder)]
     if holder.age >= MINUTE_S:
         parts.insert(1, f"since {since(holder.age)}")
@@ -90,7 +90,7 @@ def state_line(info: "LockInfo") -> str:
     """One lock in a sentence."""
     parts = []
     if info.holders_count:
-        shared = info.holders[0].mode == _SHARED
+        shared = info.holders[0].mode == SHARED
         parts.append(f"held shared by {info.holders_count}" if shared else "held")
     else:
         parts.append("not held")

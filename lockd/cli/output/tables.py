@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from lockd.cli.output import terminal
+from lockd.cli.output.locks import SHARED
 from lockd.cli.output.text import aligned, duration
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import Holder, Waiter
 
-_SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
 
 _LISTED = ("NAME", "TURN", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON")
 _HELD = ("TOKEN", "MODE", "OWNER", "IDENTITY", "AGE", "REMAINING", "SESSION", "COUNT", "LOCKS", "REASON", "METADATA")
@@ -109,7 +109,7 @@ def _fitted(
 
 
 def _any_shared(those: "Sequence[Holder | Waiter]") -> bool:
-    return any(each.mode == _SHARED for each in those)
+    return any(each.mode == SHARED for each in those)
 
 
 def _mode(each: "Holder | Waiter", is_shown: bool) -> str:

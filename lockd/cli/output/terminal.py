@@ -11,6 +11,8 @@ from typing import TextIO
 
 import click
 
+from lockd.cli import exits
+
 _STOPS_WRITERS = {signal.SIGTTOU}  # in the background of a terminal with `stty tostop`, unless it is blocked
 
 
@@ -71,3 +73,11 @@ def give_up(stream: TextIO | None) -> None:
     if stream is not None:
         with suppress(OSError):
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
+def confirm(question: str) -> None:
+    """Asks a yes-or-no question, and exits unless the user agrees. Without a terminal, it exits with a usage error."""
+    if not is_terminal(sys.stdin):
+        exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
+    if not click.confirm(question, err=True):
+        exits.fail("nothing was changed", exits.ANSWER_IS_NO)

@@ -35,6 +35,16 @@ def since(age: float) -> str:
     return f"{then:%H:%M %Z}" if then.date() == today.date() else f"{then.day} {then:%b %H:%M %Z}"
 
 
+def timestamp(unix_ms: int) -> str:
+    """Formats a Unix time as a local date and time. Returns an empty string for 0, which means "not yet"."""
+    return f"{datetime.fromtimestamp(unix_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S}" if unix_ms else ""
+
+
+def counted(count: int, noun: str) -> str:
+    """Returns a count with its noun in the singular or plural, such as `1 lock` or `3 locks`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
 def _column(character: str) -> int:
     if unicodedata.category(character) in _NO_WIDTH:
         return 0

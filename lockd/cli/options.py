@@ -1,0 +1,141 @@
+"""Defines the options that several commands share."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import fields
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+import click
+
+from lockd.cli.completion import candidates
+from lockd.cli.connect import TIMEOUT_S, Cluster
+from lockd.cli.workflow_client import Access, Service
+
+Command = Callable[..., Any]
+Decorator = Callable[[Command], Command]
+
+FORMATS = ("auto", "json", "text")  # A copy of logs.FORMATS. Importing that would load structlog for every command.
+LEVELS = ("debug", "info", "warning", "error")
+
+
+def combined(*options: Decorator) -> Decorator:
+    """Returns a decorator that adds all the given options, in this order."""
+
+    def decorate(command: Command) -> Command:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate
+
+
+def _grouped(argument: str, kind: type[Any], options: Sequence[Decorator], **fixed: object) -> Decorator:
+    """Returns a decorator that adds options, and passes their values to the command as one dataclass of type `kind`."""
+
+    def decorate(command: Command) -> Command:
+        @wraps(command)
+        def with_group(**values: object) -> object:
+            group = {field.name: values.pop(field.name) for field in fields(kind) if field.name in values}
+            return command(**{argument: kind(**group, **fixed)}, **values)
+
+        return combined(*options)(with_group)
+
+    return decorate
+
+
+output_option = click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    help="Output format. Default: text.",
+)
+
+yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+
+follow_option = click.option("-f", "--follow", is_flag=True, help="Show progress until the work has finished.")
+
+last_option = click.option(
+    "-n",
+    "--last",
+    "limit",
+    type=click.IntRange(1, 100_000),
+    default=20,
+    metavar="N",
+    help="Show at most N entries. Default: 20.",
+)
+
+log_options = combined(
+    click.option("--log-level", type=click.Choice(LEVELS), default="info", help="Default: info."),
+    click.option(
+        "--log-format",
+        type=click.Choice(FORMATS),
+        default="auto",
+        help="Default: auto, which is text on a terminal and JSON lines elsewhere.",
+    ),
+)
+
+
+# ---- connection options
+
+
+def _file_option(name: str, help: str) -> Decorator:
+    return click.option(name, type=click.Path(path_type=Path), metavar="FILE", help=help)
+
+
+def timeout_option(default: float = TIMEOUT_S, help: str = "How long to keep trying to get a response.") -> Decorator:
+    return click.option(
+        "--timeout",
+        type=click.FloatRange(min=0, min_open=True, max=86400),
+        default=default,
+        metavar="SECONDS",
+        help=f"{help} Default: {default:g}s.",
+    )
+
+
+_ADDRESS_OPTIONS = (
+    click.option(
+        "--endpoint",
+        "endpoints",
+        multiple=True,
+        metavar="HOST:PORT",
+        shell_complete=candidates.endpoints,
+        help="Address of a node. Repeatable. Default: 127.0.0.1:2080. [env: LOCKD_ENDPOINTS]",
+    ),
+    _file_option("--cluster", "Read the addresses, the CA certificate and an admin token from this cluster.yml."),
+)
+
+_CERTIFICATE_OPTIONS = (
+    _file_option("--cert", "Client certificate file (PEM). [env: LOCKD_CERT]"),
+    _file_option("--key", "Private key of the client certificate (PEM). [env: LOCKD_KEY]"),
+)
+
+_SECURITY_OPTIONS = (
+    _file_option("--cacert", "CA certificate file (PEM). Enables TLS. [env: LOCKD_CACERT]"),
+    _file_option("--token-file", "File that contains your access token. [env: LOCKD_TOKEN_FILE, or LOCKD_TOKEN]"),
+    click.option(
+        "--insecure",
+        is_flag=True,
+        help="Allow sending the access token to other hosts without TLS. Off by default. [env: LOCKD_INSECURE]",
+    ),
+)
+
+cluster_options_without_timeout = _grouped(
+    "cluster", Cluster, (*_ADDRESS_OPTIONS, *_SECURITY_OPTIONS, *_CERTIFICATE_OPTIONS)
+)
+"""Adds the options for connecting to a cluster. The command receives them as its argument `cluster`."""
+
+cluster_options = combined(cluster_options_without_timeout, timeout_option())
+"""Adds the options for connecting to a cluster. The command receives them as its arguments `cluster` and `timeout`."""
+
+
+def service_options(service: Service, timeout: float = TIMEOUT_S) -> Decorator:
+    """Adds the options for connecting to a workflow service. The command receives them as its argument `access`."""
+    address = click.option(
+        "--service",
+        "address",
+        metavar="HOST:PORT",
+        help=f"Address of the service. Default: {service.default}. [env: {service.variable}]",
+    )
+    return _grouped("access", Access, (address, *_SECURITY_OPTIONS, timeout_option(timeout)), service=service)
