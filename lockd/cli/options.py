@@ -10,6 +10,7 @@ import click
 
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster
+from lockd.cli.params import DurationRange
 from lockd.cli.workflow_client import Access, Service
 
 Command = Callable[..., Any]
@@ -87,9 +88,8 @@ def _file_option(name: str, help: str) -> Decorator:
 def timeout_option(default: float = TIMEOUT_S, help: str = "How long to keep trying to get a response.") -> Decorator:
     return click.option(
         "--timeout",
-        type=click.FloatRange(min=0, min_open=True, max=86400),
+        type=DurationRange(allows_zero=False),
         default=default,
-        metavar="SECONDS",
         help=f"{help} Default: {default:g}s.",
     )
 

@@ -1,6 +1,8 @@
 """The kinds of values that stand on the command line."""
 
 import math
+import re
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -13,11 +15,21 @@ TOKEN_MAX = 2**53 - 1
 SECONDS_MAX = 1e9  # what is far longer does not fit into a message to a node
 FOREVER = ("forever", "-1")
 
+_UNITS_S = {"d": 86400, "h": 3600, "min": 60, "ms": 0.001, "m": 60, "s": 1}  # "min" and "ms" must precede "m".
+_TERM = re.compile(rf"([0-9]+(?:\.[0-9]+)?) ?({'|'.join(_UNITS_S)}) ?")
+
 if TYPE_CHECKING:
     TextType = click.ParamType[str]
     NumberType = click.ParamType[float]
 else:
     TextType = NumberType = click.ParamType  # click < 8.5 has no parameters here
+
+
+def parse_units(text: str) -> float | None:
+    """Returns the seconds in a duration with units, such as `5m` or `1h30m`, or None if the text is not one."""
+    if not text or _TERM.sub("", text):
+        return None
+    return sum(float(number) * _UNITS_S[unit] for number, unit in _TERM.findall(text))
 
 
 def _is_utf8(text: str) -> bool:
@@ -68,24 +80,41 @@ class Token(click.IntRange):
         return candidates.tokens(ctx, param, incomplete)
 
 
-class Seconds(NumberType):
-    """Seconds, 0 or more."""
+class Duration(NumberType):
+    """Parses a duration into seconds. It accepts a plain number of seconds, or units as in `5m` and `1h30m`."""
 
-    name = "seconds"
+    name = "duration"
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        try:
-            seconds = float(value)
-        except ValueError:
-            self.fail(f"{escaped(str(value))!r} is not a number of seconds", param, ctx)
-        if math.isnan(seconds) or math.isinf(seconds) or seconds < 0:
-            exits.fail(f"{_what(param, ctx)} is {value}; it takes a number of seconds, 0 or more", exits.DATA)
-        if seconds > SECONDS_MAX:
-            exits.fail(f"{_what(param, ctx)} is {value}: that is more than 30 years", exits.DATA)
+        seconds = self._parse(value, param, ctx)
+        if not 0 <= seconds <= SECONDS_MAX:
+            exits.fail(f"{_what(param, ctx)} is {value}; it must be between 0 seconds and 30 years", exits.DATA)
+        return seconds
+
+    def _parse(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        with suppress(ValueError):
+            return float(value)
+        seconds = parse_units(str(value))
+        if seconds is None:
+            self.fail(f"{value!r} is not a duration, such as 90 (seconds), 5m or 1h30m", param, ctx)
         return seconds
 
 
-class Wait(Seconds):
+class DurationRange(Duration):
+    """Parses a duration that the command itself limits. A value outside of the range is a usage error."""
+
+    def __init__(self, *, max_days: int = 1, allows_zero: bool = True) -> None:
+        self._max_days, self._allows_zero = max_days, allows_zero
+
+    def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        seconds = self._parse(value, param, ctx)
+        if not 0 <= seconds <= self._max_days * _UNITS_S["d"] or not (seconds or self._allows_zero):
+            least = "at least 0" if self._allows_zero else "more than 0"
+            self.fail(f"{value} is out of range; it must be {least} and at most {self._max_days}d", param, ctx)
+        return seconds
+
+
+class Wait(Duration):
     """The same, or for ever: infinity."""
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
@@ -96,6 +125,6 @@ class Wait(Seconds):
 
 NAME = Name()
 TEXT = Text()
-SECONDS = Seconds()
+DURATION = Duration()
 WAIT = Wait()
 TOKEN = Token(min=1, max=TOKEN_MAX)

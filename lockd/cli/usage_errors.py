@@ -34,10 +34,8 @@ _ELSEWHERE = {
 """What other programs call our commands."""
 
 _INTEGER = re.compile("is not a valid integer( range)?")  # what click says
-_RANGE = re.compile(r"(\S+) is not in the range ([^<]+)<(=?)x<=(\S+)\.")
+_RANGE = re.compile(r"(\S+) is not in the range (\d+)<=x<=(\d+)\.")
 _EXTRA = re.compile(r"unexpected extra arguments? \((.*)\)")
-_SPAN = re.compile(r"(?:(\d+)d)?(?:(\d+)h)?(?:(\d+)(?:m|min))?(?:(\d+)s)?")
-_UNITS_S = (86400, 3600, 60, 1)
 
 
 class NoSuchVerb(click.UsageError):
@@ -71,13 +69,9 @@ def _said(error: click.UsageError, command: click.Command, verb: str, typed: Seq
             what = param.opts[-1] if isinstance(param, click.Option) else param.metavar or param.human_readable_name
             return [f"{verb} needs {what}", *_example(command)]
         case click.BadParameter(param=click.Parameter() as param):
-            if isinstance(param, click.Option) and (seconds := _in_seconds(typed, param)):
-                given, number = seconds
-                return [f"{param.opts[-1]} takes a number of seconds", *_meant(typed, given, [number])]
             what = param.opts[-1] if isinstance(param, click.Option) else param.human_readable_name
             if found := _RANGE.fullmatch(error.message):
-                takes = f"{found[2]} to {found[4]}" if found[3] else f"more than {found[2]}, and at most {found[4]}"
-                return [f"{what} is {found[1]}; it takes {takes}", *_example(command)]
+                return [f"{what} is {found[1]}; it must be between {found[2]} and {found[3]}", *_example(command)]
             message = _INTEGER.sub("is not a whole number", error.message).rstrip(".")
             return [f"{what}: {message}", *_example(command)]
     if extra := _EXTRA.search(error.format_message()):
@@ -115,9 +109,6 @@ def _meant(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:
             if each == wrong or each.startswith(f"{wrong}="):
                 words[place] = word + each.removeprefix(wrong)
                 break
-            if each.endswith(f"={wrong}"):
-                words[place] = each.removesuffix(wrong) + word
-                break
         return ["Did you mean this?", f"  lockd {' '.join(map(shell_word, words))}"]
     return []
 
@@ -127,18 +118,3 @@ def _example(command: click.Command) -> list[str]:
     lines = (line.strip() for line in (command.help or "").splitlines())
     first = next((line for line in lines if line.startswith("lockd ")), "")
     return ["For example:", f"  {first}"] if first else []
-
-
-def _in_seconds(typed: Sequence[str], param: click.Option) -> tuple[str, str] | None:
-    """A time with its unit, as 5m or 1h30m, and the same in seconds."""
-    if param.metavar != "SECONDS":
-        return None
-    for place, word in enumerate(typed):
-        option, equals, value = word.partition("=")
-        if option in param.opts:
-            given = value if equals else typed[place + 1]
-            parts = _SPAN.fullmatch(given.replace(" ", ""))
-            if parts and any(parts.groups()):
-                total = sum(int(part or 0) * unit for part, unit in zip(parts.groups(), _UNITS_S, strict=True))
-                return given, str(total)
-    return None

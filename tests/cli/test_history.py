@@ -64,6 +64,8 @@ def test_moments_as_people_write_them(monkeypatch: pytest.MonkeyPatch) -> None:
     try:
         now = time.mktime((2026, 3, 30, 12, 0, 0, 0, 0, -1))
         assert moment("90m", now) == now - 5400
+        assert moment("1h30m", now) == now - 5400
+        assert moment("99999999d", now) == 1
         assert moment("11:30", now) == now - 1800
         assert moment("12:30", now) == now - 23.5 * 3600
         assert moment("2026-03-30 11:59:30", now) == now - 30

@@ -23,12 +23,12 @@ from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.text import counted, duration
+from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd.backup.format import Backup, Head
 
-GRACE_S_MAX = 7 * 86400
 TIMEOUT_S = 60.0
 STDIN = "-"
 
@@ -118,8 +118,7 @@ def _read(file: str, shown: str) -> "Backup":
 @click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Its data directory, as for serve.")
 @click.option(
     "--grace",
-    type=click.FloatRange(0, GRACE_S_MAX),
-    metavar="SECONDS",
+    type=DurationRange(max_days=7),
     help="How long the new cluster waits when it is started first. Default: the longest TTL in the backup.",
 )
 @click.option("--without-tokens", is_flag=True, help="Leave out the callers' tokens that `lockd token` made.")

@@ -19,7 +19,7 @@ from lockd.cli.output import terminal
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import CUT, aligned, duration
-from lockd.cli.params import NAME, NumberType
+from lockd.cli.params import NAME, NumberType, parse_units
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -29,7 +29,6 @@ _HEADINGS = ("NAME", "FROM", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "ID
 _FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON")
 _SPARE = ("IDENTITY", "REASON", "MODE")
 
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _TIMES = ("%H:%M", "%H:%M:%S")
 _MOMENTS = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
 
@@ -51,9 +50,8 @@ class Moment(NumberType):
 
 def moment(text: str, now: float) -> float | None:
     """As time.time(). A time of day is the last one that has passed, in this host's time zone. None: it is none."""
-    number, unit = text[:-1], text[-1:]
-    if unit in _UNITS and number.isdecimal() and len(number) < 10:
-        return now - int(number) * _UNITS[unit]
+    if (ago := parse_units(text)) is not None:
+        return max(1.0, now - ago)  # The protocol has no times before 1970, and 0 would mean "no limit".
     for form in (*_TIMES, *_MOMENTS):
         try:
             then = time.strptime(text, form)

@@ -21,7 +21,7 @@ from lockd.cli.output.locks import all_json, as_json, held_line, in_the_way, inf
 from lockd.cli.output.terminal import confirm, is_terminal, say
 from lockd.cli.output.text import duration, since
 from lockd.cli.output.wait_status import told
-from lockd.cli.params import NAME, SECONDS, TEXT, TOKEN, WAIT
+from lockd.cli.params import DURATION, NAME, TEXT, TOKEN, WAIT
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -120,22 +120,19 @@ class Attempt:
     "--wait",
     type=WAIT,
     default=0.0,
-    metavar="SECONDS",
     help="How long to wait in line, or `forever`. Default: not at all.",
 )
 @click.option("-n", "--no-wait", is_flag=True, help="Answer at once, as without --wait.")
 @click.option(
     "--ttl",
-    type=SECONDS,
+    type=DURATION,
     default=0.0,
-    metavar="SECONDS",
     help="How long the lock is held at most. Default: until it is unlocked.",
 )
 @click.option(
     "--lock-delay",
-    type=SECONDS,
+    type=DURATION,
     default=0.0,
-    metavar="SECONDS",
     help="If the lock ends by its ttl or is broken, nobody gets it for so long, at most 60. Default: 0.",
 )
 @click.option("--reason", type=TEXT, default="", help="Why you take the lock. Others read it while they wait.")

@@ -20,6 +20,7 @@ from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned
+from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -35,9 +36,8 @@ _NODE = click.IntRange(min=1, max=2**32 - 1)
 wait_option = click.option(
     "--wait",
     "wait_s",
-    type=click.FloatRange(min=0, max=86400),
+    type=DurationRange(),
     default=_SETTLE_S,
-    metavar="SECONDS",
     help="How long to wait until the change has settled. Default: 120.",
 )
 

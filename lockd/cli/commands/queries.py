@@ -128,7 +128,6 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
     "--timeout",
     type=WAIT,
     default=math.inf,
-    metavar="SECONDS",
     help="How long to wait; 0 only looks. If the lock is not free then, the exit code is 1. Default: forever.",
 )
 @output_option

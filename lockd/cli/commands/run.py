@@ -22,7 +22,7 @@ from lockd.cli.options import (
 from lockd.cli.output import hints
 from lockd.cli.output.terminal import clock, is_terminal, say, stamp
 from lockd.cli.output.text import duration
-from lockd.cli.params import NAME, SECONDS, TEXT, WAIT
+from lockd.cli.params import DURATION, NAME, TEXT, WAIT
 from lockd.cli.run.child import NOT_FOUND, Child
 from lockd.cli.run.loss_reason import how_it_ended
 from lockd.cli.run.signals import Signals
@@ -68,7 +68,6 @@ class _WithCommand(click.Command):
     "--wait",
     type=WAIT,
     default=math.inf,
-    metavar="SECONDS",
     help="How long to wait in the queue. Default: as long as it takes; with --at-least not at all.",
 )
 @click.option("-n", "--no-wait", is_flag=True, help="Do not wait at all.")
@@ -84,9 +83,8 @@ class _WithCommand(click.Command):
 @click.option("-q", "--quiet", is_flag=True, help="Do not say that the lock was not acquired.")
 @click.option(
     "--at-least",
-    type=SECONDS,
+    type=DURATION,
     default=0.0,
-    metavar="SECONDS",
     help="Keep the lock for so long after it was acquired, however soon COMMAND is done: another host whose clock is "
     "late does not run it again.",
 )
@@ -99,22 +97,19 @@ class _WithCommand(click.Command):
 )
 @click.option(
     "--ttl",
-    type=SECONDS,
-    metavar="SECONDS",
+    type=DURATION,
     help="It is renewed as long as COMMAND runs; after so long without, others get it. Default: 30; with a shorter "
     "--at-least that time, but no less than 10.",
 )
 @click.option(
     "--grace",
-    type=SECONDS,
-    metavar="SECONDS",
+    type=DURATION,
     help="How long the command has to end where the lock cannot be renewed. Default: a sixth of the ttl, at most 10.",
 )
 @click.option(
     "--lock-delay",
-    type=SECONDS,
+    type=DURATION,
     default=0.0,
-    metavar="SECONDS",
     help="After a loss, or a break, keep others out for so long, at most 60. Default: 0.",
 )
 @click.option("--reason", type=TEXT, help="Why it is held, for people to read. Default: the command's name.")

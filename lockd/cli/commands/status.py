@@ -22,6 +22,7 @@ from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned, duration
+from lockd.cli.params import DurationRange
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -50,10 +51,10 @@ _DEFAULT = ("127.0.0.1:2080",)  # where a client goes that was told nothing
 @click.command("status", short_help="Show how the nodes are.")
 @click.option(
     "--wait",
-    type=click.FloatRange(0, 86400),
+    type=DurationRange(),
     is_flag=False,
     flag_value=WAIT_S,
-    metavar="[SECONDS]",
+    metavar="[DURATION]",
     help="Return once all nodes are up and caught up, and one leads. Default: within 60.",
 )
 @output_option

@@ -16,10 +16,11 @@ WHY = "WHY"
 """Stands for the reason that only the person who types knows."""
 
 
-_BOUNDS = re.compile(
-    r"(?P<field>ttl|wait|lock_delay)_ms is (?P<given>\d+); "
-    r"(?:it takes (?:0 .* or )?(?:(?P<least>\d+) to|up to)|the bound is) (?P<most>\d+)"
+_OUT_OF_RANGE = re.compile(
+    r"(?P<field>ttl|wait|lock_delay)_ms is (?P<given>\d+)[;,:] (?:\D*\b0\b)?\D*"
+    r"(?:(?P<least>\d+) (?:to|and) )?(?P<most>\d+)"
 )
+"""Matches a node's rejection of a duration. It relies on few words, because releases word the message differently."""
 
 _SHORT = {"--wait": "-w"}
 
@@ -88,15 +89,16 @@ def within_bounds(
     arguments: Sequence[str], refusal: str, *, ttl_option: str = "--ttl", verb: str = "run"
 ) -> str | None:
     """What a node's refusal of a time means, in terms of the option that gave it. None: it is about something else."""
-    found = _BOUNDS.search(refusal)
+    found = _OUT_OF_RANGE.search(refusal)
     if found is None:
         return None
     option = ttl_option if found["field"] == "ttl" else "--" + found["field"].replace("_", "-")
     given, least, most = (int(found[part] or 0) / 1000 for part in ("given", "least", "most"))
     bounds = f"{_number(least)} to {_number(most)}" if least else f"at most {_number(most)}"
     what, nearest = ("short", least) if given < least else ("long", most)
+    typed_value = _locate(arguments, option)[2] or _number(given)
     return (
-        f"{option} {_number(given)} is too {what}: these nodes take {bounds} seconds. "
+        f"{option} {typed_value} is too {what}: the cluster allows {bounds} seconds. "
         f"{instead(arguments, option, nearest, verb=verb)}"
     )
 
@@ -115,13 +117,20 @@ def _number(seconds: float) -> str:
 
 
 def _replaced(arguments: Sequence[str], option: str, value: str) -> list[str]:
-    """The option's value; it is added where it was not given."""
-    end = arguments.index("--") if "--" in arguments else len(arguments)
+    """Returns the arguments with a new value for an option. The option is added if it is missing."""
+    start, end, _ = _locate(arguments, option)
+    words = [f"{option}={value}"] if end - start == 1 else [arguments[start] if end else option, value]
+    return [*arguments[:start], *words, *arguments[end:]]
+
+
+def _locate(arguments: Sequence[str], option: str) -> tuple[int, int, str]:
+    """Returns the start, the end and the value of an option's last use in the arguments, or (0, 0, "") if it has none."""
     short = _SHORT.get(option, option)
-    for place in reversed(range(end)):
-        word = arguments[place]
-        if word in (option, short):
-            return [*arguments[: place + 1], value, *arguments[place + 2 :]]
-        if word.startswith(f"{option}=") or (word.startswith(short) and short != option):
-            return [*arguments[:place], f"{option}={value}", *arguments[place + 1 :]]
-    return [option, value, *arguments]
+    for index in reversed(range(arguments.index("--") if "--" in arguments else len(arguments))):
+        word = arguments[index]
+        if word in (option, short) and index + 1 < len(arguments):
+            return index, index + 2, arguments[index + 1]
+        for prefix in {f"{option}=", _SHORT.get(option, f"{option}=")}:
+            if word.startswith(prefix):
+                return index, index + 1, word.removeprefix(prefix)
+    return 0, 0, ""

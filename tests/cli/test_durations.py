@@ -1,0 +1,92 @@
+"""Every option that takes a duration accepts units as well as plain seconds."""
+
+from collections.abc import Iterator
+
+import click
+import pytest
+
+from lockd.cli import main
+from lockd.cli.output.hints import within_bounds
+from lockd.cli.params import DURATION, parse_units
+from lockd_client.proto import lockd_pb2
+from tests.cli.command import run
+from tests.client.fake_node import FakeNode
+
+DURATION_OPTIONS = {"--timeout", "--wait", "--ttl", "--grace", "--lock-delay", "--at-least"}
+
+
+def options(command: click.Command) -> Iterator[click.Parameter]:
+    yield from command.params
+    for subcommand in getattr(command, "commands", {}).values():
+        yield from options(subcommand)
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        ("90", 90),
+        ("1.5", 1.5),
+        ("90s", 90),
+        ("500ms", 0.5),
+        ("5m", 300),
+        ("5 min", 300),
+        ("1.5h", 5400),
+        ("1h30m", 5400),
+        ("2d 1s", 172801),
+    ],
+)
+def test_a_duration_is_converted_to_seconds(text: str, seconds: float) -> None:
+    assert DURATION.convert(text, None, None) == seconds
+
+
+@pytest.mark.parametrize("text", ["", "m", "5x", "5mm", "5m3", "-5m", "1..5h", "five minutes"])
+def test_other_text_is_not_a_duration(text: str) -> None:
+    assert parse_units(text) is None
+
+
+def test_every_duration_option_accepts_units() -> None:
+    found = [option for option in options(main) if DURATION_OPTIONS & set(option.opts)]
+    assert len(found) > 40
+    assert {option.type.convert("2m", option, None) for option in found} == {120.0}
+    assert not [option for option in options(main) if isinstance(option.type, click.types.FloatParamType)]
+
+
+def test_the_node_receives_the_converted_values(node: FakeNode) -> None:
+    assert run(node, "lock", "a", "--ttl", "5m", "--lock-delay", "1500ms", "--timeout", "1m").exit_code == 0
+    (request,) = node.calls(lockd_pb2.LockRequest)
+    assert (request.ttl_ms, request.lock_delay_ms) == (300_000, 1500)
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "code"),
+    [
+        ("--ttl", "-1", 65),
+        ("--ttl", "nan", 65),
+        ("--ttl", "99999d", 65),
+        ("--timeout", "2d", 64),
+        ("--timeout", "nan", 64),
+    ],
+)
+def test_a_duration_out_of_range_is_quoted_as_it_was_typed(node: FakeNode, option: str, value: str, code: int) -> None:
+    result = run(node, "lock", "a", option, value)
+    assert (result.exit_code, option in result.stderr, f" {value}" in result.stderr) == (code, True, True)
+
+
+def test_an_option_of_the_child_command_is_not_mistaken_for_ours() -> None:
+    result = run(None, "run", "-w", "abc", "job", "--", "wc", "-w")
+    assert result.exit_code == 64
+    assert result.stderr.startswith("lockd: --wait: 'abc' is not a duration")
+
+
+@pytest.mark.parametrize(
+    ("rejection", "limits"),
+    [
+        ("ttl_ms is 1000; it takes 0 (no lease) or 2000 to 86400000", "2 to 86400"),
+        ("ttl_ms is 1000; it takes 2000 to 86400000", "2 to 86400"),
+        ("ttl_ms is 1000; it must be between 2000 and 86400000", "2 to 86400"),
+        ("wait_ms is 90000; it takes up to 60000, or less than 0 for no bound", "at most 60"),
+        ("lock_delay_ms is 90000; the bound is 60000", "at most 60"),
+    ],
+)
+def test_the_limits_of_older_and_newer_nodes_are_understood(rejection: str, limits: str) -> None:
+    assert f"allows {limits} seconds" in (within_bounds(["a"], rejection) or "")
