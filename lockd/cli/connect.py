@@ -12,8 +12,7 @@ import click
 from lockd.cli import exits
 from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_cluster_changed
 from lockd.cli.diagnosis.health import no_majority, plainly
-from lockd.cli.output.hints import arguments_of, within_bounds
-from lockd.cli.output.text import shell_word
+from lockd.cli.output.hints import arguments_of, see, within_bounds
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -63,21 +62,6 @@ class Cluster:
             insecure=self.insecure,
         )
 
-    @property
-    def words(self) -> str:
-        """The options as they were given, for the next command that somebody types."""
-        files = {
-            "--cluster": self.cluster,
-            "--cacert": self.cacert,
-            "--cert": self.cert,
-            "--key": self.key,
-            "--token-file": self.token_file,
-        }
-        given = [("--endpoint", endpoint) for endpoint in self.endpoints]
-        given += [(option, str(path)) for option, path in files.items() if path is not None]
-        words = [f"{option} {shell_word(value)}" for option, value in given]
-        return " ".join([*words, "--insecure"] if self.insecure else words)
-
 
 @contextmanager
 def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdClient]":
@@ -90,18 +74,18 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
     endings: dict[type[client.LockdError], tuple[int, str]] = {
         client.Compacted: (
             exits.DATA,
-            "the events from there on are no longer kept; see `lockd list`, then `lockd watch` without --from",
+            f"the events from there on are no longer kept; {see('list')}, then watch without --from",
         ),
         client.InvalidArgument: (exits.DATA, "refused, and nothing was changed"),
         client.LimitReached: (exits.UNAVAILABLE, "refused, and nothing was changed: a limit is reached"),
-        client.OutcomeUnknown: (exits.TEMPFAIL, "it may or may not have been done; look with `lockd list` first"),
+        client.OutcomeUnknown: (exits.TEMPFAIL, f"it may or may not have been done; {see('list')} first"),
         client.PermissionDenied: (exits.NOPERM, f"refused, and nothing was changed: {denied}"),
         client.RequestTooOld: (
             exits.TEMPFAIL,
             "refused, and nothing was changed: nodes disagree on the time",
         ),
         client.Unauthenticated: (exits.NOPERM, f"refused, and nothing was changed: {unknown}"),
-        client.Unavailable: (exits.UNAVAILABLE, "nothing was changed; see `lockd status`"),
+        client.Unavailable: (exits.UNAVAILABLE, f"nothing was changed; {see('status')}"),
     }
     found = cluster.with_its_file()
     try:
@@ -111,7 +95,7 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
             finally:
                 warn_if_cluster_changed(connection)
     except client.ClusterMismatch as error:
-        what = "Nothing was changed: see `lockd doctor`, and remove or repair the endpoints that do not belong"
+        what = f"Nothing was changed: {see('doctor')}, and remove or repair the endpoints that do not belong"
         exits.fail(f"{escaped(plainly(error.last_error))}\n{what}", exits.UNAVAILABLE)
     except client.LockdError as error:
         code, what = endings.get(type(error), (exits.SOFTWARE, "a node failed the call"))
@@ -123,7 +107,7 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
             message = f"refused, and nothing was changed: {escaped(error.last_error.partition(': QUOTA_REACHED: ')[2])}"
         if isinstance(error, (client.OutcomeUnknown, client.Unavailable)):
             why = no_majority(error.reachable, error.members)
-            changed = "Nothing was changed: see `lockd status`" if code == exits.UNAVAILABLE else message
+            changed = f"Nothing was changed: {see('status')}" if code == exits.UNAVAILABLE else message
             message = f"{why}\n{changed}" if why else message
         if isinstance(error, client.InvalidArgument) and (context := click.get_current_context(silent=True)):
             verb = context.command_path.partition(" ")[2]

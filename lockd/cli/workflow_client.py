@@ -13,7 +13,7 @@ from typing import Any
 from lockd.cli import exits
 from lockd.cli.connect import TIMEOUT_S
 from lockd.cli.diagnosis.health import plainly
-from lockd.cli.output.text import shell_word
+from lockd.cli.output.hints import see
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password
 
@@ -55,13 +55,6 @@ class Access:
     token_file: Path | None = None
     insecure: bool = False
     timeout: float = TIMEOUT_S
-
-    @property
-    def words(self) -> str:
-        """The options as they were given, for the next command that somebody types."""
-        files = {"--cacert": self.cacert, "--token-file": self.token_file}
-        given = [("--service", self.address)] + [(option, str(path)) for option, path in files.items() if path]
-        return "".join(f" {option} {shell_word(value)}" for option, value in given if value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +124,7 @@ class Connection:
         name, said = self.access.service.name, escaped(failure.details)
         match failure.code:
             case "NOT_FOUND":
-                exits.fail(f"{said}; see `lockd {name} list`", exits.ANSWER_IS_NO)
+                exits.fail(f"{said}; {see(name + ' list')}", exits.ANSWER_IS_NO)
             case "FAILED_PRECONDITION":
                 exits.fail(f"refused, and nothing was changed: {said}", exits.ANSWER_IS_NO)
             case "INVALID_ARGUMENT":
@@ -146,7 +139,7 @@ class Connection:
             case "RESOURCE_EXHAUSTED":
                 exits.fail(f"refused, and nothing was changed: {said}", exits.UNAVAILABLE)
             case "DEADLINE_EXCEEDED":
-                exits.fail(f"no answer from {self.endpoint} in time; see `lockd {name} list`", exits.TEMPFAIL)
+                exits.fail(f"no answer from {self.endpoint} in time; {see(name + ' list')}", exits.TEMPFAIL)
             case "UNAVAILABLE" if failure.reason:
                 exits.fail(f"nothing was changed: {said}", exits.UNAVAILABLE)
             case "UNAVAILABLE":

@@ -131,3 +131,8 @@ def test_who_finds_no_service_is_told_how_to_start_one() -> None:
     result = CliRunner().invoke(main, ["handover", "list", "--service", NOWHERE, "--timeout", "0.3"])
     assert result.exit_code == exits.UNAVAILABLE
     assert "lockd handover serve" in result.stderr
+
+
+def test_suggestions_keep_the_connection_options(service: Service) -> None:
+    options = ("--service", environment(service)["LOCKD_HANDOVER"], "--insecure")
+    assert f"see `lockd handover list {' '.join(options)}`" in run(service, "get", "nothing", *options).stderr

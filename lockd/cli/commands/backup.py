@@ -20,6 +20,7 @@ from lockd.cli.options import (
     timeout_option,
 )
 from lockd.cli.output import terminal
+from lockd.cli.output.hints import see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.text import counted, duration
@@ -62,7 +63,7 @@ def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> 
     if not head.is_complete:
         warning = (
             f"no node reached a leader, so the backup may lack the cluster's latest changes. It has the data of node "
-            f"{head.node}; see `lockd status`."
+            f"{head.node}; {see('status')}."
         )
         click.echo(f"lockd: warning: {warning}", err=True)
         if kept:

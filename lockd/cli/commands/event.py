@@ -20,6 +20,7 @@ from lockd.cli.options import (
     yes_option,
 )
 from lockd.cli.output import terminal
+from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import say
@@ -187,7 +188,7 @@ def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
                 ended = sum(_state(job) in _ENDS for job in seen.values())
                 progress.set("jobs of this event", ended, len(seen))
     except KeyboardInterrupt:
-        say("\nThe jobs go on. To see them again:\nlockd event list")
+        say(f"\nThe jobs go on. To see them again:\n{command_line('event list')}")
         raise
     if bad := [job for job in seen.values() if _state(job) != "COMPLETE"]:
         exits.fail(f"{len(bad)} of {len(seen)} jobs did not succeed", exits.ANSWER_IS_NO)

@@ -50,25 +50,24 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
     elif is_free(found.lock):
         click.echo(f"{escaped(name)} is free: nobody holds it, and nobody waits for it", err=True)
     else:
-        for line in _lines(found, cluster.words):
+        for line in _lines(found):
             click.echo(line)
 
 
-def _lines(found: "Explanation", access: str) -> list[str]:
-    """access: the options that lead to the cluster, for commands to type."""
-    lines = _of_lock(found.lock, access)
+def _lines(found: "Explanation") -> list[str]:
+    lines = _of_lock(found.lock)
     for each in found.chain:
-        lines += ["", _chained(each), *_of_lock(each.lock, access)]
+        lines += ["", _chained(each), *_of_lock(each.lock)]
     if not found.is_whole:
         lines += ["", "Not all waits could be looked at: there may be more behind these."]
-    return [*lines, "", "What would free it:", *(f"  {line}" for line in _remedies(found, access))]
+    return [*lines, "", "What would free it:", *(f"  {line}" for line in _remedies(found))]
 
 
-def _of_lock(lock: "LockInfo", access: str) -> list[str]:
+def _of_lock(lock: "LockInfo") -> list[str]:
     lines = []
     for holder in lock.holders[:HOLDERS_SAID]:
         lines += [held_line(holder), *(f"  {line}" for line in renewals(holder))]
-    lines += in_the_way(lock, access)[min(len(lock.holders), HOLDERS_SAID) :]
+    lines += in_the_way(lock)[min(len(lock.holders), HOLDERS_SAID) :]
     for waiter in lock.waiters[:WAITERS_SAID]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
         turn = f"  turn {waiter.position + 1}: {escaped(waiter.owner)}, {waiter.mode.lower()}"
@@ -82,12 +81,12 @@ def _chained(each: "WaitingHolder") -> str:
     return f"{who}, who holds {escaped(each.holder.name)}, waits for {what} itself, for {duration(waits.waited)}:"
 
 
-def _remedies(found: "Explanation", access: str) -> list[str]:
+def _remedies(found: "Explanation") -> list[str]:
     lines: list[str] = []
     for lock in (found.lock, *(each.lock for each in found.chain)):
         for holder in lock.holders[:HOLDERS_SAID]:
             behind = [each for each in found.chain if _is_same(each.holder, holder)]
-            for line in _remedy(holder, behind, access):
+            for line in _remedy(holder, behind):
                 if line not in lines:
                     lines.append(line)
     if not lines:
@@ -100,17 +99,17 @@ def _is_same(one: "Holder", other: "Holder") -> bool:
     return (one.session_id, one.agent) == (other.session_id, other.agent)
 
 
-def _remedy(holder: "Holder", behind: "list[WaitingHolder]", access: str) -> list[str]:
+def _remedy(holder: "Holder", behind: "list[WaitingHolder]") -> list[str]:
     name, who = escaped(holder.name), escaped(holder.owner)
     if behind:
         what = ", ".join(escaped(each.waits.name) for each in behind)
         return [f"{name}: {who} goes on once it has {what}"]
     lines = [f"{name}: {who} releases it"]
     if not holder.session_id:
-        lines[0] += _command(unlock_line([holder.name], holder.token, access))
+        lines[0] += _command(unlock_line(holder.name, holder.token))
     if holder.ttl:
         lines.append(f"{name}: its lease ends in {duration(holder.lease_remaining)} if {who} does not renew it")
-    lines.append(f"{name}: an admin takes it away{_command(break_line(holder.name, holder.token, access))}")
+    lines.append(f"{name}: an admin takes it away{_command(break_line(holder.name, holder.token))}")
     return lines
 
 

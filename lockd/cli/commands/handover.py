@@ -20,10 +20,11 @@ from lockd.cli.options import (
     yes_option,
 )
 from lockd.cli.output import terminal
+from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import say
-from lockd.cli.output.text import aligned, duration, shell_word, timestamp
+from lockd.cli.output.text import aligned, duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (
     HANDOVER,
@@ -148,7 +149,7 @@ def submit_command(
         if not follow:
             click.echo(as_json(as_content(found)) if output == "json" else found.token)
             if output == "text" and terminal.is_terminal(sys.stderr):
-                say(f"{escaped(found.database)} is taken in. To follow it:\n{_follow_line(found.token, access)}")
+                say(f"{escaped(found.database)} is taken in. To follow it:\n{_follow_line(found.token)}")
             return
         _follow(service, found.token, output)
 
@@ -195,8 +196,8 @@ def _with_password(uri: str) -> str:
 # ---- following
 
 
-def _follow_line(token: str, access: Access) -> str:
-    return f"lockd handover get {shell_word(token)} --follow{access.words}"
+def _follow_line(token: str) -> str:
+    return command_line("handover get", token, "--follow")
 
 
 def _follow(service: Connection, token: str, output: str, *, after: int = 0, expected: str = "SUCCEEDED") -> None:
@@ -219,7 +220,7 @@ def _follow(service: Connection, token: str, output: str, *, after: int = 0, exp
                         progress.say(_report_line(report))
                 progress.set(_going_on(seen), seen.progress_complete, seen.progress_total)
     except KeyboardInterrupt:
-        say(f"\nThe handover goes on. To follow it again:\n{_follow_line(token, service.access)}")
+        say(f"\nThe handover goes on. To follow it again:\n{_follow_line(token)}")
         raise
     if seen is not None and _state(seen) != expected:
         outcome = "was not handed over" if expected == "SUCCEEDED" else f"has {_state(seen).lower()} in the meantime"

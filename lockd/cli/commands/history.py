@@ -16,6 +16,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output import terminal
+from lockd.cli.output.hints import SHORTENED
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import CUT, aligned, duration
@@ -123,7 +124,7 @@ def history_command(
         if not found.is_whole:
             say(f"There is more: -n {10 * limit}")
         if any(CUT in line for line in lines):
-            say("Long texts are shortened to fit; `lockd history … | cat` shows them whole.")
+            say(SHORTENED)
 
 
 def _content(found: "History") -> dict[str, object]:

@@ -43,7 +43,6 @@ class Attempt:
     token: int = 0
     remaining: float = 0.0
     ways: "tuple[LockInfo, ...] | None" = None
-    access: str = ""
 
     def make(self, client: "LockdClient", lock: "Lock") -> None:
         from lockd_client import LockdError
@@ -72,27 +71,27 @@ class Attempt:
         what = self._what
         if self.ways == ():
             return f"{what}: somebody was in the way, and is not any more; try again"
-        lines = [line for info in self.ways or () for line in in_the_way(info, self.access)]
+        lines = [line for info in self.ways or () for line in in_the_way(info)]
         return "\n".join(lines) or f"{what} was not acquired"
 
     def how_to_undo(self) -> str:
         """For somebody who did not get the token."""
         return (
             f"lockd: {self._what} is held, and its token could not be printed. To release it:\n"
-            f"{unlock_line(self.names, self.token, self.access)}"
+            f"{unlock_line(self.names[0], self.token)}"
         )
 
     def how_to_give_back(self) -> str:
         """For somebody at a terminal who has just got it."""
         until = f"for {duration(self.ttl)}, until {since(-self.remaining)}" if self.ttl else "until it is unlocked"
-        return f"You hold {self._what} {until}. To give it back:\n{unlock_line(self.names, self.token, self.access)}"
+        return f"You hold {self._what} {until}. To give it back:\n{unlock_line(self.names[0], self.token)}"
 
     def what_next(self) -> str:
         """For somebody at a terminal who did not get it."""
         own = without_process()
         yours = [hold for info in self.ways or () for hold in info.holders if hold.owner == own]
         if yours:
-            return "\n".join(_how_to_free(yours[0], "unlock", self.access))
+            return "\n".join(_how_to_free(yours[0], "unlock"))
         return "" if self.wait else f"To wait for your turn:\n{same_with('--wait', 'forever')}"
 
     @property
@@ -166,7 +165,7 @@ def lock_command(
     """
     if no_wait and wait:
         raise click.UsageError("--no-wait and --wait exclude each other.")
-    attempt = Attempt(names, "SHARED" if shared else "EXCLUSIVE", ttl, wait, access=cluster.words)
+    attempt = Attempt(names, "SHARED" if shared else "EXCLUSIVE", ttl, wait)
     try:
         with connected(cluster, timeout) as client:
             wanted = [(name, shared) for name in names]
@@ -203,12 +202,12 @@ def unlock_command(name: str, token: int | None, output: str, cluster: Cluster, 
     """
     with connected(cluster, timeout) as client:
         if token is None:
-            exits.fail(_which_hold("unlock", name, _seen(client, name, cluster.words), cluster.words), exits.USAGE)
+            exits.fail(_which_hold("unlock", name, _seen(client, name)), exits.USAGE)
         answer = client.unlock(token, name=name)
     _show_freed(name, token, answer, output)
 
 
-def _seen(client: "LockdClient", name: str, access: str) -> "LockInfo":
+def _seen(client: "LockdClient", name: str) -> "LockInfo":
     """Who may not look at a lock, any more perhaps, may still release what they hold."""
     from lockd_client import PermissionDenied
 
@@ -216,7 +215,7 @@ def _seen(client: "LockdClient", name: str, access: str) -> "LockInfo":
         return client.get(name)
     except PermissionDenied as error:
         what = f"{escaped(error.last_error)}. If you hold it, its token releases it all the same:"
-        exits.fail(f"{what}\n{command_line('unlock', name, '--token TOKEN', access)}", exits.NOPERM)
+        exits.fail(f"{what}\n{command_line('unlock', name, '--token TOKEN')}", exits.NOPERM)
 
 
 @click.command("break", short_help="Take a lock away from whoever holds it.")
@@ -253,7 +252,7 @@ def break_command(
     with connected(cluster, timeout) as client:
         info = client.get(name, limit=HOLDERS_LOOKED_AT)
         if token is None:
-            exits.fail(_which_hold("break", name, info, cluster.words, reason), exits.USAGE)
+            exits.fail(_which_hold("break", name, info, reason), exits.USAGE)
         hold = next((holder for holder in info.holders if holder.token == token), None)
         if hold is None:
             exits.fail(_not_its_token(name, token, info.holders), exits.ANSWER_IS_NO)
@@ -287,20 +286,18 @@ def _not_its_token(name: str, token: int, holders: "tuple[Holder, ...]") -> str:
     return "\n".join([f"token {token} does not hold {escaped(name)}", *map(held_line, holders)])
 
 
-def _which_hold(verb: str, name: str, info: "LockInfo", access: str, reason: str = "") -> str:
+def _which_hold(verb: str, name: str, info: "LockInfo", reason: str = "") -> str:
     """For somebody who named no token."""
     if not info.holders:
         return f"{escaped(name)} is not held: there is nothing to {verb}"
-    return "\n".join(
-        line for each in info.holders for line in (held_line(each), *_how_to_free(each, verb, access, reason))
-    )
+    return "\n".join(line for each in info.holders for line in (held_line(each), *_how_to_free(each, verb, reason)))
 
 
-def _how_to_free(holder: "Holder", verb: str, access: str, reason: str = "") -> list[str]:
+def _how_to_free(holder: "Holder", verb: str, reason: str = "") -> list[str]:
     """The complete command to type."""
     if verb == "unlock" and holder.owner == without_process():
-        return ["To give it back:", unlock_line([holder.name], holder.token, access)]
+        return ["To give it back:", unlock_line(holder.name, holder.token)]
     return [
         f"To take it away from {escaped(holder.owner)}:",
-        break_line(holder.name, holder.token, access, reason or WHY),
+        break_line(holder.name, holder.token, reason or WHY),
     ]

@@ -17,6 +17,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output import terminal
+from lockd.cli.output.hints import command_line, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned
@@ -98,7 +99,7 @@ def add_command(nodes: tuple[int, ...], wait_s: float, cluster: Cluster, timeout
         for node in nodes:
             if not _is_member(_status(client), node):
                 _change(client, node, until, _came(node), lets_in=True)
-        _await(client, until, lambda status: _have_come(status, nodes), "they may still learn; see `lockd member list`")
+        _await(client, until, lambda status: _have_come(status, nodes), f"they may still learn; {see('member list')}")
         status = _status(client)
     for node in nodes:
         if _part(status, node) == "learns":
@@ -123,7 +124,7 @@ def replace_command(node: int, wait_s: float, cluster: Cluster, timeout: float) 
     with connected(cluster, timeout) as client:
         status, until = _status(client), time.monotonic() + wait_s
         if not _is_member(status, node):
-            exits.fail(f"node {node} is no member: lockd member add {node}", exits.ANSWER_IS_NO)
+            exits.fail(f"node {node} is no member: {command_line('member add', str(node))}", exits.ANSWER_IS_NO)
         _change(client, node, until, lambda status: _part(status, node) == "learns", lets_in=True)
         _await(client, until, lambda status: _have_come(status, (node,)), f"node {node} may still learn")
         _warn_of_two(_status(client))
@@ -179,7 +180,7 @@ def _status(client: "LockdClient") -> "Status":
     if not status.members:
         exits.fail(
             "no node that answers knows who is a member: they are new and wait for others, or run a lockd that is too "
-            "old for this command. Look at `lockd status`",
+            f"old for this command; {see('status')}",
             exits.ANSWER_IS_NO,
         )
     return status

@@ -19,6 +19,7 @@ from lockd.cli.options import (
     cluster_options_without_timeout,
     output_option,
 )
+from lockd.cli.output.hints import SHORTENED
 from lockd.cli.output.locks import all_json, as_json, in_the_way, info_json, is_free, state_line
 from lockd.cli.output.tables import holders_table, listed, waiters_table
 from lockd.cli.output.terminal import is_terminal, say
@@ -87,7 +88,7 @@ def list_command(
         for line in lines:
             click.echo(line)
         if is_terminal(sys.stdout) and any(CUT in line for line in lines):
-            say("Long texts are shortened to fit; `lockd list | cat` shows them whole.")
+            say(SHORTENED)
     else:
         click.echo("no such locks are held" if prefix or owner or mode else "no locks are held", err=True)
 
@@ -148,7 +149,7 @@ def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> No
     if output == "json":
         click.echo(as_json({**info_json(info), "waited": round(time.monotonic() - began, 3)}))
     if not is_free(info):
-        exits.fail("\n".join([f"{escaped(name)} is not free", *in_the_way(info, cluster.words)]), exits.ANSWER_IS_NO)
+        exits.fail("\n".join([f"{escaped(name)} is not free", *in_the_way(info)]), exits.ANSWER_IS_NO)
 
 
 def _keep_quiet(_info: "LockInfo") -> None: ...

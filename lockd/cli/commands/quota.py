@@ -15,6 +15,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output import terminal
+from lockd.cli.output.hints import see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned
@@ -124,7 +125,7 @@ def remove_command(prefix: str, identity: str, cluster: Cluster, timeout: float)
     with connected(cluster, timeout) as client, _older_nodes():
         was_there = client.remove_quota(prefix=prefix, identity=identity)
     if not was_there:
-        exits.fail(f"there is no quota of {escaped(prefix or identity)}; see `lockd quota list`", exits.ANSWER_IS_NO)
+        exits.fail(f"there is no quota of {escaped(prefix or identity)}; {see('quota list')}", exits.ANSWER_IS_NO)
 
 
 def _check_whose(prefix: str, identity: str) -> None:

@@ -18,6 +18,7 @@ from lockd.cli.options import (
     yes_option,
 )
 from lockd.cli.output import terminal
+from lockd.cli.output.hints import command_line, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.text import aligned, shell_word
 from lockd.cli.params import TEXT
@@ -106,7 +107,7 @@ def create_command(
             made = client.create_token(name, role, prefixes)
         except OutcomeUnknown as error:
             exits.fail(
-                "a token may have been made whose secret nobody has; see `lockd token list`, and revoke it: "
+                f"a token may have been made whose secret nobody has; {see('token list')}, and revoke it: "
                 f"{escaped(error.last_error)}",
                 exits.TEMPFAIL,
             )
@@ -115,7 +116,7 @@ def create_command(
         except (OSError, KeyboardInterrupt):
             click.echo(
                 f"lockd: token {made.id} was made, and its secret could not be written. To revoke it:\n"
-                f"lockd token revoke {made.id} {cluster.words}".rstrip(),
+                f"{command_line('token revoke', str(made.id))}",
                 err=True,
             )
             raise
@@ -228,7 +229,7 @@ def _row(token: "AccessToken") -> tuple[str, ...]:
 
 
 def _no_such(id: int) -> str:
-    return f"there is no token {id}; see `lockd token list`"
+    return f"there is no token {id}; {see('token list')}"
 
 
 def _ask(client: "LockdClient", id: int) -> None:

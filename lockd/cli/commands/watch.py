@@ -17,9 +17,9 @@ from lockd.cli.options import (
     cluster_options,
     output_option,
 )
+from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
-from lockd.cli.output.text import shell_word
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
 
@@ -74,7 +74,7 @@ def _one_prefix(client: "LockdClient", prefix: str) -> str:
     """What a caller may watch whose token is for some names alone."""
     seen = seen_prefixes(client, prefix)
     if len(seen) > 1:
-        lines = [f"lockd watch {shell_word(each)}" for each in seen]
+        lines = [command_line("watch", each) for each in seen]
         exits.fail("\n".join(["one watch is for names with one beginning. Type one of these:", *lines]), exits.NOPERM)
     return seen[0]
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lockd.cli.diagnosis.health import Asked
+from lockd.cli.output.hints import see
 from lockd.cli.output.terminal import say
 from lockd.escape import escaped
 
@@ -53,7 +54,7 @@ def warn_if_cluster_changed(client: "LockdClient") -> None:
         say(
             f"lockd: warning: this command used cluster {escaped(present)}, but the last one with these endpoints "
             f"({', '.join(client.endpoints)}) used cluster {escaped(previous)}. Unless the cluster was restored or set "
-            "up again, a lock may be held in both: see `lockd doctor`."
+            f"up again, a lock may be held in both: {see('doctor')}."
         )
     with suppress(OSError):  # A command must work without a writable home directory.
         replace(NewFile(file, f"{present}\n".encode()))

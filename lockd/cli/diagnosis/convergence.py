@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 from lockd.cli.diagnosis.cluster_ids import problems_of, several_clusters
 from lockd.cli.diagnosis.health import Asked, plainly, waiting_in
+from lockd.cli.output.hints import command_line
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class Whole:
 
     def _of(self, status: "Status", leader: "Status") -> str:
         if status.role == "joining" and status.node_id in waiting_in([leader]):
-            return f"node {status.node_id} waits to be let in: lockd member add {status.node_id}"
+            return f"node {status.node_id} waits to be let in: {command_line('member add', str(status.node_id))}"
         if status.role == "joining":
             return f"node {status.node_id} joins the cluster and does not vote yet"
         if status.leader_id != leader.node_id:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from lockd.cli.diagnosis.cluster_ids import problems_of, several_clusters
 from lockd.cli.diagnosis.health import Asked, plainly, waiting_in, why_no_leader
+from lockd.cli.output.hints import command_line
 from lockd.cli.output.text import counted, duration, shell_word
 from lockd.escape import escaped
 
@@ -47,7 +48,8 @@ def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
     waiting = waiting_in(known)
     if ids := [str(status.node_id) for status in known if status.role == "joining" and status.node_id in waiting]:
         what = f"node {ids[0]} waits" if len(ids) == 1 else f"nodes {', '.join(ids)} wait"
-        yield Finding("nodes", f"{what} to be let into the cluster", f"To do so: lockd member add {' '.join(ids)}")
+        add = command_line("member add", options=" ".join(ids))
+        yield Finding("nodes", f"{what} to be let into the cluster", f"To do so: {add}")
     for answer in answers:
         if answer.status is None:
             error = escaped(plainly(answer.error))
@@ -195,16 +197,12 @@ def quotas(known: Known) -> Iterator[Finding]:
         for field in ("holds", "waiters", "sessions"):
             if bound := getattr(quota, field):
                 what = "is used up" if bound.used >= bound.most else "is nearly used up"
+                command = command_line("quota set", options=f"{option} {shell_word(prefix or identity)} --{field} N")
                 yield Finding(
                     "quotas",
                     f"the quota of {whose} {what}: {bound.used} of {bound.most} {field}",
-                    f"Find out who takes so many ({_look(prefix)}), or raise it: lockd quota set {option} "
-                    f"{shell_word(prefix or identity)} --{field} N",
+                    f"Find out who takes so many ({command_line('list', prefix)}), or raise it: {command}",
                 )
-
-
-def _look(prefix: str) -> str:
-    return f"lockd list {shell_word(prefix)}" if prefix else "lockd list"
 
 
 CHECKS: tuple[Callable[[Known], Iterator[Finding]], ...] = (links, files, versions, disks, limits, quotas)

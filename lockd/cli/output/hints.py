@@ -2,7 +2,7 @@
 
 import re
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import click
 
@@ -11,6 +11,8 @@ from lockd.cli.output.text import shell_word
 ARGUMENTS = "lockd.cli.output.hints.arguments"
 """Where the root's context keeps what stands on the command line."""
 
+
+SHORTENED = "Long values are shortened to fit. Append `| cat` to see them in full."
 
 WHY = "WHY"
 """Stands for the reason that only the person who types knows."""
@@ -22,23 +24,50 @@ _OUT_OF_RANGE = re.compile(
 )
 """Matches a node's rejection of a duration. It relies on few words, because releases word the message differently."""
 
+_REPEATED = {
+    "address": "--service",
+    "cluster": "--cluster",
+    "cacert": "--cacert",
+    "cert": "--cert",
+    "key": "--key",
+    "token_file": "--token-file",
+}
+"""The connection options with a single value, by parameter name. Suggested commands repeat them."""
+
 _SHORT = {"--wait": "-w"}
 
 
-def unlock_line(names: Sequence[str], token: int, access: str = "") -> str:
-    """Frees the hold; one of its names is enough. access: the options that lead to the cluster, as they were given."""
-    return command_line("unlock", names[0], f"--token {token}", access)
+def unlock_line(name: str, token: int) -> str:
+    """Returns the command that releases a hold. If the hold has several locks, any of their names will do."""
+    return command_line("unlock", name, f"--token {token}")
 
 
-def break_line(name: str, token: int, access: str = "", reason: str = WHY) -> str:
-    return command_line("break", name, f"--token {token} --reason {shell_word(reason)}", access)
+def break_line(name: str, token: int, reason: str = WHY) -> str:
+    return command_line("break", name, f"--token {token} --reason {shell_word(reason)}")
 
 
-def command_line(verb: str, name: str, options: str = "", access: str = "") -> str:
-    """With a name that may look like an option."""
-    rest = [each for each in (options, access) if each]
-    words = [*rest, "--", shell_word(name)] if name.startswith("-") else [shell_word(name), *rest]
-    return " ".join(["lockd", verb, *words])
+def command_line(command: str, name: str = "", options: str = "") -> str:
+    """Returns a command to suggest, with the connection options that the running command was given.
+
+    `name` is quoted, and moved behind `--` if it looks like an option. `command` and `options` are used as they are.
+    """
+    rest = [options, *_connection_options()]
+    words = [*rest, "--", shell_word(name)] if name.startswith("-") else [name and shell_word(name), *rest]
+    return " ".join(filter(None, ["lockd", command, *words]))
+
+
+def see(command: str) -> str:
+    """Returns the end of a message that refers to another command, such as "see `lockd status`"."""
+    return f"see `{command_line(command)}`"
+
+
+def _connection_options() -> Iterator[str]:
+    context = click.get_current_context(silent=True)
+    given = context.params if context else {}
+    yield from (f"--endpoint {shell_word(endpoint)}" for endpoint in given.get("endpoints", ()))
+    yield from (f"{option} {shell_word(str(given[name]))}" for name, option in _REPEATED.items() if given.get(name))
+    if given.get("insecure"):
+        yield "--insecure"
 
 
 def arguments_of(context: click.Context) -> list[str]:

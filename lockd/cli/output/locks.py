@@ -56,15 +56,12 @@ def renewals(holder: "Holder") -> list[str]:
     return [f"a ttl of {duration(holder.ttl)}, renewed {duration(since)} ago"]
 
 
-def in_the_way(info: "LockInfo", access: str = "") -> list[str]:
-    """Why a lock is not to be had at once: holders, a lock delay, and how many wait. Empty: it is free.
-
-    access: the options that lead to the cluster, for a command to type.
-    """
+def in_the_way(info: "LockInfo") -> list[str]:
+    """Why a lock is not to be had at once: holders, a lock delay, and how many wait. Empty: it is free."""
     lines = [held_line(holder) for holder in info.holders[:HOLDERS_SAID]]
     more = info.holders_count - len(lines)
     if more > 0:
-        lines.append(f"{escaped(info.name)} is held by {more} more: {command_line('info', info.name, access=access)}")
+        lines.append(f"{escaped(info.name)} is held by {more} more: {command_line('info', info.name)}")
     if info.delayed_until_ms:
         lines.append(f"{escaped(info.name)} has a lock delay: nobody gets it for another {duration(delay(info))}")
     if info.waiters_count:
