@@ -11,7 +11,7 @@ from lockd.cli.options import (
     cluster_options,
     output_option,
 )
-from lockd.cli.output.hints import break_line, unlock_line
+from lockd.cli.output.hints import break_line, note_wildcard, unlock_line
 from lockd.cli.output.locks import HOLDERS_SAID, as_json, held_line, in_the_way, info_json, is_free, renewals
 from lockd.cli.output.terminal import is_terminal
 from lockd.cli.output.text import duration
@@ -41,6 +41,8 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
     """
     with connected(cluster, timeout) as client:
         found = client.explain(name)
+    if is_free(found.lock):
+        note_wildcard(name, "list")
     if output == "json":
         chain = [
             {"holder": asdict(each.holder), "waits": asdict(each.waits), "lock": info_json(each.lock)}

@@ -16,7 +16,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import SHORTENED
+from lockd.cli.output.hints import SHORTENED, note_wildcard
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import CUT, aligned, duration
@@ -110,6 +110,8 @@ def history_command(
         found = client.history(
             "" if prefix else name, prefix=name if prefix else "", limit=limit, since=begin, until=end
         )
+    if not found.entries:
+        note_wildcard(name, "history", "--prefix")
     if output == "json":
         click.echo(as_json(_content(found)))
         return

@@ -16,7 +16,7 @@ from lockd.cli.options import (
     output_option,
     yes_option,
 )
-from lockd.cli.output.hints import WHY, break_line, command_line, same_with, unlock_line
+from lockd.cli.output.hints import WHY, break_line, command_line, note_wildcard, same_with, unlock_line
 from lockd.cli.output.locks import all_json, as_json, held_line, in_the_way, info_json, is_free
 from lockd.cli.output.terminal import confirm, is_terminal, say
 from lockd.cli.output.text import duration, since
@@ -289,7 +289,8 @@ def _not_its_token(name: str, token: int, holders: "tuple[Holder, ...]") -> str:
 def _which_hold(verb: str, name: str, info: "LockInfo", reason: str = "") -> str:
     """For somebody who named no token."""
     if not info.holders:
-        return f"{escaped(name)} is not held: there is nothing to {verb}"
+        note_wildcard(name, "list")
+        return f"{verb} requires --token. Besides, {escaped(name)} is not held, so there is nothing to {verb}"
     return "\n".join(line for each in info.holders for line in (held_line(each), *_how_to_free(each, verb, reason)))
 
 

@@ -19,7 +19,7 @@ from lockd.cli.options import (
     cluster_options_without_timeout,
     output_option,
 )
-from lockd.cli.output.hints import SHORTENED
+from lockd.cli.output.hints import SHORTENED, note_wildcard
 from lockd.cli.output.locks import all_json, as_json, in_the_way, info_json, is_free, state_line
 from lockd.cli.output.tables import holders_table, listed, waiters_table
 from lockd.cli.output.terminal import is_terminal, say
@@ -91,6 +91,8 @@ def list_command(
             say(SHORTENED)
     else:
         click.echo("no such locks are held" if prefix or owner or mode else "no locks are held", err=True)
+    if not held and not waiting:
+        note_wildcard(prefix, "list")
 
 
 @click.command("info", short_help="Show one lock: who holds it, who waits.")
@@ -108,6 +110,8 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
     """
     with connected(cluster, timeout) as client:
         info = client.get(name, limit=SHOWN_MAX)
+    if is_free(info):
+        note_wildcard(name, "list")
     if output == "json":
         click.echo(as_json(info_json(info)))
         return
@@ -142,6 +146,7 @@ def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> No
     Example:
       lockd wait db/main --timeout 60 && echo free
     """
+    note_wildcard(name, "list")
     began = time.monotonic()
     with connected(cluster, max(NODE_TIMEOUT_MIN_S, min(timeout, TIMEOUT_S))) as client:
         tell = Change().tell if timeout and is_terminal(sys.stderr) else _keep_quiet

@@ -15,7 +15,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import see
+from lockd.cli.output.hints import note_wildcard, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.terminal import say
 from lockd.cli.output.text import aligned
@@ -87,8 +87,7 @@ def set_command(
         raise click.UsageError("give --holds, --waiters or --sessions")
     if prefix and sessions is not None:
         raise click.UsageError("--sessions takes --identity: a session belongs to a caller, not to names")
-    if prefix.endswith("*"):
-        say(f"{escaped(repr(prefix))} is taken letter by letter: it means names that have a * there")
+    note_wildcard(prefix)
     with connected(cluster, timeout) as client, _older_nodes():
         quota = client.set_quota(prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions)
     for line in _beyond(quota):

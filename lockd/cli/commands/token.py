@@ -18,7 +18,7 @@ from lockd.cli.options import (
     yes_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import command_line, see
+from lockd.cli.output.hints import command_line, note_wildcard, see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.text import aligned, shell_word
 from lockd.cli.params import TEXT
@@ -99,9 +99,7 @@ def create_command(
     from lockd_client import OutcomeUnknown
 
     for prefix in prefixes:
-        if prefix.endswith("*"):
-            said = escaped(repr(prefix))
-            click.echo(f"{said} is taken letter by letter: it means names that have a * there", err=True)
+        note_wildcard(prefix)
     with _destination(out) as write, connected(cluster, timeout) as client:
         try:
             made = client.create_token(name, role, prefixes)

@@ -17,7 +17,7 @@ from lockd.cli.options import (
     cluster_options,
     output_option,
 )
-from lockd.cli.output.hints import command_line
+from lockd.cli.output.hints import command_line, note_wildcard
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.params import TEXT
@@ -54,6 +54,7 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
       lockd watch db/
       lockd watch --from 4711 -o json
     """
+    note_wildcard(prefix, "watch")
     try:
         with connected(cluster, timeout) as client:
             watched = _one_prefix(client, prefix)

@@ -6,7 +6,9 @@ from collections.abc import Iterator, Sequence
 
 import click
 
+from lockd.cli.output.terminal import say
 from lockd.cli.output.text import shell_word
+from lockd.escape import escaped
 
 ARGUMENTS = "lockd.cli.output.hints.arguments"
 """Where the root's context keeps what stands on the command line."""
@@ -59,6 +61,22 @@ def command_line(command: str, name: str = "", options: str = "") -> str:
 def see(command: str) -> str:
     """Returns the end of a message that refers to another command, such as "see `lockd status`"."""
     return f"see `{command_line(command)}`"
+
+
+def note_wildcard(text: str, command: str = "", options: str = "") -> None:
+    """Explains on stderr that `*` is not a wildcard, if a name or prefix contains one.
+
+    If `command` is given, the note suggests that command for the prefix that precedes the `*`.
+    """
+    prefix, star, _ = text.partition("*")
+    if star:
+        note = f"lockd: note: the * in '{escaped(text)}' is not a wildcard. "
+        note += (
+            f"The prefix '{escaped(prefix)}' matches all names that begin with it"
+            if prefix
+            else "Leave it out to match all names"
+        )
+        say(f"{note}:\n  {command_line(command, prefix, options)}" if command else f"{note}.")
 
 
 def _connection_options() -> Iterator[str]:
