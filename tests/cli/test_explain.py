@@ -162,3 +162,12 @@ def test_list_shows_what_the_caller_may_see(cluster: Cluster, client: LockdClien
     assert answered(cluster, "list", "uns", token="db")[0] == 77
     for token in tokens:
         client.unlock(token)
+
+
+def test_history_without_a_name_covers_the_prefixes_of_a_restricted_token(
+    cluster: Cluster, client: LockdClient
+) -> None:
+    for name in ("db/visible", "hidden"):
+        client.unlock(client.try_lock(name, ttl=60).token)
+    code, shown, _ = answered(cluster, "history", "--since", "1h", "-n", "1000", token="db")
+    assert (code, "db/visible" in shown, "hidden" in shown) == (0, True, False)

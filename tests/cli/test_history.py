@@ -41,6 +41,17 @@ def test_the_table_tells_who_had_it_and_why_that_ended(endpoint: str) -> None:
     assert len(run(endpoint, "history", "db/main", "-n", "1").stdout.splitlines()) == 2
 
 
+def test_without_a_name_all_locks_are_shown(endpoint: str) -> None:
+    heading, *rows = run(endpoint, "history", "--since", "1h").stdout.splitlines()
+    assert heading.startswith("NAME")
+    assert [row.split()[0] for row in rows] == ["db/main"] * 3 + ["db/other"]
+
+
+@pytest.mark.parametrize("name", ["db/", "db/*"])
+def test_a_name_that_looks_like_a_prefix_gets_a_hint(endpoint: str, name: str) -> None:
+    assert "  lockd history db/ --prefix\n" in run(endpoint, "history", name).stderr
+
+
 def test_json_has_all_of_it(endpoint: str) -> None:
     content = json.loads(run(endpoint, "history", "db/main", "-o", "json").stdout)
     assert (content["is_whole"], content["complete_since"]) == (True, None)
@@ -53,7 +64,7 @@ def test_json_has_all_of_it(endpoint: str) -> None:
 def test_a_moment_can_be_asked_for(endpoint: str) -> None:
     result = run(endpoint, "history", "db/main", "--at", "2h")
     assert (result.exit_code, result.stdout) == (0, "")
-    assert "nothing is known of db/main at that time" in result.stderr
+    assert "no history for db/main at that time" in result.stderr
     assert len(run(endpoint, "history", "db/main", "--since", "2h").stdout.splitlines()) == 4
     assert "'noon' is no moment" in run(endpoint, "history", "db/main", "--at", "noon").stderr
 

@@ -3,20 +3,21 @@
 import math
 import sys
 import time
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
 
 import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
+from lockd.cli.filters import seen_prefixes
 from lockd.cli.options import (
     cluster_options,
     last_option,
     output_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import SHORTENED, note_wildcard
+from lockd.cli.output.hints import SHORTENED, note_wildcard, same_with
 from lockd.cli.output.locks import SHARED, as_json
 from lockd.cli.output.terminal import is_terminal, say
 from lockd.cli.output.text import CUT, aligned, duration
@@ -24,7 +25,7 @@ from lockd.cli.params import NAME, NumberType, parse_units
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
-    from lockd_client import History, HistoryEntry
+    from lockd_client import History, HistoryEntry, LockdClient
 
 _HEADINGS = ("NAME", "FROM", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON")
 _FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON")
@@ -71,7 +72,7 @@ def _local(day: tuple[int, ...], then: time.struct_time) -> float:
 
 
 @click.command("history", short_help="Show who held a lock, when, and why that ended.")
-@click.argument("name", type=NAME)
+@click.argument("name", type=NAME, required=False)
 @click.option("--prefix", is_flag=True, help="All locks whose names begin with NAME.")
 @last_option
 @click.option(
@@ -81,7 +82,7 @@ def _local(day: tuple[int, ...], then: time.struct_time) -> float:
 @output_option
 @cluster_options
 def history_command(
-    name: str,
+    name: str | None,
     prefix: bool,
     limit: int,
     moment: float | None,
@@ -107,19 +108,22 @@ def history_command(
         exits.fail("--at and --since: one of them only", exits.USAGE)
     begin, end = (moment, moment) if moment is not None else (since or 0, math.inf)
     with connected(cluster, timeout) as client:
-        found = client.history(
-            "" if prefix else name, prefix=name if prefix else "", limit=limit, since=begin, until=end
-        )
+        if name and not prefix:
+            found = client.history(name, limit=limit, since=begin, until=end)
+        else:
+            found = _by_prefix(client, name or "", limit, begin, end)
     if not found.entries:
-        note_wildcard(name, "history", "--prefix")
+        note_wildcard(name or "", "history", "--prefix")
     if output == "json":
         click.echo(as_json(_content(found)))
         return
-    lines = table(found.entries, names=prefix) if found.entries else []
+    lines = table(found.entries, names=prefix or not name) if found.entries else []
     for line in lines:
         click.echo(line)
     if not lines:
-        say(f"nothing is known of {escaped(name)}{' at that time' if moment is not None else ''}")
+        say(f"no history{f' for {escaped(name)}' if name else ''}{' at that time' if begin else ''}")
+        if name and name.endswith("/") and not prefix:
+            say(f"To include all locks that begin with it:\n  {same_with('--prefix')}")
     if found.complete_since is not None and found.is_whole and begin < found.complete_since:
         say(f"Of the time before {_time(found.complete_since)} some may be missing.")
     if lines and is_terminal(sys.stdout):
@@ -127,6 +131,16 @@ def history_command(
             say(f"There is more: -n {10 * limit}")
         if any(CUT in line for line in lines):
             say(SHORTENED)
+
+
+def _by_prefix(client: "LockdClient", prefix: str, limit: int, since: float, until: float) -> "History":
+    """Returns the history of all locks under a prefix that the caller may see, sorted by name."""
+    first, *others = (
+        client.history(prefix=each, limit=limit, since=since, until=until) for each in seen_prefixes(client, prefix)
+    )
+    entries = first.entries + tuple(entry for other in others for entry in other.entries)
+    is_whole = len(entries) <= limit and all(each.is_whole for each in (first, *others))
+    return replace(first, entries=entries[:limit], is_whole=is_whole)
 
 
 def _content(found: "History") -> dict[str, object]:
