@@ -33,6 +33,9 @@ _ELSEWHERE = {
 }
 """What other programs call our commands."""
 
+_OPTION_SYNONYMS = {"--force": "--yes", "-f": "--yes", "--lease": "--ttl"}
+"""Options that a user may try, each with the option that does this job in the commands that lack it."""
+
 _INTEGER = re.compile("is not a valid integer( range)?")  # what click says
 _RANGE = re.compile(r"(\S+) is not in the range (\d+)<=x<=(\d+)\.")
 _EXTRA = re.compile(r"unexpected extra arguments? \((.*)\)")
@@ -58,10 +61,22 @@ def _said(error: click.UsageError, command: click.Command, verb: str, typed: Seq
     match error:
         case NoSuchVerb():
             return [error.message, *_meant(typed, error.verb, _verbs_like(error.verb, command))]
+        case click.NoSuchOption(option_name="--force" | "-f") if verb == "unlock":
+            rest = [word for word in typed[1:] if word != error.option_name]
+            hint = "To release a lock that someone else holds, use break:"
+            return [
+                f"unlock has no option {error.option_name}",
+                hint,
+                f"  lockd break {' '.join(map(shell_word, rest))}",
+            ]
         case click.NoSuchOption():
             options = [name for param in command.params for name in (*param.opts, *param.secondary_opts)]
             plain = {name.lstrip("-"): name for name in options}
             near = [plain[name] for name in get_close_matches(error.option_name.lstrip("-"), plain, n=1)]
+            if (synonym := _OPTION_SYNONYMS.get(error.option_name, "")) in options:
+                near = [synonym]
+            elif verb == "wait" and error.option_name in ("--wait", "-w"):
+                near = ["--timeout"]
             return [f"{verb} has no option {error.option_name}", *_meant(typed, error.option_name, near)]
         case click.BadOptionUsage():
             return [f"{error.option_name} takes a value, and nothing follows it", *_example(command)]

@@ -40,3 +40,30 @@ def test_unlock_without_a_token_is_a_usage_error_even_if_the_lock_is_free(node: 
     result = run(node, "unlock", "nope")
     assert (result.exit_code, result.stderr.startswith("lockd: unlock requires --token")) == (64, True)
     assert run(node, "unlock", "nope", "--token", "1").exit_code == 1
+
+
+def test_unlock_force_points_to_break(node: FakeNode) -> None:
+    result = run(node, "unlock", "a", "--force", "--insecure")
+    assert (result.exit_code, "use break:\n  lockd break a --insecure\n" in result.stderr) == (64, True)
+
+
+def test_lock_with_a_timeout_points_to_wait(node: FakeNode) -> None:
+    run(node, "lock", "a")
+    assert run(node, "lock", "a", "--timeout", "1m").stderr.endswith("use --wait 60.\n")
+    assert "--timeout" not in run(node, "lock", "a", "--timeout", "1m", "--no-wait").stderr
+
+
+def test_run_points_to_wait_once_the_timeout_has_passed(node: FakeNode) -> None:
+    run(node, "lock", "a")
+    with Process(node, "run", "--timeout", "2", "a", "--", "echo", "ran") as process:
+        assert process.popen.stderr is not None
+        note = process.popen.stderr.readline()
+        assert (note.startswith("lockd: still waiting for a."), note.endswith("use --wait 2.\n")) == (True, True), note
+        eventually(lambda: node.state.waiters, WITHIN_S)
+        node.lose(1)
+        assert process.end() == (0, "ran\n", "")
+
+
+def test_run_notes_that_o_is_not_the_output_format(node: FakeNode) -> None:
+    assert "-o means --close" in run(node, "run", "-o", "json", "a", "--", "no-such-program").stderr
+    assert "-o means --close" not in run(node, "run", "a", "--", "no-such-program", "-o", "json").stderr

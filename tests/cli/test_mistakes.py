@@ -15,6 +15,8 @@ from tests.cli.command import run
         (("version",), "lockd --version"),
         (("lock", "x", "--wiat", "3"), "lockd lock x --wait 3"),
         (("lock", "x", "--wiat=3"), "lockd lock x --wait=3"),
+        (("wait", "x", "--wait", "5m"), "lockd wait x --timeout 5m"),
+        (("break", "x", "--force"), "lockd break x --yes"),
     ],
 )
 def test_the_command_that_was_meant(typed: tuple[str, ...], meant: str) -> None:

@@ -20,7 +20,7 @@ from lockd.cli.options import (
     yes_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import command_line
+from lockd.cli.output.hints import command_line, is_given
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
 from lockd.cli.output.terminal import say
@@ -157,7 +157,7 @@ def submit_command(
 def _dry_run(message: Any, output: str, access: Access) -> None:
     from lockd_client.proto import handover_pb2 as pb
 
-    if click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT:
+    if not is_given("timeout"):
         access = replace(access, timeout=DRY_RUN_S)
     with connected(access) as service:
         forecast = service.ask("DryRun", message, pb.DryRunResponse)

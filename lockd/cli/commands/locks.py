@@ -16,7 +16,16 @@ from lockd.cli.options import (
     output_option,
     yes_option,
 )
-from lockd.cli.output.hints import WHY, break_line, command_line, note_wildcard, same_with, unlock_line
+from lockd.cli.output.hints import (
+    WHY,
+    break_line,
+    command_line,
+    note_wildcard,
+    same_with,
+    timeout_looks_like_wait,
+    timeout_note,
+    unlock_line,
+)
 from lockd.cli.output.locks import all_json, as_json, held_line, in_the_way, info_json, is_free
 from lockd.cli.output.terminal import confirm, is_terminal, say
 from lockd.cli.output.text import duration, since
@@ -180,6 +189,8 @@ def lock_command(
     reads = is_terminal(sys.stderr)
     if not attempt.token:
         more = attempt.what_next() if reads else ""
+        if timeout_looks_like_wait():
+            more = timeout_note(timeout)
         exits.fail(f"{attempt.refusal()}\n{more}".rstrip(), exits.ANSWER_IS_NO)
     if reads:
         say(attempt.how_to_give_back())

@@ -4,13 +4,14 @@ import math
 import os
 import shutil
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
 import click
-from click.core import ParameterSource
 
 from lockd.cli import exits
 from lockd.cli.commands.locks import Attempt
@@ -38,14 +39,12 @@ GRACE_MAX_S = 10.0
 SHORT_TTL_S = 10.0  # the least that --at-least makes of the default
 
 _COMMAND = "lockd.cli.commands.run.command"  # what stands after `--`
-_ALL = "lockd.cli.commands.run.all"  # what stands after `lockd run`
 
 
 class _WithCommand(click.Command):
     """What stands after the first `--` is not for click."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        ctx.meta[_ALL] = list(args)
         if "--" in args:
             at = args.index("--")
             args, ctx.meta[_COMMAND] = args[:at], args[at + 1 :]
@@ -56,7 +55,7 @@ class _WithCommand(click.Command):
             raise click.UsageError(f"{error.format_message()} {self.without_dashes(ctx)}", ctx) from None
 
     def without_dashes(self, ctx: click.Context) -> str:
-        meant = hints.with_dashes(self, ctx, ctx.meta[_ALL])
+        meant = hints.with_dashes(self, ctx, hints.arguments_of(ctx))
         return f"Say what to run after `--`, which ends the names. Type:\n  {meant}"
 
 
@@ -151,10 +150,13 @@ def run_command(
     if not command:
         assert isinstance(ctx.command, _WithCommand)
         raise click.UsageError(ctx.command.without_dashes(ctx))
+    arguments = hints.arguments_of(ctx)
     if no_wait and not math.isinf(wait):
         raise click.UsageError("--no-wait and --wait exclude each other.")
-    if at_least and ctx.get_parameter_source("wait") is ParameterSource.DEFAULT:
+    if at_least and not hints.is_given("wait"):
         no_wait = True  # who waited would run it again
+    if any(pair in (("-o", "json"), ("-o", "text")) for pair in pairwise(arguments[: arguments.index("--")])):
+        say("lockd: note: for run, -o means --close, not --output. The word after it is the name of a lock.")
     if shutil.which(command[0]) is None:
         exits.fail(_not_found(ctx, names, command), NOT_FOUND)
     if ttl is None:
@@ -175,7 +177,7 @@ def run_command(
             holding = Holding(child, lock, escaped(os.path.basename(command[0])), given, signals, not close)
             least = _AtLeast(client, lock, at_least, signals, may_expire=not lock_delay)
             try:
-                with _times_explained(ctx, "--ttl"):
+                with _times_explained(ctx, "--ttl"), _timeout_explained(names, timeout, quiet=quiet):
                     attempt.make(client, lock)
                 warn_if_cluster_changed(client)
                 if not attempt.token:
@@ -205,7 +207,7 @@ def _reason(command: list[str], at_least: float) -> str:
 def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -> str:
     text = f"{escaped(command[0])}: not found, or not to be executed"
     if any(shutil.which(name) for name in names[1:]):  # its own `--` was taken for ours
-        meant = hints.with_dashes(ctx.command, ctx, ctx.meta[_ALL])
+        meant = hints.with_dashes(ctx.command, ctx, hints.arguments_of(ctx))
         text += f". If that `--` is the command's own, another stands before the command. Type:\n  {meant}"
     return text
 
@@ -213,13 +215,29 @@ def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -
 def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
     if ttl == 0:
         text = "--ttl is 0: a lock that outlives this host is taken with `lockd lock`"
-        exits.fail(f"{text}. {hints.instead(ctx.meta[_ALL], '--ttl', TTL_S)}", exits.DATA)
+        exits.fail(f"{text}. {hints.instead(hints.arguments_of(ctx), '--ttl', TTL_S)}", exits.DATA)
     if grace is None:
         return min(GRACE_MAX_S, ttl / GRACE_PART)
     if grace > ttl / 2:
         text = f"--grace is {grace:g}; with a ttl of {ttl:g} it is at most {ttl / 2:g}"
-        exits.fail(f"{text}. {hints.instead(ctx.meta[_ALL], '--grace', ttl / 2)}", exits.DATA)
+        exits.fail(f"{text}. {hints.instead(hints.arguments_of(ctx), '--grace', ttl / 2)}", exits.DATA)
     return grace
+
+
+@contextmanager
+def _timeout_explained(names: tuple[str, ...], timeout: float, *, quiet: bool) -> Iterator[None]:
+    """Points to --wait if the wait for the lock outlasts a --timeout that was probably meant to limit it.
+
+    The note comes a second late, so that it does not appear when the timeout does expire because no node responds.
+    """
+    note = f"lockd: still waiting for {escaped(', '.join(names))}. {hints.timeout_note(timeout)}"
+    timer = threading.Timer(timeout + 1, say, [note])
+    if hints.timeout_looks_like_wait() and not quiet:
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 @contextmanager
@@ -230,7 +248,7 @@ def _times_explained(ctx: click.Context, ttl_option: str) -> Iterator[None]:
     try:
         yield
     except InvalidArgument as error:
-        text = hints.within_bounds(ctx.meta[_ALL], error.last_error, ttl_option=ttl_option)
+        text = hints.within_bounds(hints.arguments_of(ctx), error.last_error, ttl_option=ttl_option)
         if text is None:
             raise
         exits.fail(text, exits.DATA)

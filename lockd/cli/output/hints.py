@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Iterator, Sequence
 
 import click
+from click.core import ParameterSource
 
 from lockd.cli.output.terminal import say
 from lockd.cli.output.text import shell_word
@@ -77,6 +78,22 @@ def note_wildcard(text: str, command: str = "", options: str = "") -> None:
             else "Leave it out to match all names"
         )
         say(f"{note}:\n  {command_line(command, prefix, options)}" if command else f"{note}.")
+
+
+def is_given(parameter: str) -> bool:
+    """Returns whether the running command got this parameter from the command line, rather than by default."""
+    return click.get_current_context().get_parameter_source(parameter) is not ParameterSource.DEFAULT
+
+
+def timeout_looks_like_wait() -> bool:
+    """Returns whether `lock` or `run` got --timeout, but no option that says how long to wait for the lock."""
+    return is_given("timeout") and not any(map(is_given, ("wait", "no_wait")))
+
+
+def timeout_note(timeout: float) -> str:
+    return (
+        f"--timeout only limits the wait for a node to respond. To limit the wait for the lock, use --wait {timeout:g}."
+    )
 
 
 def _connection_options() -> Iterator[str]:
