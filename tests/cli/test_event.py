@@ -9,6 +9,7 @@ from click.testing import CliRunner, Result
 from sqlalchemy import update
 
 from lockd.cli import exits, main
+from lockd.cli.output import terminal
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import tables
 from lockd.workflows.serving import offers
@@ -66,6 +67,15 @@ def test_what_cannot_be_submitted_is_told_with_the_reason(
 ) -> None:
     result = run(service, "submit", *arguments)
     assert (result.exit_code, said in result.stderr, "s3cret" in result.output) == (code, True, False)
+
+
+def test_the_list_has_one_line_for_each_job_at_80_columns(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    submitted = run(service, "submit", "broken", "homo_sapiens").stdout.splitlines()
+    submitted += run(service, "submit", "new_assembly", "mus_musculus").stdout.splitlines()
+    monkeypatch.setattr(terminal, "width", lambda: 80)
+    heading, *rows = run(service, "list").stdout.splitlines()
+    assert sorted(" ".join(row.split()[:2]) for row in rows) == sorted(submitted)
+    assert max(map(len, [heading, *rows])) <= 80
 
 
 def test_who_may_not_wait_is_refused(service: Service) -> None:

@@ -88,6 +88,13 @@ def test_tables_fit_a_terminal_and_are_whole_in_a_pipe(endpoint: str) -> None:
     run(endpoint, "unlock", LONG, "--token", token.strip())
 
 
+def test_explain_does_not_break_words(endpoint: str) -> None:
+    token = run(endpoint, "lock", "vault", "--reason", "the nightly backup " * 8).stdout.strip()
+    _, text = read(endpoint, "explain", "vault")
+    assert (max(map(len, text.splitlines())) <= WIDTH, text.split().count("backup")) == (True, 8), text
+    run(endpoint, "unlock", "vault", "--token", token)
+
+
 def test_a_break_asks_why(endpoint: str) -> None:
     token = run(endpoint, "lock", "saw", "--owner", "ann").stdout.strip()
     with typed(endpoint, "break", "saw", "--token", token, "--reason", "WHY") as terminal:

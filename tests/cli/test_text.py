@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from lockd.cli.output.text import aligned, columns, duration, shell_word, shortened, since
+from lockd.cli.output.text import aligned, columns, duration, shell_word, shortened, since, wrapped
 from lockd.escape import escaped
 
 
@@ -101,6 +101,22 @@ def test_a_table_that_is_too_wide() -> None:
         "TERM   4",
         "OWNER  c",
     ]
+
+
+def test_a_last_resort_column_is_dropped_only_if_shortening_is_not_enough() -> None:
+    headings, rows = ("ID", "MESSAGE"), [("a" * 30, "b" * 30)]
+
+    def first_line(width: int) -> list[str]:
+        return aligned(headings, rows, width, flexible=("MESSAGE",), last_resort=("MESSAGE",))[0].split()
+
+    assert (first_line(50), first_line(35), first_line(20)) == (["ID", "MESSAGE"], ["ID"], ["ID", "a" * 30])
+
+
+def test_prose_is_wrapped_between_words_and_a_command_stays_in_one_piece() -> None:
+    line = "  the nightly backup holds it: lockd unlock a --token 1"
+    assert wrapped(line, 20) == ["  the nightly backup", "    holds it:", "    lockd unlock a --token 1"]
+    assert wrapped(line, float("inf")) == [line]
+    assert wrapped("東京 東京 東京", 10) == ["東京 東京", "  東京"]
 
 
 def test_the_time_of_day_says_its_zone(monkeypatch: pytest.MonkeyPatch) -> None:

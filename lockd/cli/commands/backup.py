@@ -191,9 +191,10 @@ def restore_command(
         said |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.head)}
         click.echo(as_json(said))
         return
-    click.echo(f"{escaped(str(config.data_dir))} has {_about(found)}")
-    for line in _next_steps(found, others, change.first_token, grace_ms / 1000, without_tokens):
-        click.echo(line)
+    terminal.print_wrapped(
+        f"{escaped(str(config.data_dir))} has {_about(found)}",
+        *_next_steps(found, others, change.first_token, grace_ms / 1000, without_tokens),
+    )
 
 
 def _next_steps(found: "Backup", others: list[int], first_token: int, grace_s: float, without: bool) -> Iterator[str]:

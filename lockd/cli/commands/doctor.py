@@ -21,6 +21,7 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output.locks import as_json
+from lockd.cli.output.terminal import print_wrapped
 from lockd.cli.output.text import counted
 from lockd.escape import escaped
 
@@ -74,7 +75,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
         for id, endpoints in clusters.items():
             click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
         for each in found:
-            click.echo(f"{each.about}: {each.what}\n    {each.do}")
+            print_wrapped(f"{each.about}: {each.what}", f"    {each.do}")
         healthy = f"Nothing is wrong: {counted(len(answers), 'node')} looked at"
         click.echo(f"{counted(len(found), 'thing')} to look at" if found else healthy)
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)

@@ -45,6 +45,7 @@ STATES = ("submitted", "running", "waiting", "complete", "failed", "cancelled")
 
 _HEADINGS = ("PROCESS", "ID", "STATE", "EVENT", "GENOME", "AGE", "MESSAGE")
 _FLEXIBLE = ("GENOME", "PROCESS", "MESSAGE", "EVENT")
+_LAST_RESORT = ("EVENT", "MESSAGE", "AGE", "GENOME")  # The ID can be a UUID, and other commands need all of it.
 _ENDS = ("COMPLETE", "FAILED", "CANCELLED")
 
 
@@ -297,7 +298,8 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     if output == "json":
         click.echo(as_json({"jobs": list(map(as_content, found))}))
     elif found:
-        click.echo("\n".join(aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE)))
+        rows = list(map(_row, found))
+        click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)))
     else:
         say("no such jobs")
 

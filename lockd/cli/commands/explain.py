@@ -1,6 +1,5 @@
 """explain."""
 
-import sys
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -13,7 +12,7 @@ from lockd.cli.options import (
 )
 from lockd.cli.output.hints import break_line, note_wildcard, unlock_line
 from lockd.cli.output.locks import HOLDERS_SAID, as_json, held_line, in_the_way, info_json, is_free, renewals
-from lockd.cli.output.terminal import is_terminal
+from lockd.cli.output.terminal import print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
 from lockd.escape import escaped
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from lockd_client import Explanation, Holder, LockInfo, WaitingHolder
 
 WAITERS_SAID = 5
-_COMMAND_INDENT = "    "
 
 
 @click.command("explain", short_help="Say why a lock is not free, and what would free it.")
@@ -52,8 +50,7 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
     elif is_free(found.lock):
         click.echo(f"{escaped(name)} is free: nobody holds it, and nobody waits for it", err=True)
     else:
-        for line in _lines(found):
-            click.echo(line)
+        print_wrapped(*_lines(found))
 
 
 def _lines(found: "Explanation") -> list[str]:
@@ -108,13 +105,8 @@ def _remedy(holder: "Holder", behind: "list[WaitingHolder]") -> list[str]:
         return [f"{name}: {who} goes on once it has {what}"]
     lines = [f"{name}: {who} releases it"]
     if not holder.session_id:
-        lines[0] += _command(unlock_line(holder.name, holder.token))
+        lines[0] += f": {unlock_line(holder.name, holder.token)}"
     if holder.ttl:
         lines.append(f"{name}: its lease ends in {duration(holder.lease_remaining)} if {who} does not renew it")
-    lines.append(f"{name}: an admin takes it away{_command(break_line(holder.name, holder.token))}")
+    lines.append(f"{name}: an admin takes it away: {break_line(holder.name, holder.token)}")
     return lines
-
-
-def _command(line: str) -> str:
-    """On a terminal on a line of its own, so that it can be copied."""
-    return f":\n{_COMMAND_INDENT}{line}" if is_terminal(sys.stdout) else f": {line}"

@@ -57,7 +57,9 @@ def listed(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> lis
         )
         for each in waiters
     ]
-    return _fitted(_LISTED, [row for _, row in sorted(rows, key=lambda pair: pair[0])])
+    return _fitted(
+        _LISTED, [row for _, row in sorted(rows, key=lambda pair: pair[0])], last_resort=("IDENTITY", "REASON")
+    )
 
 
 def holders_table(holders: "Sequence[Holder]") -> list[str]:
@@ -102,9 +104,14 @@ def waiters_table(waiters: "Sequence[Waiter]", clock_ms: int) -> list[str]:
 
 
 def _fitted(
-    headings: Sequence[str], rows: Sequence[Sequence[str]], *, indent: str = "", flexible: Sequence[str] = _FLEXIBLE
+    headings: Sequence[str],
+    rows: Sequence[Sequence[str]],
+    *,
+    indent: str = "",
+    flexible: Sequence[str] = _FLEXIBLE,
+    last_resort: Sequence[str] = (),
 ) -> list[str]:
-    lines = aligned(headings, rows, terminal.width() - len(indent), flexible=flexible)
+    lines = aligned(headings, rows, terminal.width() - len(indent), flexible=flexible, last_resort=last_resort)
     return [f"{indent}{line}".rstrip() for line in lines]
 
 

@@ -12,6 +12,7 @@ from typing import TextIO
 import click
 
 from lockd.cli import exits
+from lockd.cli.output.text import wrapped
 
 _STOPS_WRITERS = {signal.SIGTTOU}  # in the background of a terminal with `stty tostop`, unless it is blocked
 
@@ -29,6 +30,12 @@ def width() -> float:
         return int(os.environ.get("COLUMNS", "")) or _asked()
     except ValueError:
         return _asked()
+
+
+def print_wrapped(*lines: str) -> None:
+    """Prints lines of prose on stdout. On a terminal, long lines are broken between words."""
+    for line in lines:
+        click.echo("\n".join(wrapped(line, width())))
 
 
 def _asked() -> float:

@@ -81,6 +81,7 @@ def aligned(
     *,
     flexible: Sequence[str] = (),
     spare: Sequence[str] = (),
+    last_resort: Sequence[str] = (),
 ) -> list[str]:
     """One line a row, each column as wide as its widest cell. Columns with nothing in them are left out.
 
@@ -100,6 +101,11 @@ def aligned(
     if _total(widths) > width:
         _squeeze(widths, [cells[0].index(heading) for heading in flexible if heading in cells[0]], width)
     if _total(widths) > width:
+        squeezed = dict(zip(cells[0], widths, strict=True))
+        for count, heading in enumerate(last_resort, 1):
+            squeezed.pop(heading, None)
+            if _total(list(squeezed.values())) <= width:
+                return aligned(headings, rows, width, flexible=flexible, spare=(*spare, *last_resort[:count]))
         return _blocks(cells[0], cells[1:])
     return [
         _GAP.join(
@@ -132,6 +138,26 @@ def _blocks(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]
     for row in rows:
         lines += [f"{heading:{side}}{_GAP}{cell}" for heading, cell in zip(headings, row, strict=True) if cell] + [""]
     return lines[:-1]
+
+
+def wrapped(line: str, width: float) -> list[str]:
+    """Breaks a line between words so that it fits in `width` columns. Continuation lines are indented by two more spaces.
+
+    A `lockd` command that ends the line after a colon is put on a line of its own and never broken, so that it can be
+    copied. With an infinite width, as for a pipe, the line is returned unchanged.
+    """
+    if math.isinf(width):
+        return [line]
+    text, colon, command = line.partition(": lockd ")
+    indent = " " * (len(text) - len(text.lstrip(" ")))
+    first, *words = (text.lstrip(" ") + colon[:1]).split(" ")
+    lines = [indent + first]
+    for word in words:
+        if columns(f"{lines[-1]} {word}") > width:
+            lines.append(f"{indent}  {word}")
+        else:
+            lines[-1] += f" {word}"
+    return [*lines, f"{indent}  lockd {command}"] if colon else lines
 
 
 def shell_word(text: str) -> str:
