@@ -78,6 +78,13 @@ def test_the_list_has_one_line_for_each_job_at_80_columns(service: Service, monk
     assert max(map(len, [heading, *rows])) <= 80
 
 
+def test_states_have_the_same_names_as_those_of_handovers(service: Service) -> None:
+    run(service, "submit", "broken", "homo_sapiens")
+    for state in ("queued", "submitted"):
+        assert "  queued  " in run(service, "list", "--state", state).stdout
+    assert run(service, "list", "--state", "succeeded").stdout == ""
+
+
 def test_who_may_not_wait_is_refused(service: Service) -> None:
     assert run(service, "submit", "new_assembly", "homo_sapiens").exit_code == 0
     result = run(service, "submit", "new_assembly", "homo_sapiens", "--if-running", "refuse")

@@ -24,7 +24,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 def test_a_list_for_people_and_one_for_programs(endpoint: str) -> None:
     listed = run(endpoint, "member", "list")
-    assert listed.stdout.split() == ["NODE", "PART", "ADDRESS", "LINK", "1", "votes", endpoint, "ok"]
+    assert listed.stdout.split() == ["NODE", "ROLE", "ADDRESS", "LINK", "1", "voter", endpoint, "ok"]
     (member,) = json.loads(run(endpoint, "member", "list", "-o", "json").stdout)["members"]
     assert member == {"node_id": 1, "part": "votes", "address": endpoint, "connected": True}
 

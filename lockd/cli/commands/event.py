@@ -41,12 +41,15 @@ from lockd.escape import escaped
 SUBMIT_S = 60.0
 PAGE = 500
 EXACT_MAX = 2**53
-STATES = ("submitted", "running", "waiting", "complete", "failed", "cancelled")
+STATES = ("queued", "running", "waiting", "succeeded", "failed", "cancelled")
+
+_SHOWN_AS = {"submitted": "queued", "complete": "succeeded"}
+"""The states that the protocol names differently from those of handovers. `--state` accepts both names."""
 
 _HEADINGS = ("PROCESS", "ID", "STATE", "EVENT", "GENOME", "AGE", "MESSAGE")
 _FLEXIBLE = ("GENOME", "PROCESS", "MESSAGE", "EVENT")
 _LAST_RESORT = ("EVENT", "MESSAGE", "AGE", "GENOME")  # The ID can be a UUID, and other commands need all of it.
-_ENDS = ("COMPLETE", "FAILED", "CANCELLED")
+_ENDS = ("succeeded", "failed", "cancelled")
 
 
 @click.group("event", cls=InOrder, short_help="Start what has to follow when data has changed.")
@@ -191,7 +194,7 @@ def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
     except KeyboardInterrupt:
         say(f"\nThe jobs go on. To see them again:\n{command_line('event list')}")
         raise
-    if bad := [job for job in seen.values() if _state(job) != "COMPLETE"]:
+    if bad := [job for job in seen.values() if _state(job) != "succeeded"]:
         exits.fail(f"{len(bad)} of {len(seen)} jobs did not succeed", exits.ANSWER_IS_NO)
 
 
@@ -253,19 +256,27 @@ def _described(job: Any) -> Iterator[str]:
 def _how(job: Any) -> str:
     waits = f", waits for {', '.join(job.waits_for)}" if job.waits_for else ""
     message = f": {job.message}" if job.message else ""
-    return escaped(f"{_state(job).lower()}{waits}{message}")
+    return escaped(f"{_state(job)}{waits}{message}")
 
 
 def _state(job: Any) -> str:
     from lockd_client.proto import event_pb2 as pb
 
-    return str(pb.State.Name(job.state))
+    name = str(pb.State.Name(job.state)).lower()
+    return _SHOWN_AS.get(name, name)
 
 
 @event_command.command("list", short_help="List the jobs of events, the newest first.")
 @click.argument("process", type=TEXT, default="")
 @click.option("--genome", type=TEXT, default="", help="Only those of this genome.")
-@click.option("--state", "states", type=click.Choice(STATES), multiple=True, help="Only those; may be repeated.")
+@click.option(
+    "--state",
+    "states",
+    type=click.Choice([*STATES, *_SHOWN_AS]),
+    multiple=True,
+    metavar="STATE",
+    help=f"Show only jobs in this state: {', '.join(STATES)}. Repeatable.",
+)
 @last_option
 @output_option
 @service_options(EVENT)
@@ -281,7 +292,8 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     """
     from lockd_client.proto import event_pb2 as pb
 
-    wanted: Any = [state.upper() for state in states]
+    in_protocol = {shown: name for name, shown in _SHOWN_AS.items()}
+    wanted: Any = [in_protocol.get(state, state).upper() for state in states]
     found: list[Any] = []
     page = ""
     with connected(access) as service:
@@ -309,7 +321,7 @@ def _row(job: Any) -> tuple[str, ...]:
     return (
         escaped(job.process),
         escaped(job.id),
-        _state(job).lower(),
+        _state(job),
         escaped(str(event.get("type", ""))),
         escaped(str(event.get("genome", ""))),
         duration(time.time() - job.created_ms / 1000) if job.created_ms else "",

@@ -27,7 +27,8 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import LockdClient, Member, MemberChange, Status
 
-_HEADINGS = ("NODE", "PART", "ADDRESS", "LINK")
+_HEADINGS = ("NODE", "ROLE", "ADDRESS", "LINK")
+_ROLES = {"votes": "voter", "learns": "learner", "waits": "waiting"}  # by the value of Member.part
 _LOOK_EVERY_S = 0.2
 _SETTLE_S = 120.0
 _APPEAR_S = 5.0
@@ -264,7 +265,12 @@ def _part(status: "Status", node: int) -> str:
 
 
 def _row(member: "Member") -> tuple[str, ...]:
-    return str(member.node_id), member.part or "?", member.address or "?", "ok" if member.connected else "down"
+    return (
+        str(member.node_id),
+        _ROLES.get(member.part, "?"),
+        member.address or "?",
+        "ok" if member.connected else "down",
+    )
 
 
 def _named(nodes: Iterable[int]) -> str:

@@ -122,11 +122,12 @@ def _row(answer: Asked) -> tuple[str, ...]:
     if status is None:
         return ("?", answer.endpoint, "no answer", *["-"] * (len(_HEADINGS) - 4), "")
     down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
+    is_learner = any(member.node_id == status.node_id and member.part == "learns" for member in status.members)
     link = "ok" if status.peers else "-"
     return (
         str(status.node_id),
         answer.endpoint,
-        escaped(status.role),
+        "learner" if is_learner else escaped(status.role),
         str(status.leader_id) if status.leader_id else "none",
         str(status.term),
         str(status.applied_index),
