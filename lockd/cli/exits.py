@@ -41,9 +41,3 @@ class Failure(click.ClickException):
 
 def fail(message: str, exit_code: int) -> NoReturn:
     raise Failure(message, exit_code)
-
-
-def table() -> str:
-    """For --help."""
-    rows = "\n".join(f"{code:>5}  {meaning}" for code, meaning in MEANINGS.items())
-    return f"\b\nExit codes:\n{rows}"

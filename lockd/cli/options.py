@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import fields
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +11,7 @@ import click
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster
 from lockd.cli.params import DurationRange
-from lockd.cli.workflow_client import Access, Service
+from lockd.cli.workflow_client import EVENT, HANDOVER, Access, Service
 
 Command = Callable[..., Any]
 Decorator = Callable[[Command], Command]
@@ -81,13 +81,28 @@ log_options = combined(
 # ---- connection options
 
 
+class ConnectionOption(click.Option):
+    """An option that `lockd help` describes once. The help of a command has only one row that points there."""
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        if ctx.parent is None:
+            return super().get_help_record(ctx)
+        if self.name in ("endpoints", "address"):
+            return "[connection options]", f"{self.opts[0]} and others; see `lockd help`."
+        return None
+
+
+_option = partial(click.option, cls=ConnectionOption)
+
+
 def _file_option(name: str, help: str) -> Decorator:
-    return click.option(name, type=click.Path(path_type=Path), metavar="FILE", help=help)
+    return _option(name, type=click.Path(path_type=Path), metavar="FILE", help=help)
 
 
 def timeout_option(default: float = TIMEOUT_S, help: str = "How long to keep trying to get a response.") -> Decorator:
     return click.option(
         "--timeout",
+        cls=ConnectionOption if default == TIMEOUT_S else click.Option,
         type=DurationRange(allows_zero=False),
         default=default,
         help=f"{help} Default: {default:g}s.",
@@ -95,7 +110,7 @@ def timeout_option(default: float = TIMEOUT_S, help: str = "How long to keep try
 
 
 _ADDRESS_OPTIONS = (
-    click.option(
+    _option(
         "--endpoint",
         "endpoints",
         multiple=True,
@@ -114,11 +129,19 @@ _CERTIFICATE_OPTIONS = (
 _SECURITY_OPTIONS = (
     _file_option("--cacert", "CA certificate file (PEM). Enables TLS. [env: LOCKD_CACERT]"),
     _file_option("--token-file", "File that contains your access token. [env: LOCKD_TOKEN_FILE, or LOCKD_TOKEN]"),
-    click.option(
+    _option(
         "--insecure",
         is_flag=True,
         help="Allow sending the access token to other hosts without TLS. Off by default. [env: LOCKD_INSECURE]",
     ),
+)
+
+_SERVICE_OPTION = _option(
+    "--service",
+    "address",
+    metavar="HOST:PORT",
+    help=f"For handover and event: address of the service, instead of --endpoint. Default: {HANDOVER.default} or "
+    f"{EVENT.default}. [env: {HANDOVER.variable}, {EVENT.variable}]",
 )
 
 cluster_options_without_timeout = _grouped(
@@ -126,16 +149,17 @@ cluster_options_without_timeout = _grouped(
 )
 """Adds the options for connecting to a cluster. The command receives them as its argument `cluster`."""
 
-cluster_options = combined(cluster_options_without_timeout, timeout_option())
+cluster_options = combined(timeout_option(), cluster_options_without_timeout)
 """Adds the options for connecting to a cluster. The command receives them as its arguments `cluster` and `timeout`."""
 
 
 def service_options(service: Service, timeout: float = TIMEOUT_S) -> Decorator:
     """Adds the options for connecting to a workflow service. The command receives them as its argument `access`."""
-    address = click.option(
-        "--service",
-        "address",
-        metavar="HOST:PORT",
-        help=f"Address of the service. Default: {service.default}. [env: {service.variable}]",
-    )
-    return _grouped("access", Access, (address, *_SECURITY_OPTIONS, timeout_option(timeout)), service=service)
+    return _grouped("access", Access, (timeout_option(timeout), _SERVICE_OPTION, *_SECURITY_OPTIONS), service=service)
+
+
+def connection_help(root: click.Context) -> list[tuple[str, str]]:
+    """Returns the rows that describe the connection options in `lockd help`."""
+    options = combined(*_ADDRESS_OPTIONS, *_SECURITY_OPTIONS, *_CERTIFICATE_OPTIONS, timeout_option(), _SERVICE_OPTION)
+    command = click.command()(options(lambda: None))
+    return [record for option in command.params if (record := option.get_help_record(root))]

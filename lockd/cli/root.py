@@ -34,6 +34,7 @@ from lockd.cli.commands.transfer import transfer_command
 from lockd.cli.commands.watch import watch_command
 from lockd.cli.completion import shells
 from lockd.cli.groups import InOrder
+from lockd.cli.options import connection_help
 from lockd.cli.output.hints import ARGUMENTS
 from lockd.cli.output.terminal import give_up, say, tell
 from lockd.cli.usage_errors import explained
@@ -81,6 +82,14 @@ class Root(InOrder):
         context.meta[ARGUMENTS] = typed
         return context
 
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Connection options (after the command)"):
+            formatter.write_dl(connection_help(ctx))
+        with formatter.section("Durations"):
+            formatter.write_text("A DURATION is a number of seconds, or has units: 90, 500ms, 5m, 1h30m, 2d.")
+        with formatter.section("Exit codes"):
+            formatter.write_dl([(f"{code:>3}", meaning) for code, meaning in exits.MEANINGS.items()])
+
     def invoke(self, ctx: click.Context) -> Any:
         with _ending_well():
             return super().invoke(ctx)
@@ -107,7 +116,7 @@ def _end_of_io(error: OSError) -> int:
     return exits.IO
 
 
-@click.group(cls=Root, epilog=exits.table(), context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=Root, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(lockd.__version__, prog_name="lockd", message="%(prog)s %(version)s")
 def main() -> None:
     """A distributed lock service: its daemon (serve) and its client.

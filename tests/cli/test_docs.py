@@ -2,14 +2,16 @@
 
 import re
 from dataclasses import fields
+from typing import Any
 
+import click
 import pytest
 
 import lockd_client
 from lockd.cli import exits, main
 from lockd.cli.output.locks import info_json
 from lockd_client.proto import event_pb2, handover_pb2
-from tests.cli.reference import DOCS, MARK, SHARED, WIDTH, by_hand, help_texts, reference
+from tests.cli.reference import DOCS, MARK, WIDTH, by_hand, help_texts, reference
 
 TEXT = DOCS.read_text()
 
@@ -33,13 +35,16 @@ def test_the_reference_is_that_of_the_commands() -> None:
     assert f"{by_hand(TEXT)}{MARK}\n{reference()}" == TEXT, "run: python -m tests.cli.reference"
 
 
-def test_every_option_is_listed_with_its_command_or_with_the_connection_options() -> None:
-    sections = dict(re.findall(r"^### (.+?)\n\n```\n(.*?)^```$", reference(), re.DOTALL | re.MULTILINE))
-    option = re.compile(r"^  (?:-\w, )?(--[\w-]+)", re.MULTILINE)
-    for title, text in help_texts():
-        listed = sections[title].replace(SHARED, sections["Connection options"])
-        assert set(option.findall(listed)) == set(option.findall(text)), title
-    assert "--cacert" not in sections["lockd lock"]
+def test_every_option_is_described_by_its_command_or_once_by_lockd_help() -> None:
+    texts = dict(help_texts())
+    row = re.compile(r"^  (?:-\w, )?(--[\w-]+)", re.MULTILINE)
+    for title, text in texts.items():
+        command: Any = main
+        for word in title.split()[1:]:
+            command = command.commands[word]
+        described = set(row.findall(text + texts["lockd"] if "[connection options]" in text else text))
+        assert {option.opts[-1] for option in command.params if isinstance(option, click.Option)} <= described, title
+    assert [title for title, text in texts.items() if "--cacert" in row.findall(text)] == ["lockd"]
 
 
 def test_the_table_of_exit_codes_is_whole() -> None:
