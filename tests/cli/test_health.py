@@ -1,12 +1,14 @@
 """What status says of nodes, apart from its table."""
 
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from lockd.cli.commands.status import _row
 from lockd.cli.diagnosis.health import Asked, expiring, held_back
+from lockd_client import Member
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2
 
@@ -47,6 +49,14 @@ def test_a_node_without_tls_has_none_that_ends() -> None:
 def test_totals_that_a_caller_is_not_told_are_no_numbers() -> None:
     assert _row(asked(100, held_locks=3))[7:10] == ("3", "0", "0")
     assert _row(asked(100, prefixes=["ci/"]))[7:10] == ("-", "-", "-")
+
+
+def test_a_member_that_does_not_vote_is_shown_as_a_learner() -> None:
+    status = asked(100, role="follower").status
+    assert status is not None
+    for part, role in (("learns", "learner"), ("votes", "follower")):
+        members = (Member(node_id=2, part=part, address="db2:2080", connected=True),)
+        assert _row(Asked("db2:2080", replace(status, members=members)))[2] == role
 
 
 def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None = None) -> Asked:

@@ -4,8 +4,9 @@ import shlex
 
 import pytest
 
-from tests.cli.command import run
+from tests.cli.command import WITHIN_S, Process, run
 from tests.client.fake_node import FakeNode
+from tests.support.eventually import eventually
 
 
 @pytest.mark.parametrize(

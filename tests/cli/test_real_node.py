@@ -83,9 +83,9 @@ def test_prefixes_that_are_refused(endpoint: str, command: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (("a", "--ttl", "0.5"), "--ttl 0.5 is too short: these nodes take 2 to 86400 seconds. Type:"),
+        (("a", "--ttl", "0.5"), "--ttl 0.5 is too short: the cluster allows 2 to 86400 seconds. Type:"),
         (("a", "--ttl", "0.5"), "  lockd lock a --ttl 2\n"),
-        (("a", "--lock-delay", "61"), "--lock-delay 61 is too long: these nodes take at most 60 seconds. Type:"),
+        (("a", "--lock-delay", "61"), "--lock-delay 61 is too long: the cluster allows at most 60 seconds. Type:"),
         (("a", "--reason", "x" * 513), "reason has 513 bytes; the bound is 512"),
         (("a", "--owner", "x" * 257), "owner has 257 bytes; the bound is 256"),
         (("a", "a"), "is there twice"),

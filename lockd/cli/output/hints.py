@@ -154,7 +154,7 @@ def within_bounds(
 ) -> str | None:
     """What a node's refusal of a time means, in terms of the option that gave it. None: it is about something else."""
     found = _OUT_OF_RANGE.search(refusal)
-    if found is None:
+    if found is None or (found["field"] == "ttl" and not found["least"]):
         return None
     option = ttl_option if found["field"] == "ttl" else "--" + found["field"].replace("_", "-")
     given, least, most = (int(found[part] or 0) / 1000 for part in ("given", "least", "most"))
@@ -188,7 +188,7 @@ def _replaced(arguments: Sequence[str], option: str, value: str) -> list[str]:
 
 
 def _locate(arguments: Sequence[str], option: str) -> tuple[int, int, str]:
-    """Returns the start, the end and the value of an option's last use in the arguments, or (0, 0, "") if it has none."""
+    """Returns the start, end and value of an option's last use in the arguments, or (0, 0, "") if it has none."""
     short = _SHORT.get(option, option)
     for index in reversed(range(arguments.index("--") if "--" in arguments else len(arguments))):
         word = arguments[index]

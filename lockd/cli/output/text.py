@@ -141,7 +141,7 @@ def _blocks(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]
 
 
 def wrapped(line: str, width: float) -> list[str]:
-    """Breaks a line between words so that it fits in `width` columns. Continuation lines are indented by two more spaces.
+    """Breaks a line between words to fit in `width` columns. Continuation lines are indented by two more spaces.
 
     A `lockd` command that ends the line after a colon is put on a line of its own and never broken, so that it can be
     copied. With an infinite width, as for a pipe, the line is returned unchanged.
