@@ -151,13 +151,20 @@ class Talk:
 
 @asynccontextmanager
 async def running(
-    *, leads: bool = True, auth: Auth | None = None, machine_version: int = VERSION, http: bool = False, **limits: int
+    *,
+    leads: bool = True,
+    auth: Auth | None = None,
+    machine_version: int = VERSION,
+    http_port: int | None = None,
+    **limits: int,
 ) -> AsyncIterator[Node]:
     """Runs a node until the block ends. Further keyword arguments are fields of `Limits`.
 
     If `leads` is false, the node is one of two members and never reaches the other, so it has no leader.
-    `machine_version` is the newest version that the node supports. With `http`, it also serves HTTP.
+    `machine_version` is the newest version that the node supports. The node serves HTTP only if `http_port`
+    is given; 0 selects a free port.
     """
+    http = None if http_port is None else (HOST, http_port)
     with socket.socket() as absent_peer, ThreadPoolExecutor(1) as worker:
         absent_peer.bind((HOST, 0))  # The port is reserved, but refuses connections.
         # The node advertises this client port, but listens on any free one.
@@ -170,7 +177,7 @@ async def running(
             nodes=tuple(nodes),
             listen_host=HOST,
             listen_port=0,
-            http=(HOST, 0) if http else None,
+            http=http,
             data_dir=None,
             persistence="memory",
             insecure=True,
@@ -202,7 +209,8 @@ async def running(
 @asynccontextmanager
 async def whole(**options: Any) -> AsyncIterator[tuple[DaemonNode, httpx.AsyncClient]]:
     """Runs a node as `running` does, and yields the daemon's node together with a client of its HTTP port."""
-    async with running(http=True, **options) as node:
+    async with running(http_port=0, **options) as node:
         base = f"http://{HOST}:{node.daemon.http_port}"
-        async with httpx.AsyncClient(base_url=base, timeout=WITHIN_S, trust_env=False) as client:
+        # There is no TLS here. Without verify=False, httpx would spend 30 ms on loading CA certificates.
+        async with httpx.AsyncClient(base_url=base, timeout=WITHIN_S, trust_env=False, verify=False) as client:
             yield node.daemon, client

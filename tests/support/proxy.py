@@ -110,15 +110,12 @@ class Proxy:
             except OSError:
                 return
             try:
-                if self._is_refusing:
-                    raise ConnectionRefusedError
                 server = socket.create_connection((HOST, self._to_port))
             except OSError:
                 client.close()
                 continue
             connection = _Connection(client, server)
             self._connections.append(connection)
-            # The test may have called blocked() or refuse() while this connection was not yet in the list.
             connection.is_silent |= self._is_blocked
             if self._is_refusing:
                 connection.shut_down()
