@@ -220,10 +220,10 @@ def fuzz_phase(phase: Phase, cluster: Cluster, findings: Findings, seconds: floa
     sentinel = Sentinel(target, findings)
     memory = Memory(node.pid)
     try:
-        with ProcessPoolExecutor(1, get_context("spawn")) as other:  # the sentinel is not to wait for our own work
+        # The connections are made in another process, so that they do not slow down the sentinel.
+        with sentinel.load(), ProcessPoolExecutor(1, get_context("spawn")) as other:
             told = other.submit(_abuse, PHASES.index(phase), node.port, node.peer_port, seconds, scale).result()
     finally:
-        sentinel.stop()
         memory.stop()
     if node.is_running:
         sentinel.check_held()
@@ -234,5 +234,5 @@ def fuzz_phase(phase: Phase, cluster: Cluster, findings: Findings, seconds: floa
     p50, p99 = sentinel.percentiles()
     if len(findings.found) > before:
         told.append(f"{len(findings.found) - before} FINDINGS")
-    again = f", {sentinel.come_again} asked again" if sentinel.come_again else ""
+    again = f", {sentinel.retries} asked again" if sentinel.retries else ""
     return f"{phase.name} ({', '.join(told)}): p50 {p50:.1f} p99 {p99:.1f} ms{again}, {memory}"

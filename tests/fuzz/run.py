@@ -46,9 +46,9 @@ def run_rpc(
         sentinel = Sentinel(other, findings)
         memory = Memory(cluster.nodes[1].pid)
         try:
-            said = rpc.replay(target, findings, steps) if steps else rpc.fuzz(target, findings, seconds)
+            with sentinel.load():
+                said = rpc.replay(target, findings, steps) if steps else rpc.fuzz(target, findings, seconds)
         finally:
-            sentinel.stop()
             memory.stop()
         if cluster.nodes[1].is_running:
             sentinel.check_held()
@@ -77,9 +77,9 @@ def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict
         sentinel = Sentinel(targets[0], findings, others=targets[1:], patient=True)
         memories = [Memory(cluster.nodes[id].pid) for id in (1, 2)]
         try:
-            said = peers.fuzz(cluster, findings, seconds, steps)
+            with sentinel.load():
+                said = peers.fuzz(cluster, findings, seconds, steps)
         finally:
-            sentinel.stop()
             for memory in memories:
                 memory.stop()
         if all(cluster.nodes[id].is_running for id in (1, 2)):
@@ -93,7 +93,7 @@ def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict
         for memory in memories:
             check_memory(memory, findings)
         check_end(cluster, [1, 2], findings)
-        return f"{said}; {told(sentinel)}, {sentinel.come_again} asked again; {memories[0]}"
+        return f"{said}; {told(sentinel)}, {sentinel.retries} asked again; {memories[0]}"
 
 
 def run_connections(

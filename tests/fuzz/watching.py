@@ -16,6 +16,8 @@ import psutil
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.support.cluster import Cluster
+from tests.support.load import Load
+from tests.support.tally import Tally
 
 DEADLINE_S, ATTEMPT_S = 10.0, 2.5
 """How long a call of the other client may take, and when it is sent again."""
@@ -87,35 +89,35 @@ class Findings:
 
 
 class Sentinel:
-    """Another client of the abused node.
+    """A well-behaved client of the fuzzed node, which must not notice the fuzzing.
 
-    It locks, looks and unlocks all the time, and holds one more lock to the end.
+    Its load takes, reads and releases one lock over and over, and it holds a second lock until the end. It uses raw
+    gRPC stubs, because the client library would retry errors that are findings here.
+
+    If `patient` is true, a refused call is no finding but is retried, in turn on the `others`, as elections require.
     """
 
     def __init__(self, target: Target, findings: Findings, *, others: Sequence[Target] = (), patient: bool = False):
-        """patient: a refused call is no finding, and is repeated, as elections need it. others: nodes to ask then."""
         self._findings, self._patient = findings, patient
         self._channels = [each.channel() for each in (target, *others)]
         self._stubs = [lockd_pb2_grpc.LockServiceStub(channel) for channel in self._channels]
         self._metadata = target.metadata
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="sentinel")
-        self._at = 0
+        self._closed = threading.Event()
         self.latencies: list[float] = []
         """How long each call took, in seconds."""
-        self.come_again = 0
+        self.retries = 0
         self._last_token = 0
-        for _ in range(4):  # the lowest tokens and sessions are the fuzzer's to name
+        for _ in range(4):  # The fuzzer names the lowest tokens and sessions, so they must not be in use.
             burnt = self._ask("Lock", pb.LockRequest(name="sentinel/first", ttl_ms=60_000))
             self._ask("Unlock", pb.UnlockRequest(token=burnt.token))
         self.held: int = self._ask("Lock", pb.LockRequest(name="sentinel/held", owner="sentinel")).token
-        self._thread.start()
 
-    def stop(self) -> None:
-        self._stop.set()
-        self._thread.join()
+    def load(self) -> Load:
+        """Returns the sentinel's load, which reports every failed round as a finding."""
+        return Load({"sentinel": self._round}, on_failure=self._findings.add)
 
     def close(self) -> None:
+        self._closed.set()
         for channel in self._channels:
             channel.close()
 
@@ -144,43 +146,31 @@ class Sentinel:
         begun = time.monotonic()
         give_up = begun + (6 * DEADLINE_S if self._patient else DEADLINE_S)
         while True:
-            stub = self._stubs[self._at % len(self._stubs)]
+            stub = self._stubs[self.retries % len(self._stubs)]
             try:
                 answer = getattr(stub, method)(request, timeout=ATTEMPT_S, metadata=self._metadata)
             except grpc.RpcError as error:
                 in_vain = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
                 if not (self._patient or in_vain) or time.monotonic() > give_up:
                     raise
-                self.come_again += 1
-                self._at += 1
-                self._stop.wait(0.05)
+                self.retries += 1
+                self._closed.wait(0.05)
             else:
                 self.latencies.append(time.monotonic() - begun)
                 return answer
 
-    def _run(self) -> None:
-        while not self._stop.is_set():
-            try:
-                self._turn()
-            except grpc.RpcError as error:
-                self._findings.add(f"another client was answered {error!r}")
-                self._stop.wait(1.0)
-
-    def _turn(self) -> None:
+    def _round(self, _: Tally) -> None:
         id = pb.RequestId(id=b"sentinel %d" % time.monotonic_ns(), not_after_ms=2**60)
         lock = self._ask("Lock", pb.LockRequest(name="sentinel/turn", ttl_ms=60_000, request=id, wait_ms=5_000))
-        if not (lock.acquired and lock.token > self._last_token):
-            self._findings.add(f"another client's Lock was answered {lock}")
-            return
+        assert lock.acquired, f"Lock returned {lock}"
+        assert lock.token > self._last_token, f"Lock returned {lock} after token {self._last_token}"
         self._last_token = lock.token
         seen = self._ask("IsLocked", pb.IsLockedRequest(name="sentinel/turn"))
-        if [holder.token for holder in seen.holders] != [lock.token]:
-            self._findings.add(f"another client holds {lock.token}, and IsLocked was answered {seen}")
-        again = pb.RequestId(id=b"unlock %d" % time.monotonic_ns(), not_after_ms=2**60)
-        unlock = self._ask("Unlock", pb.UnlockRequest(token=lock.token, request=again))
-        if not unlock.released:
-            self._findings.add(f"another client's Unlock of {lock.token} was answered {unlock}")
-        self._stop.wait(0.002)
+        id = pb.RequestId(id=b"unlock %d" % time.monotonic_ns(), not_after_ms=2**60)
+        unlock = self._ask("Unlock", pb.UnlockRequest(token=lock.token, request=id))
+        assert [holder.token for holder in seen.holders] == [lock.token], f"IsLocked returned {seen} for {lock.token}"
+        assert unlock.released, f"Unlock of {lock.token} returned {unlock}"
+        self._closed.wait(0.002)
 
 
 class Memory:

@@ -6,127 +6,17 @@ Times are of CLOCK_MONOTONIC, which all processes of a machine share. Contender 
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field
+from collections.abc import Sequence
+from dataclasses import asdict
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
-from lockd_client import (
-    CallFailed,
-    DeadlockError,
-    Lock,
-    LockdClient,
-    LockdError,
-    OutcomeUnknown,
-    RequestId,
-    Session,
-    Unavailable,
-)
+from lockd_client import DeadlockError, Lock, LockdClient, LockdError, Session
+from tests.support import retry
 from tests.support.driven import Driven, serve
-
-SETTLED_WITHIN_S = 60.0
-"""An outcome that is still unknown after so many more attempts stays so, and the scenario fails."""
-
-KEPT_OF = 10
-"""Of so many turns on names of its own a thread leaves one lock held for good."""
+from tests.support.tally import Grant, Tally
 
 TTL_S = 30.0
-
-T = TypeVar("T")
-
-
-@dataclass
-class Grant:
-    """An acknowledged grant. answered: when its answer was here; let_go: when its unlock was sent, None if never;
-    asked: when it was asked for. name: of a set, the first.
-    """
-
-    name: str
-    token: int
-    answered: float
-    let_go: float | None = None
-    asked: float = 0.0
-
-
-@dataclass
-class Tally:
-    """What a process did. unknown, unavailable and withdrawn: calls that had to be made again, the last ones under
-    another id; failed: those that ended badly.
-    """
-
-    grants: list[Grant] = field(default_factory=list)
-    refusals: int = 0
-    calls: int = 0
-    unknown: int = 0
-    unavailable: int = 0
-    withdrawn: int = 0
-    failed: list[str] = field(default_factory=list)
-    longest_s: float = 0.0
-
-    def add(self, other: "Tally") -> None:
-        self.grants += other.grants
-        self.failed += other.failed
-        for name in ("refusals", "calls", "unknown", "unavailable", "withdrawn"):
-            setattr(self, name, getattr(self, name) + getattr(other, name))
-        self.longest_s = max(self.longest_s, other.longest_s)
-
-
-class Caller:
-    """A client that asks until it knows, each call under one id. ttl: of its locks; 0: none."""
-
-    def __init__(self, client: LockdClient, tally: Tally, ttl: float = 0) -> None:
-        self._client, self.tally, self._ttl = client, tally, ttl
-
-    def lock(self, name: str) -> Grant | None:
-        asked = time.monotonic()
-        answer = self._settled(lambda request: self._client.try_lock(name, request=request, ttl=self._ttl))
-        if not answer.acquired:
-            self.tally.refusals += 1
-            return None
-        grant = Grant(name, answer.token, time.monotonic(), asked=asked)
-        self.tally.grants.append(grant)
-        return grant
-
-    def renew(self, grant: Grant) -> bool:
-        return self._settled(lambda _: self._client.renew(grant.token, self._ttl)).renewed
-
-    def unlock(self, grant: Grant) -> bool:
-        grant.let_go = time.monotonic()
-        return self._settled(lambda request: self._client.unlock(grant.token, request=request)).released
-
-    def _settled(self, call: Callable[[RequestId | None], T]) -> T:
-        request: RequestId | None = None
-        began = time.monotonic()
-        self.tally.calls += 1
-        while True:
-            try:
-                answer = call(request)
-            except LockdError as error:
-                request = next_attempt(error, request, began, self.tally)
-            else:
-                self.tally.longest_s = max(self.tally.longest_s, time.monotonic() - began)
-                return answer
-
-
-def next_attempt(error: LockdError, request: RequestId | None, began: float, tally: Tally) -> RequestId | None:
-    """Under which id a call that failed is made again; None: under a new one.
-
-    Raises the error if it is an answer, or if the call has been made again for too long.
-    """
-    match error:
-        case OutcomeUnknown():
-            tally.unknown += 1
-            request = error.request
-        case Unavailable():
-            tally.unavailable += 1
-        case CallFailed(reason="WITHDRAWN"):
-            tally.withdrawn += 1
-            return None  # nothing is held under that id, and nothing ever will be
-        case _:
-            raise error
-    if time.monotonic() - began > SETTLED_WITHIN_S:
-        raise error
-    return request
 
 
 # ---- inside the process
@@ -135,7 +25,7 @@ def next_attempt(error: LockdError, request: RequestId | None, began: float, tal
 class _Process:
     def __init__(self, endpoints: Sequence[str]) -> None:
         self._client = LockdClient(endpoints=endpoints)
-        self._caller = Caller(self._client, Tally())
+        self._tally = Tally()
         self._stop = threading.Event()
         self._threads: list[threading.Thread] = []
         self._tallies: list[Tally] = []
@@ -149,26 +39,15 @@ class _Process:
 
     def attempt(self, name: str) -> dict[str, Any]:
         """One call. token: 0 where the lock was not acquired."""
-        self._held = self._caller.lock(name)
+        self._held = retry.try_lock(self._client, self._tally, name)
         return {"token": self._held.token if self._held else 0, "answered": time.monotonic()}
 
     def release(self) -> bool:
         assert self._held is not None
-        return self._caller.unlock(self._held)
+        return retry.unlock(self._client, self._tally, self._held)
 
     def tally(self) -> dict[str, Any]:
-        return asdict(self._caller.tally)
-
-    def load(self, shared: list[str], own: list[str]) -> int:
-        """One thread for each name of its own; they take turns at the shared ones as well."""
-        for place, name in enumerate(own):
-            tally = Tally()
-            self._tallies.append(tally)
-            arguments = (Caller(self._client, tally), shared[place % len(shared) :] + shared, name)
-            self._threads.append(threading.Thread(target=self._lock_and_unlock, args=arguments, daemon=True))
-        for thread in self._threads:
-            thread.start()
-        return len(self._threads)
+        return asdict(self._tally)
 
     def take_turns(self, wants: list[list[str | bool]], label: str, rounds: int) -> int:
         """Starts a thread that waits for these locks, each a name and whether it is to be shared, and lets them go, so
@@ -223,19 +102,6 @@ class _Process:
             thread.join()
         return [asdict(tally) for tally in self._tallies]
 
-    def _lock_and_unlock(self, caller: Caller, shared: list[str], own: str) -> None:
-        turn = 0
-        try:
-            while not self._stop.is_set():
-                turn += 1
-                kept = turn % KEPT_OF == 0
-                name = f"{own}/{turn}" if turn % 2 or kept else shared[turn // 2 % len(shared)]
-                grant = caller.lock(name)
-                if grant is not None and not kept and not caller.unlock(grant):
-                    caller.tally.failed.append(f"{name}: token {grant.token} was not held when it was released")
-        except LockdError as error:
-            caller.tally.failed.append(repr(error))
-
     def _take_turns(self, tally: Tally, wants: list[list[str | bool]], label: str, rounds: int) -> None:
         names = [(str(name), bool(shared)) for name, shared in wants]
         turn = 0
@@ -248,7 +114,7 @@ class _Process:
                     grant = Grant(names[0][0], lock.token, time.monotonic(), asked=asked)
                     tally.grants.append(grant)
                     tally.longest_s = max(tally.longest_s, grant.answered - asked)
-                    grant.let_go = time.monotonic()
+                    grant.released = time.monotonic()
         except LockdError as error:
             tally.failed.append(f"{label}/{turn}: {error!r}: {error}")
 
@@ -288,10 +154,6 @@ class Contenders:
 
     def answers(self) -> list[Any]:
         return [process.answer() for process in self.processes]
-
-
-def tally_of(answer: dict[str, Any]) -> Tally:
-    return Tally(**{**answer, "grants": [Grant(**grant) for grant in answer["grants"]]})
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.integration.emulated import NEEDS, PACKAGES, Host, System, hosts, names, run
-from tests.integration.packaged import ROOT, Load, newest_package, next_version
+from tests.integration.packaged import ROOT, clients_at_work, newest_package, next_version
 from tests.support.eventually import eventually
 
 SYSTEM = System(ROOT / ".debian")
@@ -174,9 +174,9 @@ def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
         f"{third.name} lost its power": lambda: restart(third, folder, by=lambda: lose_power(third)),
     }
     for what, happen in events.items():
-        with Load(**client) as load:
+        with clients_at_work(**client) as load:
             happen()
-        say(f"{what} under {load}")
+        say(f"{what}: {load.rounds.total()} locks, {len(load.failures)} failed; longest: {load.take_longest_rounds()}")
         assert not load.failures, load.failures
 
 

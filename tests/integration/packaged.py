@@ -3,13 +3,15 @@
 import re
 import subprocess
 import tempfile
-import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from lockd_client import LockdClient, LockdError
+from lockd_client import LockdClient
+from tests.support.load import Load
+from tests.support.tally import Tally
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = 4
@@ -31,36 +33,14 @@ def next_version(package: Path, into: Path) -> Path:
     return made
 
 
-class Load:
-    """Clients that take and release locks until the end, and what went wrong. settings: those of each client."""
+@contextmanager
+def clients_at_work(**settings: Any) -> Iterator[Load]:
+    """Runs several clients with these settings, each of which takes and releases a lock of its own."""
 
-    def __init__(self, **settings: Any) -> None:
-        self.pairs, self.longest_s, self.failures = 0, 0.0, list[str]()
-        self._settings = settings
-        self._end = threading.Event()
-        self._pool = ThreadPoolExecutor(CLIENTS)
+    def caller(client: LockdClient, name: str, tally: Tally) -> None:
+        with client.lock(name, ttl=30):
+            tally.calls += 2
 
-    def _go_on(self, name: str) -> None:
-        with LockdClient(**self._settings) as client:
-            while not self._end.is_set():
-                began = time.monotonic()
-                try:
-                    with client.lock(name, ttl=30):
-                        pass
-                except LockdError as error:
-                    self.failures.append(repr(error))
-                self.longest_s = max(self.longest_s, time.monotonic() - began)
-                self.pairs += 1
-
-    def __enter__(self) -> "Load":
-        self._clients = [self._pool.submit(self._go_on, f"job/{number}") for number in range(CLIENTS)]
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._end.set()
-        self._pool.shutdown()
-        for client in self._clients:
-            client.result()  # raises what is no error of lockd's
-
-    def __str__(self) -> str:
-        return f"{self.pairs} locks: {len(self.failures)} failed, the longest took {self.longest_s:.2f} s"
+    with ExitStack() as stack:
+        clients = {f"job/{number}": stack.enter_context(LockdClient(**settings)) for number in range(CLIENTS)}
+        yield stack.enter_context(Load({name: partial(caller, client, name) for name, client in clients.items()}))

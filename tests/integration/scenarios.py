@@ -6,22 +6,14 @@ scripts/integration runs them, for people and for CI. A scenario has a folder of
 import itertools
 import signal
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from lockd_client import LockdClient
-from tests.integration.checks import (
-    all_grants,
-    calls_of,
-    check_grants,
-    check_holds,
-    held_through,
-    milliseconds,
-    spread,
-    tokens_of,
-)
-from tests.integration.contender import Contenders, Tally, tally_of
+from tests.integration.checks import check_holds, held_through, milliseconds, spread, tokens_of
+from tests.integration.contender import Contenders
 from tests.integration.leases import leases_end_in_time, leases_outlive_their_leader
 from tests.integration.losses import holders_that_are_paused_past_their_lease, holders_without_a_network
 from tests.integration.repeats import a_lost_answer_is_asked_for_again, a_withdrawn_call_frees_nothing_of_another
@@ -33,7 +25,9 @@ from tests.integration.turns import (
     waiters_take_turns,
 )
 from tests.support.cluster import Cluster, running
-from tests.support.eventually import eventually
+from tests.support.load import LoadProcesses
+from tests.support.tally import Tally
+from tests.support.workloads import contending
 
 Scenario = Callable[[Path], str]
 
@@ -48,7 +42,6 @@ ROUNDS = 25
 ROUND_OF_THE_KILL = 12
 CONTENDERS = 8
 LOAD_PROCESSES = 3
-LOAD_THREADS = 2
 
 COMPACT_ENTRIES = 100  # the least that a cluster file may say
 PAST_COMPACTION = 3 * COMPACT_ENTRIES
@@ -77,39 +70,16 @@ def pass_entries(client: LockdClient, count: int) -> None:
         assert client.unlock(answer.token).released
 
 
-class Load:
-    """Client processes that lock and unlock until they are told to stop."""
+@contextmanager
+def under_load(cluster: Cluster) -> Iterator[LoadProcesses]:
+    """Runs client processes that take and release locks, and waits until they are at work."""
+    with LoadProcesses(contending, cluster.client_environments(LOAD_PROCESSES)) as load:
+        load.wait_for_grants(10 * LOAD_PROCESSES)
+        yield load
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._contenders = Contenders(LOAD_PROCESSES, cluster.endpoints())
-        self.tallies: list[Tally] = []
 
-    def __enter__(self) -> "Load":
-        self._contenders.__enter__()
-        for place, process in enumerate(self._contenders.processes):
-            own = [f"own/{place}-{thread}" for thread in range(LOAD_THREADS)]
-            process.call("load", shared=["shared/1", "shared/2"], own=own)
-        self.wait_for_grants(10 * LOAD_PROCESSES)
-        return self
-
-    def __exit__(self, *details: object) -> None:
-        self._contenders.__exit__(None, None, None)
-
-    def wait_for_grants(self, more: int) -> None:
-        """So many from now on."""
-        already = self._grants()
-        eventually(lambda: self._grants() >= already + more, 30)
-
-    def _grants(self) -> int:
-        return sum(process.call("done") for process in self._contenders.processes)
-
-    def stop(self) -> list[Tally]:
-        """Raises AssertionError where a call ended badly or its outcome is still unknown."""
-        self._contenders.ask_all("stop")
-        tallies = [tally_of(answer) for answers in self._contenders.answers() for answer in answers]
-        failed = [failure for tally in tallies for failure in tally.failed]
-        assert failed == [], failed
-        return tallies
+def describe_calls(tally: Tally) -> str:
+    return f"{tally.calls} calls, the longest took {milliseconds(tally.longest_s)}"
 
 
 # ---- the scenarios
@@ -142,7 +112,7 @@ def a_lock_through_each_node(folder: Path) -> str:
 
 def the_leader_is_killed_under_load(folder: Path) -> str:
     """kill -9 of the leader while clients lock: every call gets its answer, and the answers were true."""
-    with running(folder) as cluster, Load(cluster) as load:
+    with running(folder) as cluster, under_load(cluster) as load:
         for _ in range(KILLS_UNDER_LOAD):
             leader = cluster.wait_for_leader()
             cluster.kill(leader)
@@ -151,14 +121,12 @@ def the_leader_is_killed_under_load(folder: Path) -> str:
             cluster.start(leader)
             cluster.wait_until_whole()
             load.wait_for_grants(50)
-        tallies = load.stop()
-        grants = all_grants(tallies)
-        check_grants(grants)
-        kept = check_holds(cluster, grants)
-        unknown, undone = sum(tally.unknown for tally in tallies), sum(tally.unavailable for tally in tallies)
+        load.stop()
+        check_holds(cluster, load.held)
         return (
-            f"{KILLS_UNDER_LOAD} kills, {len(tallies)} threads: {calls_of(tallies)}; {len(grants)} grants, {kept} of "
-            f"them kept and all there; calls made again: {unknown} unknown, {undone} undone; unknown at the end: 0"
+            f"{KILLS_UNDER_LOAD} kills, {LOAD_PROCESSES} processes: {describe_calls(load.total)}; "
+            f"{load.ledger.grants} grants, of which {len(load.held)} were kept and are still held; "
+            f"retries: {load.total.unknown} after an unknown outcome, {load.total.unavailable} while unavailable"
         )
 
 
@@ -256,7 +224,7 @@ def one_winner_a_round(folder: Path) -> str:
         cluster.wait_until_whole()
         assert all(held_through(cluster, id) == {} for id in cluster.nodes)
         contenders.ask_all("tally")
-        unknown = sum(tally_of(answer).unknown for answer in contenders.answers())
+        unknown = sum(Tally.from_json(answer).unknown for answer in contenders.answers())
         return (
             f"{ROUNDS} rounds of {CONTENDERS} processes, one grant in each, also in round {ROUND_OF_THE_KILL} with its "
             f"kill -9 of the leader while {in_flight} calls were under way; tokens {tokens[0]} to {tokens[-1]}, "
@@ -291,7 +259,7 @@ def leaders_are_killed(folder: Path) -> str:
 
 def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
     """SIGTERM of the leader: it hands over, no client's call fails, and its exit code is 0."""
-    with running(folder) as cluster, Load(cluster) as load:
+    with running(folder) as cluster, under_load(cluster) as load:
         stopped = []
         for _ in range(HAND_OVERS):
             leader = cluster.wait_for_leader()
@@ -306,15 +274,13 @@ def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
             load.wait_for_grants(50)
             cluster.start(leader)
             cluster.wait_until_whole()
-        tallies = load.stop()
-        grants = all_grants(tallies)
-        unanswered = sum(tally.unknown + tally.unavailable for tally in tallies)
-        assert unanswered == 0, f"{unanswered} calls had to be made again"
-        check_grants(grants)
-        check_holds(cluster, grants)
+        load.stop()
+        retries = load.total.unknown + load.total.unavailable
+        assert retries == 0, f"{retries} calls had to be retried"
+        check_holds(cluster, load.held)
         return (
             f"{HAND_OVERS} hand-overs, {spread(stopped)} to the next leader; "
-            f"{calls_of(tallies)}, none failed; exit code 0"
+            f"{describe_calls(load.total)}, none failed; exit code 0"
         )
 
 

@@ -12,6 +12,7 @@ from tests.cli.command import run
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 from tests.support.load import Load
+from tests.support.workloads import mixed
 
 HELD = 300
 BACKUPS = 5
@@ -53,12 +54,12 @@ def test_a_backup_under_load_becomes_a_new_cluster(tmp_path: Path):
     with running(tmp_path / "old") as old, witnessed(old) as events, old.client() as client:
         client.set_quota(prefix="kept/", holds=HELD)
         kept = {f"kept/{number}": client.try_lock(f"kept/{number}", ttl=3600).token for number in range(HELD)}
-        with Load(old.client, lambda: AsyncLockdClient(endpoints=old.endpoints())) as load:
+        with Load(mixed(old.client, lambda: AsyncLockdClient(endpoints=old.endpoints()))) as load:
             for number, file in enumerate(files):
-                load.goes_on()
+                load.wait_for_progress()
                 result = run(old.nodes[number % 3 + 1].endpoint, "backup", str(file))
                 assert result.exit_code == 0, result.stderr
-            load.goes_on()
+            load.wait_for_progress()
             assert not load.failures
         last = max(event.token for event in events)
         newest = read(files[-1].read_bytes()).state.scalars.revision

@@ -3,9 +3,9 @@
 import pytest
 
 from lockd_client import Event, EventKind, Mode
-from tests.integration.checks import check_grants, spread
-from tests.integration.contender import Grant
+from tests.integration.checks import spread
 from tests.integration.turns import check_nobody_is_passed, turns_of
+from tests.support.tally import Grant, check_grants
 
 
 def test_grants_that_follow_each_other_pass():
@@ -17,7 +17,7 @@ def test_grants_that_follow_each_other_pass():
     [
         ([Grant("a", 1, 1.0, 2.0), Grant("b", 1, 3.0, 4.0)], "a token was given out twice"),
         ([Grant("a", 1, 1.0, 2.0), Grant("a", 2, 1.9, 3.0)], "two held a at once"),
-        ([Grant("a", 1, 1.0, None), Grant("a", 2, 2.0, 3.0)], "was never let go"),
+        ([Grant("a", 1, 1.0, None), Grant("a", 2, 2.0, 3.0)], "was never released"),
         ([Grant("a", 2, 1.0, 2.0), Grant("a", 1, 3.0, 4.0)], "token 1 came after 2"),
     ],
 )

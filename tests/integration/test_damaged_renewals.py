@@ -14,6 +14,7 @@ from lockd.private_files import NewFile, replace
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import running
 from tests.support.load import Load
+from tests.support.workloads import mixed
 
 HALF = b"-----BEGIN CERTIFICATE-----\nMIIB"
 
@@ -46,7 +47,8 @@ def test_a_node_outlives_every_renewal(tmp_path: Path) -> None:
             folder = secured.folder
             replace(NewFile(folder / "node-1.key", pair.key), NewFile(folder / "node-1.crt", pair.cert, 0o644))
 
-        with Load(lambda: LockdClient(**credentials), lambda: AsyncLockdClient(**credentials)) as load:
+        with Load(mixed(lambda: LockdClient(**credentials), lambda: AsyncLockdClient(**credentials))) as load:
+            load.wait_for_progress()
             for damage in DAMAGES.values():
                 right = make_node(secured.authority.pair, 1, ["127.0.0.1"], days=90)
                 refused, renewed = (
@@ -56,7 +58,7 @@ def test_a_node_outlives_every_renewal(tmp_path: Path) -> None:
                 cluster.wait_for_log(1, "certificates stay as they are", after=refused)
                 put(Pair(by_windows(right.cert), by_windows(right.key)))
                 cluster.wait_for_log(1, "certificates renewed", after=renewed)
-            load.goes_on()
+            load.wait_for_progress()
         assert load.failures == []
         assert node.is_running
         assert cluster.stop(1) == [0]

@@ -14,6 +14,7 @@ from tests.integration.checks import held_through
 from tests.support.cluster import Cluster, Node, running
 from tests.support.eventually import eventually
 from tests.support.load import Load
+from tests.support.workloads import mixed
 
 log = logging.getLogger("figures")
 
@@ -70,9 +71,12 @@ def test_one_three_five_a_lost_host_and_back_to_one(tmp_path: Path) -> None:
         nodes, endpoints = cluster.nodes, cluster.endpoints()
         begin_alone(cluster, nodes)
         with Load(
-            lambda: LockdClient(endpoints=endpoints, timeout=PATIENCE_S),
-            lambda: AsyncLockdClient(endpoints=endpoints, timeout=PATIENCE_S),
+            mixed(
+                lambda: LockdClient(endpoints=endpoints, timeout=PATIENCE_S),
+                lambda: AsyncLockdClient(endpoints=endpoints, timeout=PATIENCE_S),
+            )
         ) as load:
+            load.wait_for_progress()
             for new in ((2, 3), (4, 5)):
                 name(cluster, nodes, new[-1])
                 for id in range(1, new[0]):
@@ -80,7 +84,7 @@ def test_one_three_five_a_lost_host_and_back_to_one(tmp_path: Path) -> None:
                 cluster.start(*new)
                 await_waiting(cluster, *new)
                 member(cluster, "add", *map(str, new))
-                load.goes_on()
+                load.wait_for_progress()
             assert votes(cluster) == [1, 2, 3, 4, 5]
 
             lost = cluster.others(cluster.wait_for_leader())[0]
@@ -88,15 +92,15 @@ def test_one_three_five_a_lost_host_and_back_to_one(tmp_path: Path) -> None:
             cluster.empty_data_directory(lost)
             cluster.start(lost)
             await_replaced(cluster, lost)
-            load.goes_on()
+            load.wait_for_progress()
 
             for node in (1, 2, 3, 4):
                 member(cluster, "remove", str(node))
                 assert cluster.wait_for_exit(node) == 78
-                load.goes_on()
+                load.wait_for_progress()
         assert votes(cluster) == [5]
         assert held_through(cluster, 5) == KEPT
-        log.info("%d calls by %d callers", load.calls, len(load.callers))
+        log.info("%d calls by %d callers", load.tally.calls, len(load.rounds))
 
 
 def await_replaced(cluster: Cluster, node: int) -> None:

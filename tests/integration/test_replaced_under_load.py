@@ -21,6 +21,7 @@ from tests.cli.command import run
 from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import eventually
 from tests.support.load import Load
+from tests.support.workloads import mixed
 
 log = logging.getLogger("figures")
 
@@ -47,13 +48,13 @@ class Rotation:
 
     @contextmanager
     def step(self, what: str) -> Iterator[None]:
-        self.load.longest()
-        began, before = time.monotonic(), self.load.calls
+        self.load.take_longest_rounds()
+        began, before = time.monotonic(), self.load.tally.calls
         yield
-        self.load.goes_on()
+        self.load.wait_for_progress()
         took = time.monotonic() - began
-        calls = self.load.calls - before
-        log.info("%s: %d calls in %.1f s; longest: %s", what, calls, took, self.load.longest())
+        calls = self.load.tally.calls - before
+        log.info("%s: %d calls in %.1f s; longest: %s", what, calls, took, self.load.take_longest_rounds())
 
     @contextmanager
     def nodes_say(self, event: str) -> Iterator[None]:
@@ -105,9 +106,10 @@ def rotation(folder: Path, client_certificates: str) -> Iterator[Rotation]:
 
         leader = cluster.wait_until_whole()
         before, started = cluster.statuses(), log_of(cluster)
-        with Load(made(LockdClient), made(AsyncLockdClient)) as load:
+        with Load(mixed(made(LockdClient), made(AsyncLockdClient))) as load:
+            load.wait_for_progress()
             yield Rotation(cluster, load, clients)
-        log.info("%d calls by %d callers", load.calls, len(load.callers))
+        log.info("%d calls by %d callers", load.tally.calls, len(load.rounds))
         assert load.failures == []
         assert cluster.wait_until_whole() == leader
         assert {status.term for status in cluster.statuses().values()} == {before[leader].term}

@@ -11,6 +11,7 @@ from lockd_client import AsyncLockdClient
 from tests.cli.command import run
 from tests.support.cluster import running
 from tests.support.load import Load
+from tests.support.workloads import mixed
 
 log = logging.getLogger("figures")
 
@@ -18,20 +19,21 @@ log = logging.getLogger("figures")
 def test_no_call_fails_while_every_node_is_restarted_and_leads(tmp_path: Path):
     with running(tmp_path) as cluster:
         at_the_cluster = ("--cluster", str(cluster.file))
-        with Load(cluster.client, lambda: AsyncLockdClient(endpoints=cluster.endpoints())) as load:
+        with Load(mixed(cluster.client, lambda: AsyncLockdClient(endpoints=cluster.endpoints()))) as load:
+            load.wait_for_progress()
             for id in cluster.nodes:
-                load.longest()
+                load.take_longest_rounds()
                 cluster.stop(id)
                 cluster.start(id)
                 waited = run(None, "status", "--wait", "120", *at_the_cluster)
                 assert waited.exit_code == 0, waited.stderr
-                load.goes_on()
-                log.info("node %d restarted; longest: %s", id, load.longest())
+                load.wait_for_progress()
+                log.info("node %d restarted; longest: %s", id, load.take_longest_rounds())
             for id in (1, 2, 3, 1):
                 moved = run(None, "transfer", "--to", str(id), *at_the_cluster, "-o", "json")
                 assert (moved.exit_code, json.loads(moved.stdout or "{}").get("leader")) == (0, id), moved.stderr
                 assert cluster.wait_until_whole() == id
-                load.goes_on()
-                log.info("node %d leads; longest: %s", id, load.longest())
+                load.wait_for_progress()
+                log.info("node %d leads; longest: %s", id, load.take_longest_rounds())
             assert not load.failures
         assert [code for node in cluster.nodes.values() for code in node.codes] == [0, 0, 0]

@@ -7,10 +7,11 @@ from itertools import islice, pairwise
 from pathlib import Path
 
 from lockd_client import AsyncLockdClient, Event, EventKind, LockdClient, Mode
-from tests.integration.checks import check_grants, milliseconds
-from tests.integration.contender import Contender, Contenders, Tally, tally_of
+from tests.integration.checks import milliseconds
+from tests.integration.contender import Contender, Contenders
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
+from tests.support.tally import Tally, check_grants
 
 PROCESSES = 8
 ROUNDS = 25
@@ -108,7 +109,7 @@ def waits(turns: list[Turn], label: str) -> str:
 
 def tallies(processes: list[Contender]) -> list[Tally]:
     """Of what answers to stop or finish."""
-    found = [tally_of(answer) for process in processes for answer in process.answer()]
+    found = [Tally.from_json(answer) for process in processes for answer in process.answer()]
     failed = [failure for tally in found for failure in tally.failed]
     assert failed == [], failed
     return found

@@ -12,21 +12,22 @@ from tests.integration.checks import held_through
 from tests.integration.scenarios import take
 from tests.promises.data import Kept, cluster_for
 from tests.promises.released import as_released
-from tests.soak.callers import Callers
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.load import LoadProcesses
+from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 
 COMMITS = ("aaf61ce", "ba60fd5")
 """The first release, and the last one that does not know quotas. `make trial` begins with the newest one."""
 
-A_SECOND = 60
+LOCKS_PER_SECOND = 60
 HELD = 100
 WITHIN_S = 30.0
 
 
 class Upgrade:
-    def __init__(self, cluster: Cluster, callers: Callers, released: set[int]) -> None:
-        self.cluster, self.callers, self._released = cluster, callers, released
+    def __init__(self, cluster: Cluster, load: LoadProcesses, released: set[int]) -> None:
+        self.cluster, self.load, self._released = cluster, load, released
 
     def change(self, *ids: int, to_released: bool) -> None:
         """As docs/compatibility.md says."""
@@ -35,7 +36,7 @@ class Upgrade:
             (self._released.add if to_released else self._released.discard)(id)
             self.cluster.start(id)
             self.lockd("status", "--wait", "120")
-            self.callers.check()
+            self.load.check()
 
     def lockd(self, *arguments: str, exit_code: int = 0) -> str:
         ended = run(None, *arguments, "--cluster", str(self.cluster.file))
@@ -58,7 +59,7 @@ class Upgrade:
         self.cluster.start(gone)
         eventually(lambda: "waits" in self.lockd("member", "list"), WITHIN_S)
         self.lockd("member", "add", str(gone))
-        self.callers.check()
+        self.load.check()
 
 
 @pytest.mark.parametrize("commit", COMMITS)
@@ -73,14 +74,15 @@ def test_nodes_are_upgraded_and_go_back_while_callers_work(
         assert stored
         with cluster.client() as client:
             held = take(client, [f"before/{number}" for number in range(HELD)])
-        with Callers(cluster, cluster.endpoints(), A_SECOND) as callers:
-            upgrade = Upgrade(cluster, callers, released)
+        environments = cluster.client_environments(STEADY_PROCESSES)
+        with LoadProcesses(steady, environments, interval_s=steady_interval_s(LOCKS_PER_SECOND)) as load:
+            upgrade = Upgrade(cluster, load, released)
             upgrade.change(1, 2, to_released=False)
             upgrade.change_members(gone=2)
             upgrade.change(2, 1, to_released=True)
             upgrade.change(1, 2, 3, to_released=False)
             eventually(lambda: upgrade.version == VERSION, WITHIN_S)
             upgrade.change_members(gone=3)
-            callers.stop()
+            load.stop()
             for id in cluster.nodes:
-                assert held_through(cluster, id) == {**stored, **held, **callers.kept}
+                assert held_through(cluster, id) == {**stored, **held, **load.held}

@@ -14,11 +14,11 @@ from random import Random
 
 from lockd_client import LockdError, Status
 from tests.promises.data import wire_to
-from tests.soak.callers import KEPT, SHARED
 from tests.soak.operating import MOST, WITHIN_S, Operator, nodes
 from tests.support.cluster import Cluster, Node, free_port
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
+from tests.support.workloads import KEPT, SHARED
 
 EXIT_CONFIG = 78
 

@@ -16,10 +16,10 @@ from tests.cli.command import run
 from tests.integration.checks import held_through, milliseconds
 from tests.promises.data import wire_to
 from tests.promises.released import as_released
-from tests.soak.callers import KEPT, PROCESSES, SHARED, SHARED_LOCKS, TASKS
 from tests.soak.hosts import Clock, Detour
 from tests.support.cluster import Cluster, free_port
 from tests.support.eventually import eventually
+from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
 
 LEAST, MOST = 3, 5
 """Nodes that are members."""
@@ -37,7 +37,7 @@ CLOCK_BACK_S, CLOCK_AHEAD_S = 240, 30 * 86_400
 RELEASE = "ba8620c"
 """The release that the cluster runs at first."""
 
-QUOTAS = {KEPT: PROCESSES, SHARED: SHARED_LOCKS + 1, "0/": TASKS + 1}
+QUOTAS = {KEPT: STEADY_PROCESSES, SHARED: SHARED_LOCKS + 1, "0/": STEADY_TASKS + 1}
 """For prefixes, how many holds there may be. Callers have at most as many of the first, and one less of the others: if
 a hold that has ended still counts, they are refused.
 """
@@ -362,5 +362,5 @@ def nodes(ids: Collection[int]) -> str:
 def _is_expected(finding: dict[str, str]) -> bool:
     """This machine is slow, the number of nodes may be even, and the quotas are tight on purpose."""
     if finding["about"] == "quotas":  # callers fill that of KEPT alone
-        return "is nearly used up" in finding["what"] or f"{KEPT} is used up: {PROCESSES} of" in finding["what"]
+        return "is nearly used up" in finding["what"] or f"{KEPT} is used up: {STEADY_PROCESSES} of" in finding["what"]
     return finding["about"] == "disks" or "odd number" in finding["what"]

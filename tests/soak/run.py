@@ -19,19 +19,20 @@ from random import Random
 
 import click
 
-from tests.integration.checks import held_through, milliseconds
+from tests.integration.checks import check_holds, milliseconds
 from tests.promises.released import unpack_code
-from tests.soak.callers import Callers
 from tests.soak.hosts import Clock
 from tests.soak.mistakes import CarelessOperator
 from tests.soak.operating import RELEASE, UPGRADE, Operator
+from tests.support.load import LoadProcesses
+from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 
 
 class Trial:
     """done: how often each operation was. longest_gap_s: in which nobody was granted a lock, and during what."""
 
-    def __init__(self, operator: Operator, callers: Callers, chance: Random) -> None:
-        self.operator, self.callers, self._chance = operator, callers, chance
+    def __init__(self, operator: Operator, load: LoadProcesses, chance: Random) -> None:
+        self.operator, self.load, self._chance = operator, load, chance
         self.done: Counter[str] = Counter()
         self.longest_gap_s, self.longest_at = 0.0, ""
         self._began = time.monotonic()
@@ -59,32 +60,29 @@ class Trial:
         click.echo(f"{began // 60:3.0f}:{began % 60:04.1f}  {name}: ", nl=False)
         what = self.operator.operations[name]()
         self.operator.look()
-        turns, gap_s = self.callers.check()
+        tally, gap_s = self.load.check()
         self.done[name] += 1
         if gap_s > self.longest_gap_s:
             self.longest_gap_s, self.longest_at = gap_s, name
-        again = turns.unknown + turns.unavailable + turns.withdrawn
         click.echo(
-            f"{what}; {self.took_s - began:.1f} s, {turns.calls} calls, {again} made again, "
-            f"the longest took {milliseconds(turns.longest_s)}; no lock for {milliseconds(gap_s)}"
+            f"{what}; {self.took_s - began:.1f} s, {tally.calls} calls, {tally.retries} retries, "
+            f"the longest took {milliseconds(tally.longest_s)}; no lock for {milliseconds(gap_s)}"
         )
 
     def end(self) -> None:
         """What the callers hold is held, and nothing else."""
-        self.callers.stop()
+        self.load.stop()
         self.operator.check_quotas()
-        for id in self.operator.cluster.nodes:
-            assert held_through(self.operator.cluster, id) == self.callers.kept, f"node {id}"
+        check_holds(self.operator.cluster, self.load.held)
 
     def report(self) -> str:
-        total, locks, seconds = self.callers.total, self.callers.ledger.locks, self.took_s
-        again = total.unknown + total.unavailable + total.withdrawn
+        total, locks, seconds = self.load.total, self.load.ledger.grants, self.took_s
         return "\n".join(
             [
                 f"{sum(self.done.values())} operations in {seconds:.0f} s: "
                 + ", ".join(f"{count} {name}" for name, count in sorted(self.done.items())),
                 f"{locks} locks taken, renewed and released, {locks / seconds:.0f} a second; {total.refusals} refused",
-                f"{total.calls} calls, none failed, {again} made again; the longest took {total.longest_s:.1f} s",
+                f"{total.calls} calls, none failed, {total.retries} retries; the longest took {total.longest_s:.1f} s",
                 f"the longest time without a new lock: {self.longest_gap_s:.1f} s ({self.longest_at})",
                 "no lock was lost, and none had two holders",
             ]
@@ -99,8 +97,9 @@ def made(folder: Path, seed: int, a_second: float, released: Path) -> Iterator[T
     with operator.cluster as cluster:
         try:
             operator.begin()
-            with Callers(cluster, operator.endpoints, a_second) as callers:
-                yield Trial(operator, callers, chance)
+            environments = cluster.client_environments(STEADY_PROCESSES, operator.endpoints)
+            with LoadProcesses(steady, environments, interval_s=steady_interval_s(a_second)) as load:
+                yield Trial(operator, load, chance)
         finally:
             cluster.nodes = operator.nodes  # all of them are ended, and their logs shown
 

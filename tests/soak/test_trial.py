@@ -16,4 +16,4 @@ def test_no_lock_is_lost_whatever_operators_do(tmp_path: Path, code_of: Callable
     with made(tmp_path, seed=1, a_second=100, released=code_of(RELEASE)) as trial:
         trial.run()
         trial.end()
-    assert trial.callers.ledger.locks
+    assert trial.load.ledger.grants

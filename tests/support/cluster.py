@@ -245,6 +245,14 @@ class Cluster:
         kept = {name: value for name, value in os.environ.items() if not name.startswith("LOCKD_")}
         return {**kept, "XDG_STATE_HOME": str(self.folder / "home"), "XDG_DATA_HOME": str(self.folder / "home")}
 
+    def client_environments(self, count: int, endpoints: Sequence[str] = ()) -> list[dict[str, str]]:
+        """Returns the environments for `count` client processes. Each lists the endpoints from a different start."""
+        endpoints = endpoints or self.endpoints()
+        credentials = self._secured.credentials() if self._secured else {}
+        common = self.environment() | {f"LOCKD_{name.upper()}": str(file) for name, file in credentials.items()}
+        rotated = (",".join([*endpoints[start:], *endpoints[:start]]) for start in range(count))
+        return [common | {"LOCKD_ENDPOINTS": each, "LOCKD_CONFIG": os.devnull} for each in rotated]
+
     def start(self, *ids: int) -> None:
         """All of them unless told otherwise. Returns at once."""
         for id in ids or self.nodes:
