@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from operator import attrgetter
 from typing import TypeVar
 
 from msgspec import Struct
@@ -19,7 +18,7 @@ from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused, over_quota
 from lockd.access.idless_calls import Unrepeatable, has_own_id, with_new_id
-from lockd.access.limits.per_caller import COMMON, Allowance
+from lockd.access.limits.per_caller import Allowance
 from lockd.access.revoked_waiters import Strays
 from lockd.access.rules import rule_of
 from lockd.config import Limits
@@ -77,9 +76,6 @@ class Pending(Struct, eq=False):
 
 
 P = TypeVar("P", bound=Pending)
-
-_weight_of: Callable[[Pending], int] = attrgetter("weight")
-_command_of: Callable[[Pending], c.Command] = attrgetter("command")
 
 Tell = Callable[[Sequence[tuple[P, Answer]]], None]
 """This callback receives Queued when a command starts to wait, and later its final answer. The answers from one log
@@ -151,7 +147,6 @@ class Admission:
         caller, limits, authority, allowance = asked[0].caller, self.limits, self.authority, self.allowance
         admitted: dict[int, P] = {}
         refused: list[tuple[P, Answer]] = []
-        is_roomy = allowance.is_roomy(caller.key, sum(map(_weight_of, asked)))
         for pending in asked:
             command = pending.command
             try:
@@ -161,25 +156,22 @@ class Admission:
                 if rule.everywhere or not authority.is_open:
                     pending.command = authority.admitted(caller.credential, command)
                 rule.check(command, limits)
-                if not (is_roomy and type(command) in COMMON):
-                    allowance.check(command, rule, caller)
+                allowance.check(command, rule, caller)
             except Exception as error:  # noqa: BLE001  # only this command fails
                 refused.append(_failed(pending, error))
             else:
                 pending.is_audited = rule.audit is not None
                 admitted[command.call.number] = pending
-                if not is_roomy:  # count it now, because it may push the next command over a limit
-                    allowance.take(caller, [command], pending.weight)
+                allowance.take(caller, command, pending.weight)
         if admitted:
-            if is_roomy:
-                allowance.take(caller, map(_command_of, admitted.values()), sum(map(_weight_of, admitted.values())))
             self._send(admitted, caller, patience, tell)
         if refused:
             tell(refused)
 
     def _send(self, admitted: dict[int, P], caller: Caller, patience: Patience, tell: Tell[P]) -> None:
         """Hands admitted commands, keyed by call number, to the replica."""
-        commands, hear = list(map(_command_of, admitted.values())), partial(self._hear, admitted, patience, tell)
+        commands = [pending.command for pending in admitted.values()]
+        hear = partial(self._hear, admitted, patience, tell)
         self.replica.calls.submit_all(commands, patience, hear, caller.credential, caller.key)
 
     def _hear(self, admitted: dict[int, P], patience: Patience, tell: Tell[P], told: Sequence[Told]) -> None:

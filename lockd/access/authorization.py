@@ -90,7 +90,7 @@ class Authority:
             **{key: Grant(one.name, _ROLES[one.role], one.prefixes) for key, one in self._declared.items()},
             **{_CERT + one.name: Grant(one.name, _ROLES[one.role], one.prefixes) for one in auth.certificates},
         }
-        """By credential."""
+        """The grants from cluster.yml, by credential."""
 
     # -- identities
 

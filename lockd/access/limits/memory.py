@@ -38,27 +38,18 @@ class Memory:
         self._complaints = Complaints(log)
         self._used = 0
         self._count_at = float("-inf")
-        self.roomy_until = float("-inf") if bytes_max else float("inf")
-        """Until this monotonic time, callers may assume that has_headroom() is true without calling it."""
-
-    def is_roomy(self, state: State) -> bool:
-        """Returns whether the state is below the size at which the node starts to warn."""
-        if not self._bytes_max:
-            return True
-        now = monotonic()
-        if now >= self._count_at:
-            self._used, self._count_at = state.bytes, now + COUNTED_S
-            if self._used < WARNED_FROM * self._bytes_max:
-                self.roomy_until = self._count_at
-        return self._used < WARNED_FROM * self._bytes_max
 
     def check(self, command: c.Command, state: State) -> None:
         """Raises Refused if the state is too large to accept this command, which would add a row. It warns near the
         limit.
         """
-        if self.is_roomy(state):
+        if not self._bytes_max:
             return
+        if (now := monotonic()) >= self._count_at:
+            self._used, self._count_at = state.bytes, now + COUNTED_S
         used, bound = self._used, self._bytes_max
+        if used < WARNED_FROM * bound:
+            return
         detail = f"{used // _MIB} of {bound // _MIB} MiB"
         if used < bound:
             self._complaints.say("the state will soon have no room for new locks", limit=LIMIT, detail=detail)

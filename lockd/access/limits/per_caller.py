@@ -4,7 +4,7 @@ Rows are counted in this node's applied state, which does not include commands i
 limit by as many commands as the caller may have in flight.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Container
 from time import monotonic
 from typing import Any, Protocol
 
@@ -27,8 +27,6 @@ KEPT_SPANS = int(RECORD_KEEP_MS / 1000 / SPAN_S) + 1
 
 CONNECTIONS_MIN = 1000
 """Counters of anonymous connections are first swept at this number, and then at twice the number that survived."""
-
-COMMON = (c.Acquire, c.Release)
 
 _RECORDED = frozenset(kind for kind, rule in RULES.items() if rule.is_recorded)
 _PLACES_A_MARK = 1 + MARK_RANGES_MAX
@@ -60,21 +58,6 @@ class Allowance:
         """
         return self._limits.calls_per_caller_max * (2 if frees else 1) - self.in_work.get(key, 0)
 
-    def is_roomy(self, key: str, weight: int) -> bool:
-        """Returns True if every limit is so far off that Acquire and Release commands of this total weight need no
-        check().
-
-        Admission calls this once for a whole batch.
-        """
-        state, limits = self._replica.state, self._limits
-        return (
-            self.in_work.get(key, 0) + weight <= limits.calls_per_caller_max
-            and self.waiting.get(key, 0) < limits.waits_per_caller_max
-            and len(state.waiters) < self._waiters_max
-            and len(state.records) + len(state.marks) * _PLACES_A_MARK < limits.records_per_caller_max
-            and (monotonic() < self._memory.roomy_until or self._memory.is_roomy(state))
-        )
-
     def check(self, command: c.Command, rule: Rule, caller: Caller) -> None:
         """Raises Refused if the command would exceed one of the caller's limits, or the limit on the state's size."""
         room = 2 if rule.frees else 1
@@ -90,11 +73,12 @@ class Allowance:
         elif isinstance(command, c.Register):
             self._check_registry(command)
 
-    def take(self, caller: Caller, commands: Iterable[c.Command], weight: int) -> None:
-        """Counts newly admitted commands, whose total weight is `weight`, as in flight."""
+    def take(self, caller: Caller, command: Any, weight: int) -> None:
+        """Counts a newly admitted command as in flight, and towards the request records of an anonymous connection."""
         self.in_work[caller.key] = self.in_work.get(caller.key, 0) + weight
-        if not caller.identity and (places := _places(commands)):
-            self._unnamed.asked(caller.key, places)
+        if not caller.identity and type(command) in _RECORDED:
+            answered = None if type(command) is c.Cancel else command.request.answered
+            self._unnamed.asked(caller.key, 1 + len(answered.ranges) if answered else 1)
 
     def park(self, key: str, weight: int) -> None:
         """Counts a call as waiting for a lock instead of in flight."""
@@ -181,16 +165,6 @@ def _drop(counts: dict[str, int], key: str, count: int) -> None:
         counts[key] = left
     else:
         del counts[key]
-
-
-def _places(commands: Iterable[Any]) -> int:
-    """Returns how many request records the commands may count as: one each, and one for each acknowledged range."""
-    places = 0
-    for command in commands:
-        if type(command) in _RECORDED:
-            answered = None if type(command) is c.Cancel else command.request.answered
-            places += 1 + len(answered.ranges) if answered else 1
-    return places
 
 
 class Unnamed:
