@@ -238,7 +238,7 @@ class Admission:
         self.authority.check(caller.credential, command)
         rule_of(command).check(command, self.limits)
         if self.replica.monitor.is_quarantined:
-            raise Refused(Reason.NO_LEADER, "this node's state is not that of its cluster; `lockd doctor` says why")
+            raise Refused(Reason.NO_LEADER, "this node's state differs from its cluster's; run `lockd doctor`")
         return self.authority.shown(caller.credential, command, self.replica.read_stale(command))
 
     def end_unknown(self) -> None:
@@ -250,7 +250,7 @@ class Admission:
         for pending, ended in list(self.parked.items()):
             if not self.authority.knows(pending.caller.credential) and not ended.done():
                 self.leave(pending)
-                ended.set_exception(Refused(Reason.UNAUTHENTICATED, "the token was revoked"))
+                ended.set_exception(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
         if not self.authority.is_open:
             self._strays.end()
 

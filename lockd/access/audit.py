@@ -54,4 +54,4 @@ class Refusals:
         if refused.reason in _KEPT_OUT:
             host = peer.rpartition(":")[0]
             who = {"reason": refused.reason.name, "identity": identity, "peer": host}
-            self._complaints.say("kept out", detail=str(refused), **who)
+            self._complaints.say("access denied", detail=str(refused), **who)

@@ -62,7 +62,7 @@ class Authentication:
             return self._authority.of_certificate(name)
         raise Refused(
             Reason.UNAUTHENTICATED,
-            "the call has no token: send it in the header, authorization: Bearer TOKEN (LOCKD_TOKEN, --token-file)",
+            "the call has no token: send an access token as `authorization: Bearer TOKEN` (LOCKD_TOKEN, --token-file)",
         )
 
     async def _of_secret(self, secret: str) -> Identity:
@@ -73,7 +73,7 @@ class Authentication:
             return self._authority.of_secret(secret)
         except Refused:
             if not await self._catch_up():
-                raise Refused(Reason.NO_LEADER, "this node reaches no leader, and does not know this token") from None
+                raise Refused(Reason.NO_LEADER, "this node cannot reach a leader to check the access token") from None
         return self._authority.of_secret(secret)
 
     def _client(self, certificate: Certificate) -> str:
@@ -81,7 +81,7 @@ class Authentication:
         several clients.
         """
         if self._is_node(certificate.names):
-            raise Refused(Reason.UNAUTHENTICATED, "this is the certificate of a node, and no client's")
+            raise Refused(Reason.UNAUTHENTICATED, "a node's certificate cannot be used as a client certificate")
         ours = sorted(name.removeprefix(CLIENT) for name in certificate.names if name.startswith(CLIENT))
         if len(ours) > 1:
             raise Refused(Reason.UNAUTHENTICATED, "the client certificate names more than one client")
@@ -97,5 +97,5 @@ def secret_of(authorization: Sequence[str]) -> str:
         return ""
     text = authorization[0]
     if len(authorization) > 1 or text[: len(SCHEME)].lower() != SCHEME:
-        raise Refused(Reason.UNAUTHENTICATED, "the authorization header takes one token: Bearer TOKEN")
+        raise Refused(Reason.UNAUTHENTICATED, "the call must have one authorization header: Bearer TOKEN")
     return text[len(SCHEME) :].strip()

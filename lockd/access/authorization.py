@@ -109,11 +109,11 @@ class Authority:
             if found is not None and not _valid(found):
                 raise Refused(
                     Reason.UNAUTHENTICATED,
-                    f"token {found.id} is void: it was made while the cluster asked nobody who they are. An admin can "
-                    "make another",
+                    f"access token {found.id} is invalid: it was created while authentication was disabled. Ask an "
+                    "admin for a new one",
                 )
         if found is None or not hmac.compare_digest(found.sha256, sha256):
-            raise Refused(Reason.UNAUTHENTICATED, "this token is not known here: it was revoked, or was never valid")
+            raise Refused(Reason.UNAUTHENTICATED, "unknown access token: it was revoked, or was never valid")
         return Identity(found.name, credential)
 
     def of_certificate(self, name: str) -> Identity:
@@ -122,11 +122,12 @@ class Authority:
         """
         if not NAME.fullmatch(name):
             raise Refused(
-                Reason.UNAUTHENTICATED, f"the client certificate's name cannot be an identity: it takes {NAME_IS}"
+                Reason.UNAUTHENTICATED, f"the client certificate's name is not a valid identity: it must be {NAME_IS}"
             )
         if not self.is_open and name not in self._certificates:
             raise Refused(
-                Reason.UNAUTHENTICATED, f"auth.certificates of cluster.yml has no {name}, and the call has no token"
+                Reason.UNAUTHENTICATED,
+                f"auth.certificates in cluster.yml does not list {name}, and the call has no token",
             )
         return Identity(name, _CERT + name)
 
@@ -174,8 +175,8 @@ class Authority:
         elif isinstance(command, c.CreateCredential):
             raise Refused(
                 Reason.PERMISSION_DENIED,
-                "this cluster asks nobody who they are, and so makes no tokens: anybody could keep one for the day on "
-                "which it begins to. Give cluster.yml a section auth with an admin's token first",
+                "access tokens cannot be created while authentication is disabled, because anybody could keep one for "
+                "later. First add an auth section with an admin token to cluster.yml",
             )
 
     def check_watch(self, credential: str, prefix: str) -> None:
@@ -300,12 +301,12 @@ class Authority:
         rule = rule_of(command)
         grant = self._granted(credential, rule.role)
         if _caller(command) not in (None, grant.name):
-            raise Refused(Reason.PERMISSION_DENIED, f"the command is not that of {grant.name}")
+            raise Refused(Reason.PERMISSION_DENIED, f"the command names another caller than {grant.name}")
         if not grant.prefixes:
             return
         if rule.everywhere:
             raise Refused(
-                Reason.PERMISSION_DENIED, f"{grant.name} is bound to prefixes; this takes a token for all names"
+                Reason.PERMISSION_DENIED, f"{grant.name} is restricted to prefixes; this requires an unrestricted token"
             )
         self._check_is_known(grant, command)
         for name in rule.names(command, self._state()):
@@ -317,11 +318,11 @@ class Authority:
         """
         grant = self._grant(credential)
         if grant is None:
-            raise Refused(Reason.UNAUTHENTICATED, "the caller's token, or certificate, is not known here (any more)")
+            raise Refused(Reason.UNAUTHENTICATED, "the caller's access token or certificate is unknown or was revoked")
         if grant.role.value < role.value:
             raise Refused(
                 Reason.PERMISSION_DENIED,
-                f"{grant.name} has the role {grant.role.name.lower()}; this takes {role.name.lower()}",
+                f"{grant.name} has the role {grant.role.name.lower()}; this requires {role.name.lower()}",
             )
         return grant
 
@@ -341,7 +342,7 @@ class Authority:
         if number > last:
             raise Refused(
                 Reason.PERMISSION_DENIED,
-                f"{_said(command, None)} is not known here (yet), nor whether it is within the prefixes of "
+                f"{_said(command, None)} does not exist on this node yet, so it may be outside the prefixes of "
                 f"{grant.name}",
             )
 
@@ -351,7 +352,7 @@ def _check_covers(grant: Grant, name: str, said: str) -> None:
     if not grant.covers(name):
         raise Refused(
             Reason.PERMISSION_DENIED,
-            f"{said} is outside of the prefixes of {grant.name}: {_listed(grant.prefixes)}",
+            f"{said} is outside the prefixes of {grant.name}: {_listed(grant.prefixes)}",
         )
 
 

@@ -10,37 +10,37 @@ from lockd.machine.outcomes import Used
 class Reason(Enum):
     """Lists the reasons why a call can fail. Clients receive the name, and each front end maps it to a status code."""
 
-    INVALID_ARGUMENT = "a field is out of its bounds"
-    ID_REUSED = "another request was made under this id"
-    TOO_OLD = "the request's not_after_ms has passed and its id is not on record: it will not be done any more"
-    ANSWERED = "the client has said that it has this request's answer; nothing was done"
-    CANCELLED = "the request was cancelled by its id; nothing was done"
+    INVALID_ARGUMENT = "a field has an invalid value"
+    ID_REUSED = "this request ID was already used for a different request"
+    TOO_OLD = "the request expired: its not_after_ms has passed and its ID has no record, so it will not be run"
+    ANSWERED = "the client has already acknowledged the answer to this request; nothing was done"
+    CANCELLED = "the request was cancelled by its ID; nothing was done"
     NO_LEASE = "the hold has no lease to renew"
-    IN_SESSION = "the hold lives as long as its session: keep the session alive"
-    SESSION_ENDED = "the session has ended, with all that it held; open another"
-    WITHDRAWN = "the wait ended with the call, or with the node, that asked for it; ask again with another request id"
-    SUPERSEDED = "a later attempt of the same request has taken this call's place"
-    COMPACTED = "this node no longer keeps the events since then: list the locks and watch from now on"
+    IN_SESSION = "the hold belongs to a session: keep the session alive instead"
+    SESSION_ENDED = "the session has ended and its locks were released; open a new session"
+    WITHDRAWN = "the request was withdrawn because its call or its node went away; retry with a new request ID"
+    SUPERSEDED = "a later attempt at the same request has replaced this call"
+    COMPACTED = "this node no longer has the events since that revision: list the locks, then watch from now on"
     NO_LEADER = "no leader could be reached; nothing was done"
-    NO_ANSWER = "the read was not answered in time"
-    OUTCOME_UNKNOWN = "it may or may not have been done; ask again with the same request id"
-    LIMIT_REACHED = "a limit of this node is reached; nothing was done"
-    QUOTA_REACHED = "a quota of the cluster leaves no room; nothing was done"
-    OLDER_NODES = (
-        "not every node of the cluster runs a lockd that knows this: upgrade all of them first; nothing was done"
-    )
+    NO_ANSWER = "the read timed out"
+    OUTCOME_UNKNOWN = "the request may or may not have been done; retry with the same request ID"
+    LIMIT_REACHED = "a limit of this node was reached; nothing was done"
+    QUOTA_REACHED = "the request would exceed a quota; nothing was done"
+    OLDER_NODES = "some nodes run an older lockd that does not support this: upgrade all nodes first; nothing was done"
     STOPPING = "this node is stopping; nothing was done"
-    WAITS_ELSEWHERE = "this node is stopping and the wait goes on: ask another one, with the same request id"
-    SECRET_IN_USE = "another token has this secret; nothing was done"  # noqa: S105  # a message, not a password
-    UNAUTHENTICATED = "the caller is not known"
-    PERMISSION_DENIED = "the caller may not do this; nothing was done"
-    RECONNECT = "this node's certificates have changed: connect again; nothing was done"
+    WAITS_ELSEWHERE = (
+        "this node is stopping and the request is still waiting: retry on another node with the same request ID"
+    )
+    SECRET_IN_USE = "another access token has this secret; nothing was done"  # noqa: S105  # a message, not a password
+    UNAUTHENTICATED = "the caller is not authenticated"
+    PERMISSION_DENIED = "the caller is not allowed to do this; nothing was done"
+    RECONNECT = "this node's certificates have changed: reconnect; nothing was done"
     CLUSTER_MISMATCH = "this node is not part of the cluster that the call is meant for; nothing was done"
     UNKNOWN_SERVICE = "this node has no service of that name"
-    NOT_FOUND = "there is no such thing here"
-    BUSY = "it is being worked on; nothing was done"
-    OUTAGE = "something that this service needs does not answer; nothing was done"
-    INTERNAL = "a fault of lockd"
+    NOT_FOUND = "the requested object was not found"
+    BUSY = "the object is busy; nothing was done"
+    OUTAGE = "a dependency of this service is unavailable; nothing was done"
+    INTERNAL = "internal error in lockd"
 
 
 FULL = (Reason.LIMIT_REACHED, Reason.QUOTA_REACHED)
@@ -60,7 +60,7 @@ class Refused(Exception):
 
 _WHAT = {
     Counted.HOLDS: ("locks are held", "release some"),
-    Counted.WAITERS: ("places in queues are taken", "wait for fewer locks at once"),
+    Counted.WAITERS: ("queue positions are taken", "wait for fewer locks at once"),
     Counted.SESSIONS: ("sessions are open", "close some"),
 }
 """For each resource of a quota, this has the words that describe its usage and the advice for the caller."""
@@ -75,9 +75,10 @@ def over_quota(bound: Used) -> Refused:
     are_taken, help_yourself = _WHAT[bound.counts]
     state, too_few = "is used up", ""
     if bound.used < bound.most:
-        state, too_few = "has too little room", ", and this request takes more than are left"
+        state, too_few = "would be exceeded", ", and this request needs more than are left"
     return Refused(
         Reason.QUOTA_REACHED,
-        f"the quota of {whose} {state}: {bound.used} of {bound.most} {are_taken}{too_few}. To go on, {help_yourself}, "
-        f"or have an admin raise it: lockd quota set {option} --{bound.counts.name.lower()} N",
+        f"the quota of {whose} {state}: {bound.used} of {bound.most} {are_taken}{too_few}. To continue, "
+        f"{help_yourself}, or ask an admin to raise it: lockd quota set {option} "
+        f"--{bound.counts.name.lower()} N",
     )

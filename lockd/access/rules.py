@@ -41,16 +41,16 @@ def check_acquire(ask: c.Acquire, limits: Limits) -> None:
     else:
         _check_set(ask.wants, limits)
     if ask.session and ask.ttl_ms:
-        raise invalid("ttl_ms", f"is {ask.ttl_ms} beside a session_id; in a session the session's ttl counts")
+        raise invalid("ttl_ms", f"is {ask.ttl_ms}, but cannot be combined with session_id; the session's TTL applies")
     if ask.ttl_ms:
         check_ttl(ask.ttl_ms, limits, may_be_zero=True)
     if ask.wait_ms > limits.wait_max_ms:
-        what = f"is {ask.wait_ms}; it takes up to {limits.wait_max_ms}, or less than 0 for no bound"
+        what = f"is {ask.wait_ms}; the limit is {limits.wait_max_ms} (a negative value waits forever)"
         raise invalid("wait_ms", what, "wait_max_ms")
     if ask.lock_delay_ms > LOCK_DELAY_MAX_MS:
-        raise invalid("lock_delay_ms", f"is {ask.lock_delay_ms}; the bound is {LOCK_DELAY_MAX_MS}")
+        raise invalid("lock_delay_ms", f"is {ask.lock_delay_ms}; the limit is {LOCK_DELAY_MAX_MS}")
     if ask.reentrant and not (ask.session and ask.agent and len(ask.wants) == 1):
-        raise invalid("reentrant", "takes a session_id, an agent and exactly one name")
+        raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
     if ask.agent:
         check_text("agent", ask.agent, AGENT_BYTES_MAX)
     if ask.owner:
@@ -64,12 +64,12 @@ def check_acquire(ask: c.Acquire, limits: Limits) -> None:
 
 def _check_set(wants: tuple[c.Want, ...], limits: Limits) -> None:
     if not 0 < len(wants) <= SET_MAX:
-        raise invalid("wants", f"has {len(wants)} names; it takes 1 to {SET_MAX}")
+        raise invalid("wants", f"has {len(wants)} names; it must have 1 to {SET_MAX}")
     seen: set[str] = set()
     for place, (name, _) in enumerate(wants):
         check_name(name, limits, f"wants[{place}].name")
         if name in seen:
-            raise invalid(f"wants[{place}].name", "is there twice; a set names each lock once")
+            raise invalid(f"wants[{place}].name", "is a duplicate; a request may name each lock only once")
         seen.add(name)
 
 
@@ -79,12 +79,12 @@ def check_release(ask: c.Release, limits: Limits) -> None:
         check_text("owner", ask.owner, limits.owner_bytes, "owner_bytes")
     check_request(ask.request)
     if ask.force and not ask.token:
-        raise invalid("token", "is missing; force takes the token of the hold that is to be broken")
+        raise invalid("token", "is missing; force requires the fencing token of the hold to break")
     if ask.session:
         if ask.token:
-            raise invalid("token", "stands beside a session_id; a hold is named by one of them")
+            raise invalid("token", "cannot be combined with session_id; give one of them")
         if not ask.agent:
-            raise invalid("agent", "is missing; by session it is the session, the agent and the name that free a hold")
+            raise invalid("agent", "is missing; unlocking by session requires session_id, agent and name")
         check_text("agent", ask.agent, AGENT_BYTES_MAX)
     elif not ask.by_name:
         check_token(ask.token)
@@ -109,7 +109,7 @@ def check_open_session(ask: c.OpenSession, limits: Limits) -> None:
 
 def check_session(ask: c.KeepAlive | c.CloseSession, _limits: Limits) -> None:
     if not ask.session:
-        raise invalid("session_id", "is missing; it is what OpenSession answered")
+        raise invalid("session_id", "is missing; use the ID that OpenSession returned")
 
 
 def check_is_locked(ask: c.IsLocked, limits: Limits) -> None:
@@ -137,9 +137,9 @@ def check_token_of_name(ask: c.CheckToken, limits: Limits) -> None:
 
 def check_create_credential(ask: c.CreateCredential, limits: Limits) -> None:
     if not NAME.fullmatch(ask.name):
-        raise invalid("name", f"is no identity: it takes {NAME_IS}")
+        raise invalid("name", f"is not a valid identity: it must be {NAME_IS}")
     if len(ask.prefixes) > PREFIXES_MAX:
-        raise invalid("prefixes", f"has {len(ask.prefixes)}; the bound is {PREFIXES_MAX}")
+        raise invalid("prefixes", f"has {len(ask.prefixes)}; the limit is {PREFIXES_MAX}")
     for place, prefix in enumerate(ask.prefixes):
         check_name(prefix, limits, f"prefixes[{place}]")
     if len(ask.sha256) != SHA256_BYTES:
@@ -149,23 +149,23 @@ def check_create_credential(ask: c.CreateCredential, limits: Limits) -> None:
 
 def check_revoke_credential(ask: c.RevokeCredential, _limits: Limits) -> None:
     if not ask.id:
-        raise invalid("token_id", "is missing; it is what CreateToken answered")
+        raise invalid("token_id", "is missing; use the ID that CreateToken returned")
 
 
 def check_change_member(ask: c.ChangeMember, _limits: Limits) -> None:
     if not ask.node:
-        raise invalid("node_id", "is missing; it is the id that cluster.yml gives the node")
+        raise invalid("node_id", "is missing; use the node's id from cluster.yml")
 
 
 def check_set_quota(ask: c.SetQuota, limits: Limits) -> None:
     if bool(ask.prefix) == bool(ask.identity):
-        what = "stand beside each other" if ask.prefix else "are both empty"
-        raise invalid("prefix and identity", f"{what}; a quota has one of them")
+        what = "are both set" if ask.prefix else "are both empty"
+        raise invalid("prefix and identity", f"{what}; a quota requires exactly one of them")
     if ask.identity and not NAME.fullmatch(ask.identity):
-        raise invalid("identity", f"is none: it takes {NAME_IS}")
+        raise invalid("identity", f"is not valid: it must be {NAME_IS}")
     check_text("prefix", ask.prefix, limits.name_bytes, "name_bytes")
     if ask.prefix and any(bound.counts is c.Counted.SESSIONS for bound in ask.bounds):
-        raise invalid("sessions", "stands beside a prefix; sessions belong to an identity")
+        raise invalid("sessions", "cannot be combined with prefix; sessions are limited by identity")
     check_request(ask.request)
 
 
@@ -177,19 +177,19 @@ def check_register(ask: c.Register, limits: Limits) -> None:
     if ask.kind is c.Kind.RESOURCE:
         check_name(ask.name, limits)
     elif not ask.name:
-        raise invalid("name", f"is empty; it takes 1 to {limits.owner_bytes} bytes")
+        raise invalid("name", f"is empty; it must have 1 to {limits.owner_bytes} bytes")
     else:
         check_text("name", ask.name, limits.owner_bytes, "owner_bytes")
 
 
 def check_unregister(ask: c.Unregister, _limits: Limits) -> None:
     if not ask.id:
-        raise invalid("id", "is missing; it is what Register answered")
+        raise invalid("id", "is missing; use the ID that Register returned")
 
 
 def check_list_registered(ask: c.ListRegistered, limits: Limits) -> None:
     if ask.name and ask.id:
-        raise invalid("id", "stands beside a name; an entry is found by one of them")
+        raise invalid("id", "cannot be combined with name; give one of them")
     check_text("name", ask.name, limits.name_bytes, "name_bytes")
     check_page(ask.limit, limits)
 
@@ -222,7 +222,7 @@ def _audit_revoke_credential(ask: c.RevokeCredential, outcome: object) -> AuditE
 
 
 def _audit_change_member(ask: c.ChangeMember, outcome: object) -> AuditEntry:
-    event = "member removed" if ask.part == GONE else "member let in"
+    event = "member removed" if ask.part == GONE else "member added"
     if isinstance(outcome, o.MemberChanged) and outcome.refused:
         return AuditEntry(event, False, {"outcome": "refused", "node": ask.node, "why": outcome.refused})
     return AuditEntry(event, outcome == o.MemberChanged(), {"node": ask.node})

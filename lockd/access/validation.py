@@ -17,7 +17,7 @@ ANSWERED_RANGES_MAX = 64
 
 def check_name(name: str, limits: Limits, field: str = "name") -> None:
     if not name:
-        raise invalid(field, f"is empty; it takes 1 to {limits.name_bytes} bytes")
+        raise invalid(field, f"is empty; it must have 1 to {limits.name_bytes} bytes")
     check_text(field, name, limits.name_bytes, "name_bytes")
 
 
@@ -28,37 +28,37 @@ def check_text(field: str, text: str, bytes_max: int, limit: str = "") -> None:
     """
     size = len(text) if text.isascii() else len(text.encode())
     if size > bytes_max:
-        raise invalid(field, f"has {size} bytes; the bound is {bytes_max}", limit)
+        raise invalid(field, f"has {size} bytes; the limit is {bytes_max}", limit)
     if text.isprintable():
         return
     for place, character in enumerate(text):
         if unicodedata.category(character) == "Cc":
-            raise invalid(field, f"has the control character U+{ord(character):04X} at place {place + 1}")
+            raise invalid(field, f"has the control character U+{ord(character):04X} at position {place + 1}")
 
 
 def check_metadata(metadata: Iterable[tuple[str, str]], limits: Limits) -> None:
     size = sum(len(key.encode()) + len(value.encode()) for key, value in metadata)
     if size > limits.metadata_bytes:
-        raise invalid("metadata", f"has {size} bytes; the bound is {limits.metadata_bytes}", "metadata_bytes")
+        raise invalid("metadata", f"has {size} bytes; the limit is {limits.metadata_bytes}", "metadata_bytes")
 
 
 def check_ttl(ttl_ms: int, limits: Limits, *, may_be_zero: bool) -> None:
     if ttl_ms == 0 and may_be_zero:
         return
     if not limits.ttl_min_ms <= ttl_ms <= limits.ttl_max_ms:
-        zero = "0 (until it is unlocked) or " if may_be_zero else ""
+        zero = "0 (no expiry) or " if may_be_zero else ""
         limit = "ttl_min_ms" if ttl_ms < limits.ttl_min_ms else "ttl_max_ms"
-        raise invalid("ttl_ms", f"is {ttl_ms}; it takes {zero}{limits.ttl_min_ms} to {limits.ttl_max_ms}", limit)
+        raise invalid("ttl_ms", f"is {ttl_ms}; it must be {zero}{limits.ttl_min_ms} to {limits.ttl_max_ms}", limit)
 
 
 def check_token(token: int) -> None:
     if not 0 < token <= TOKEN_MAX:
-        raise invalid("token", f"is {token}; it takes 1 to {TOKEN_MAX}")
+        raise invalid("token", f"is {token}; it must be 1 to {TOKEN_MAX}")
 
 
 def check_page(limit: int, limits: Limits) -> None:
     if limit > limits.list_page_max:
-        raise invalid("limit", f"is {limit}; the bound is {limits.list_page_max}", "list_page_max")
+        raise invalid("limit", f"is {limit}; the limit is {limits.list_page_max}", "list_page_max")
 
 
 # -- request ids
@@ -71,11 +71,11 @@ def check_id(id: bytes, client: bytes, sequence: int) -> None:
     if not client and not sequence:
         return
     if id:
-        raise invalid("request.id", "stands beside a client and sequence; a request has one of them")
+        raise invalid("request.id", "cannot be combined with client and sequence; give one form of ID")
     if len(client) != CLIENT_BYTES:
-        raise invalid("request.client", f"has {len(client)} bytes; it takes {CLIENT_BYTES}")
+        raise invalid("request.client", f"has {len(client)} bytes; it must have {CLIENT_BYTES}")
     if not 0 < sequence <= SEQUENCE_MAX:
-        raise invalid("request.sequence", f"is {sequence}; it takes 1 to {SEQUENCE_MAX}")
+        raise invalid("request.sequence", f"is {sequence}; it must be 1 to {SEQUENCE_MAX}")
 
 
 def check_request(request: c.Request) -> None:
@@ -88,7 +88,7 @@ def check_request(request: c.Request) -> None:
     if not 1 < len(key.id) <= REQUEST_ID_BYTES_MAX:
         check_key(key)
     if not not_after_ms:
-        raise invalid("request.not_after_ms", "is missing; it is the last clock_ms that was seen + 240000")
+        raise invalid("request.not_after_ms", "is missing; set it to the last clock_ms received + 240000")
     if answered is not None and answered is not NOTHING:
         _check_answered(answered)
 
@@ -96,22 +96,22 @@ def check_request(request: c.Request) -> None:
 def check_key(key: c.Key) -> None:
     size = len(key.id) - 1
     if not 1 <= size <= REQUEST_ID_BYTES_MAX and not key.client:
-        raise invalid("request.id", f"has {size} bytes; it takes 1 to {REQUEST_ID_BYTES_MAX}")
+        raise invalid("request.id", f"has {size} bytes; it must have 1 to {REQUEST_ID_BYTES_MAX}")
 
 
 def _check_answered(answered: c.Answered) -> None:
     if len(answered.ranges) > ANSWERED_RANGES_MAX:
-        raise invalid("request.answered", f"has {len(answered.ranges)} ranges; the bound is {ANSWERED_RANGES_MAX}")
+        raise invalid("request.answered", f"has {len(answered.ranges)} ranges; the limit is {ANSWERED_RANGES_MAX}")
     if answered.below > SEQUENCE_MAX:
-        raise invalid("request.answered_below", f"is {answered.below}; the bound is {SEQUENCE_MAX}")
+        raise invalid("request.answered_below", f"is {answered.below}; the limit is {SEQUENCE_MAX}")
     least = answered.below
     for place, (first, last) in enumerate(answered.ranges):
         if last > SEQUENCE_MAX:
-            raise invalid(f"request.answered[{place}].last", f"is {last}; the bound is {SEQUENCE_MAX}")
+            raise invalid(f"request.answered[{place}].last", f"is {last}; the limit is {SEQUENCE_MAX}")
         if not least <= first <= last:
             raise invalid(
                 f"request.answered[{place}]",
-                f"is {first} to {last}; ranges ascend, apart from each other, above answered_below",
+                f"is {first} to {last}; ranges must ascend without overlap, above answered_below",
             )
         least = last + 1
 

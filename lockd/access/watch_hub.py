@@ -133,7 +133,7 @@ class Feed:
         if 0 < from_revision < self.first:
             raise Refused(
                 Reason.COMPACTED,
-                f"revision {from_revision} is not kept any more: this node has {self.first} and later ones",
+                f"revision {from_revision} has been compacted: the oldest revision on this node is {self.first}",
             )
         watcher = Watcher(self, prefix, from_revision)
         if 0 < from_revision <= self.revision:
@@ -164,7 +164,7 @@ class Feed:
         """Drops the retained events and fails all watchers, because a snapshot skipped ahead to this revision."""
         self._kept.clear()
         for watcher in self._all():
-            watcher.fail(Refused(Reason.COMPACTED, f"this node does not know what happened up to revision {revision}"))
+            watcher.fail(Refused(Reason.COMPACTED, f"this node skipped the events up to revision {revision}"))
         self.revision = self._checked_at = revision
 
     def _watchers_of(self, event: Event) -> Iterator[Watcher]:

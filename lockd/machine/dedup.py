@@ -124,7 +124,7 @@ def repeated(turn: Turn, record: Record) -> Outcome:
             return Withdrawn()
         case "Cancelled":
             return Cancelled()
-    raise AssertionError(f"a record cannot say {record.outcome}")
+    raise AssertionError(f"a record cannot have the outcome {record.outcome}")
 
 
 def _granted_again(turn: Turn, record: Record) -> Outcome:

@@ -36,13 +36,13 @@ def violations(state: Tables, index: Index) -> Iterator[str]:
     if list(index.locks.names) != sorted(names) or set(index.locks.by_name) != names:
         yield "the name index differs from the locks"
     if state.tallies != _recount(state):
-        yield "the quotas' tallies differ from the locks"
+        yield "the quota counters differ from the locks"
 
 
 def _holds_invariants(state: Tables, index: Index) -> Iterator[str]:
     for token, hold in state.holds.items():
         if token != hold.token or not 0 < token <= state.scalars.last_token:
-            yield f"hold {token} has a token that was not given out"
+            yield f"hold {token} has a token that was never issued"
         if hold.lease and hold.lease not in state.leases:
             yield f"hold {token} names lease {hold.lease}, which is gone"
         elif hold.lease and state.leases[hold.lease].is_session != bool(hold.session):
@@ -52,13 +52,13 @@ def _holds_invariants(state: Tables, index: Index) -> Iterator[str]:
     for name, lock in index.locks.by_name.items():
         modes = list(lock.holders.values())
         if Mode.EXCLUSIVE in modes and len(modes) > 1:
-            yield f"{name!r} is held exclusively and once more"
+            yield f"{name!r} is held exclusively and by another hold"
 
 
 def _waiters_invariants(state: Tables, index: Index) -> Iterator[str]:
     for key, waiter in state.waiters.items():
         if key != waiter.key or not 0 < waiter.arrival <= state.scalars.last_arrival:
-            yield f"waiter {key} has an arrival number that was not given out"
+            yield f"waiter {key} has an arrival number that was never issued"
         if waiter.session and waiter.session not in state.leases:
             yield f"waiter {key} waits in session {waiter.session}, which is gone"
         if not waiter.session and t.NodeKey(waiter.call.node, waiter.call.life) not in state.nodes:
@@ -74,7 +74,7 @@ def _waiters_invariants(state: Tables, index: Index) -> Iterator[str]:
 def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
     for id, lease in state.leases.items():
         if id != lease.id or not 0 < id <= state.scalars.last_lease:
-            yield f"lease {id} has an id that was not given out"
+            yield f"lease {id} has an id that was never issued"
         if not lease.is_session and len(index.leases.get(id, NO_USE).holds) != 1:
             yield f"lease {id} belongs to no hold"
     for key, record in state.records.items():
@@ -85,12 +85,12 @@ def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
         elif record.outcome == "Queued" and key not in state.waiters:
             yield f"request record {key} waits for a waiter that is gone"
         elif record.outcome not in ("Granted", "Queued"):
-            yield f"request record {key} would last for ever"
+            yield f"request record {key} would last forever"
     if any(id != row.id or id > state.scalars.last_credential for id, row in state.credentials.items()):
-        yield "a credential has an id that was not given out"
+        yield "a credential has an id that was never issued"
     live = [member.node for member in state.members.values() if member.part != t.GONE]
     if len(live) != len(set(live)):
-        yield "a node is a member on two disks"
+        yield "a node is a member with two storage IDs"
 
 
 def _recount(state: Tables) -> Tallies:

@@ -38,15 +38,15 @@ def validate_acquire(ask: Acquire) -> str:
     """Returns the reason why an Acquire must not enter the log, or an empty string if it is valid."""
     names = {name for name, _ in ask.wants}
     if not 0 < len(ask.wants) <= SET_MAX or len(names) < len(ask.wants) or "" in names:
-        return f"wants: 1 to {SET_MAX} different names"
+        return f"wants: must be 1 to {SET_MAX} different names"
     if ask.session and ask.ttl_ms:
-        return "ttl_ms: in a session the session's counts"
+        return "ttl_ms: must be 0 in a session"
     if ask.wait_ms > DURATION_MAX_MS:
         return f"wait_ms: {ask.wait_ms} is above {DURATION_MAX_MS}"
     if ask.lock_delay_ms > LOCK_DELAY_MAX_MS:
         return f"lock_delay_ms: {ask.lock_delay_ms} is above {LOCK_DELAY_MAX_MS}"
     if ask.reentrant and not (ask.session and ask.agent and len(ask.wants) == 1):
-        return "reentrant: takes a session, an agent and one name"
+        return "reentrant: requires a session, an agent and one name"
     return check_ttl(ask.ttl_ms)
 
 

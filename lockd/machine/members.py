@@ -25,9 +25,11 @@ before the table existed.
 def validate(ask: ChangeMember) -> str:
     """Returns the reason why a proposed ChangeMember must not enter the log, or an empty string if it is valid."""
     if ask.part not in (LEARNS, GONE):
-        return f"part: {ask.part}; {LEARNS} lets a node in, and {GONE} removes it"
+        return f"part: is {ask.part}; it must be {LEARNS} (add a node) or {GONE} (remove it)"
     return (
-        "the leader fills in the rest" if ask.disk or ask.after or ask.founders or ask.refused or ask.is_passing else ""
+        "only part and node may be set"
+        if ask.disk or ask.after or ask.founders or ask.refused or ask.is_passing
+        else ""
     )
 
 

@@ -267,17 +267,17 @@ class Quotas(Struct, frozen=True, gc=False):
 class Refusal(Enum):
     """Lists the reasons for which the state machine rejects a command without running or recording it."""
 
-    STALE_EPOCH = "the entry belongs to a deposed leader; ask the present one"
-    STALE_NODE = "the node's lease has ended; it opens another and asks again"
-    TOO_OLD = "the request's not_after_ms has passed and its id is not on record"
-    ANSWERED = "the client has said that it has this request's answer"
-    ID_REUSED = "another request was made under this id"
+    STALE_EPOCH = "the entry comes from a deposed leader; retry with the current leader"
+    STALE_NODE = "the node's lease has ended; the node must open a new one and retry"
+    TOO_OLD = "the request's not_after_ms has passed and its ID has no record"
+    ANSWERED = "the client has already acknowledged the answer to this request"
+    ID_REUSED = "this request ID was already used for a different request"
     NO_LEASE = "the hold has no lease: it is held until it is released"
-    IN_SESSION = "the hold lives as long as its session: keep the session alive"
+    IN_SESSION = "the hold belongs to a session: keep the session alive instead"
     SECRET_IN_USE = "another credential has this secret"  # noqa: S105  # a message, not a password
-    UNKNOWN_CALLER = "the leader does not know the caller (any more)"
-    DENIED = "the caller may not do this"
-    TOO_MANY_QUOTAS = "there are 1000 quotas, which is the most; remove one of them first"
+    UNKNOWN_CALLER = "the leader does not recognize the caller's credential"
+    DENIED = "the caller is not allowed to do this"
+    TOO_MANY_QUOTAS = "the limit of 1000 quotas is reached; remove one first"
 
 
 Outcome = (

@@ -22,13 +22,13 @@ def validate(ask: SetQuota) -> str:
     """Returns the reason why a SetQuota must not enter the log, or an empty string if it is valid."""
     counted = [bound.counts for bound in ask.bounds]
     if bool(ask.prefix) == bool(ask.identity):
-        return "prefix, identity: one of them"
+        return "prefix, identity: exactly one must be set"
     if len(set(counted)) < len(counted):
-        return "bounds: each thing once"
+        return "bounds: a resource is listed twice"
     if ask.prefix and Counted.SESSIONS in counted:
-        return "bounds: a prefix has no sessions"
+        return "bounds: sessions cannot be limited by prefix"
     if any(not 0 <= bound.most <= QUOTA_MAX for bound in ask.bounds):
-        return f"bounds: 0 to {QUOTA_MAX}"
+        return f"bounds: a limit must be 0 to {QUOTA_MAX}"
     return ""
 
 

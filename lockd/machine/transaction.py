@@ -75,7 +75,7 @@ class Turn:
         """
         state = self.state
         token = self._last_token = self._last_token + 1
-        assert token <= TOKEN_MAX, "tokens are used up"
+        assert token <= TOKEN_MAX, "fencing tokens are exhausted"
         lease = row.session
         if not lease and row.ttl_ms:
             lease = self.last_lease = self.last_lease + 1

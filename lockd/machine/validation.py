@@ -27,21 +27,21 @@ def check_request(request: c.Request) -> str:
     if answered is None:
         return check_key(request.key)
     if not request.key.client:
-        return "answered: only with a client's sequence"
+        return "answered: requires a client ID and sequence number"
     least = answered.below
     for first, last in answered.ranges:
         if not least <= first <= last:
-            return "answered: ranges ascend"
+            return "answered: ranges must ascend"
         least = last + 1
-    return "answered: beyond any sequence" if least > SEQUENCE_MAX + 1 else check_key(request.key)
+    return "answered: sequence number too large" if least > SEQUENCE_MAX + 1 else check_key(request.key)
 
 
 def check_key(key: c.Key) -> str:
     if key.id[:1] == c.CLIENT_ID:
         if len(key.id) != _CLIENT_ID_BYTES or key.sequence > SEQUENCE_MAX:
-            return "key: no client and sequence"
+            return "key: invalid client ID or sequence number"
     elif key.id[:1] != c.FREE_ID or len(key.id) == 1:
-        return "key: of no known form"
+        return "key: unknown form of request ID"
     return ""
 
 

@@ -69,7 +69,7 @@ class Guests:
         if certificate not in self._standings:
             self._standings[certificate] = self._judge(self._ca, certificate)
         if _has_expired(self._standings[certificate]):
-            raise Refused(Reason.RECONNECT, "the client certificate of this connection has expired: connect again")
+            raise Refused(Reason.RECONNECT, "the client certificate of this connection has expired: reconnect")
 
     def renew(self, ca: bytes) -> None:
         """Replaces the trusted CAs. After GRACE_S, connections whose certificates they did not issue are closed."""
@@ -90,7 +90,7 @@ class Guests:
         if over:
             count = cut(over, self.port)
             self._keep(lambda peer: peer not in over)
-            log.info("connections ended: their client certificates are not believed any more", connections=count)
+            log.info("connections closed: their client certificates are no longer trusted", connections=count)
         if len(self._certificates) > self._sweep_at:
             there = connected(self.port)
             self._keep(lambda peer: peer in there)

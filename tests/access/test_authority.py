@@ -62,7 +62,7 @@ def test_while_nobody_is_asked_who_they_are_no_tokens_are_made():
     ask = c.CreateCredential(
         call=call(), request=request(), name="ci", role=c.Role.ADMIN, prefixes=(), sha256=hashed(SECRET)
     )
-    with pytest.raises(Refused, match="asks nobody who they are") as refused:
+    with pytest.raises(Refused, match="authentication is disabled") as refused:
         Authority(None, lambda: machine.state).check("", ask)
     assert refused.value.reason is Reason.PERMISSION_DENIED
 
@@ -73,7 +73,7 @@ def test_a_token_that_was_made_then_is_void():
     authority = authority_of(machine=machine)
     assert not authority.knows(f"token:{id}")
     assert authority.names() == frozenset()
-    with pytest.raises(Refused, match=f"token {id} is void: .* An admin can make another") as refused:
+    with pytest.raises(Refused, match=f"access token {id} is invalid: .* Ask an admin for a new one") as refused:
         authority.of_secret(SECRET)
     assert refused.value.reason is Reason.UNAUTHENTICATED
 
@@ -97,13 +97,13 @@ def test_a_declared_token_that_is_taken_out_is_not_known_any_more():
 def test_a_certificate_gives_its_name_where_it_is_granted_something():
     authority = authority_of(certificates=(CertificateGrant(name="backup", role="lock"),))
     assert authority.of_certificate("backup") == Identity("backup", "cert:backup")
-    with pytest.raises(Refused, match=r"auth.certificates .* has no stranger"):
+    with pytest.raises(Refused, match=r"auth.certificates .* does not list stranger"):
         authority.of_certificate("stranger")
 
 
 @pytest.mark.parametrize("name", ["", "a b", "ä", "x" * 65, "-dash", "a\nb"])
 def test_a_certificate_whose_name_is_no_identity_is_refused(name):
-    with pytest.raises(Refused, match="cannot be an identity"):
+    with pytest.raises(Refused, match="is not a valid identity"):
         Authority(None, lambda: Machine().state).of_certificate(name)
 
 
@@ -241,7 +241,7 @@ def test_a_refusal_to_break_a_hold_tells_no_name_that_the_caller_did_not_give():
     token = machine.hold("ci/a", "db/a")
     authority = authority_of(declared(prefixes=("ci/",)), machine=machine)
     ask = c.Release(call=call(), request=request(), token=token, name="ci/a", force=True)
-    with pytest.raises(Refused, match=f"^hold {token} is outside of the prefixes of ann: 'ci/'$"):
+    with pytest.raises(Refused, match=f"^hold {token} is outside the prefixes of ann: 'ci/'$"):
         authority.check(authority.of_secret(SECRET).credential, ask)
 
 
@@ -262,7 +262,7 @@ def test_prefixes_bound_the_resources_that_may_be_taken_out():
     assert denied(authority, unregister(outside)) is Reason.PERMISSION_DENIED
     assert denied(authority, unregister(outside, c.Kind.CLIENT)) is None, "there is no such client"
     assert denied(authority_of(declared(role="lock"), machine=machine), unregister(outside)) is None
-    with pytest.raises(Refused, match=f"^resource {outside} is outside of the prefixes of ann: 'ci/'$"):
+    with pytest.raises(Refused, match=f"^resource {outside} is outside the prefixes of ann: 'ci/'$"):
         authority.check(authority.of_secret(SECRET).credential, unregister(outside))
 
 
@@ -370,7 +370,7 @@ def test_who_may_not_break_is_told_so_whatever_the_hold():
     machine = Machine()
     token = machine.hold("db/a")
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
-    with pytest.raises(Refused, match="has the role lock; this takes admin"):
+    with pytest.raises(Refused, match="has the role lock; this requires admin"):
         answered(authority, machine, breaks(token))
 
 
@@ -378,7 +378,7 @@ def test_watching_takes_the_role_and_the_prefix():
     authority = authority_of(declared(role="read", prefixes=("ci/",)))
     credential = authority.of_secret(SECRET).credential
     authority.check_watch(credential, "ci/a")
-    with pytest.raises(Refused, match="outside of the prefixes"):
+    with pytest.raises(Refused, match="outside the prefixes"):
         authority.check_watch(credential, "")
     assert authority.sees(credential, "ci/a")
     assert not authority.sees(credential, "db/a")
@@ -399,9 +399,9 @@ def test_who_is_not_known_may_do_nothing(credential):
 def test_what_a_refusal_says_names_the_role_or_the_prefixes():
     authority = authority_of(declared("ci", "read", prefixes=("ci/",)))
     credential = authority.of_secret(SECRET).credential
-    with pytest.raises(Refused, match="^ci has the role read; this takes lock$"):
+    with pytest.raises(Refused, match="^ci has the role read; this requires lock$"):
         authority.check(credential, lock("ci/a"))
-    with pytest.raises(Refused, match="^'db/a' is outside of the prefixes of ci: 'ci/'$"):
+    with pytest.raises(Refused, match="^'db/a' is outside the prefixes of ci: 'ci/'$"):
         authority.check(credential, c.IsLocked(call=call(), name="db/a"))
 
 

@@ -58,7 +58,7 @@ def test_a_watcher_may_begin_in_the_past_or_in_the_future():
 def test_what_is_not_kept_any_more_is_compacted():
     feed = fed(*"abcdef", kept_max=3)
     assert revisions(feed.watch("", 4)) == [4, 5, 6]
-    with pytest.raises(Refused, match="revision 3 is not kept any more: this node has 4 and later ones") as raised:
+    with pytest.raises(Refused, match="revision 3 has been compacted: the oldest revision on this node is 4") as raised:
         feed.watch("", 3)
     assert raised.value.reason is Reason.COMPACTED
 
@@ -87,7 +87,7 @@ def test_a_gap_in_revisions_ends_every_watcher(events):
     feed = fed("a", "b")
     watcher = feed.watch("", 0)
     feed.publish(events, 9)
-    with pytest.raises(Refused, match=f"does not know what happened up to revision {9 - len(events)}"):
+    with pytest.raises(Refused, match=f"skipped the events up to revision {9 - len(events)}"):
         asyncio.run(watcher.next())
     assert (feed.revision, feed.first) == (9, 10 - len(events))
     assert revisions(feed.watch("", feed.first)) == [event.revision for event in events]

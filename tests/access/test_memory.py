@@ -62,7 +62,7 @@ def test_the_log_says_so_before_and_then(machine: Machine) -> None:
         for _ in range(3):
             assert is_refused(memory, lock("new"), machine)
     assert [line["event"] for line in said] == [
-        "the state will soon have no room for new locks",
-        "the state will soon have no room for new locks",
-        "the state has no room for new locks",
+        "the state is close to its memory limit",
+        "the state is close to its memory limit",
+        "the state has reached its memory limit; new locks are refused",
     ]

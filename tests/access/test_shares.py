@@ -25,7 +25,9 @@ def test_who_takes_all_that_there_is_leaves_places_for_others():
     with ExitStack() as stack:
         got = [fill(stack, places, key) for key in ("greedy", "second", "third")]
         assert got == [8889, 988, 110]
-        with pytest.raises(Refused, match="this caller has 8889 of 10000, and the last ones are for others") as refused:
+        with pytest.raises(
+            Refused, match="this caller has 8889 of 10000, and the rest is reserved for others"
+        ) as refused:
             stack.enter_context(places.one("greedy"))
         assert (refused.value.reason, refused.value.limit) == (Reason.LIMIT_REACHED, "streams_max")
         stack.enter_context(places.one("modest"))

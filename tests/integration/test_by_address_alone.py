@@ -120,9 +120,9 @@ def test_a_name_that_is_not_utf8(stranger, path):
 @pytest.mark.parametrize(
     ("path", "fields", "code", "reason", "said"),
     [
-        ("Lock", {"name": ""}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "name is empty; it takes 1 to 512 bytes"),
-        ("Lock", {"name": "x", "ttl_ms": 1}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "ttl_ms is 1; it takes"),
-        ("Unlock", {}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "token is 0; it takes"),
+        ("Lock", {"name": ""}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "name is empty; it must have 1 to 512 bytes"),
+        ("Lock", {"name": "x", "ttl_ms": 1}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "ttl_ms is 1; it must be"),
+        ("Unlock", {}, "INVALID_ARGUMENT", "INVALID_ARGUMENT", "token is 0; it must be"),
         (
             "Lock",
             {"name": "x", "request": {"id": "YQ==", "not_after_ms": 1}},

@@ -40,7 +40,7 @@ def test_a_node_whose_store_differs_is_named_by_all_nodes(cluster: Cluster):
     cluster.start(3)
     eventually(lambda: cluster.nodes[3].said("The state of node 3 has diverged from that of the majority"), WITHIN_S)
     eventually(lambda: all(problems(cluster, id) == [("diverged", 3)] for id in cluster.nodes), WITHIN_S)
-    with wire_to(cluster, 3) as wire, pytest.raises(grpc.RpcError, match="not that of its cluster"):
+    with wire_to(cluster, 3) as wire, pytest.raises(grpc.RpcError, match="differs from its cluster"):
         wire.ask("Get", name="x", consistency="STALE")
     cluster.stop(3)
     cluster.empty_data_directory(3)

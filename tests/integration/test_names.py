@@ -30,14 +30,14 @@ NAMES = {
 }
 
 NO_NAMES = {
-    "": "is empty; it takes 1 to 512 bytes",
-    "x" * 513: "has 513 bytes; the bound is 512",
-    "日" * 171: "has 513 bytes; the bound is 512",
-    "\0": "has the control character U+0000 at place 1",
-    "a\nb": "has the control character U+000A at place 2",
-    "\x1f": "has the control character U+001F at place 1",
-    "a\x7f": "has the control character U+007F at place 2",
-    "\x85": "has the control character U+0085 at place 1",
+    "": "is empty; it must have 1 to 512 bytes",
+    "x" * 513: "has 513 bytes; the limit is 512",
+    "日" * 171: "has 513 bytes; the limit is 512",
+    "\0": "has the control character U+0000 at position 1",
+    "a\nb": "has the control character U+000A at position 2",
+    "\x1f": "has the control character U+001F at position 1",
+    "a\x7f": "has the control character U+007F at position 2",
+    "\x85": "has the control character U+0085 at position 1",
 }
 """And what is said of them."""
 

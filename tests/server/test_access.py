@@ -303,13 +303,13 @@ def test_an_admin_of_prefixes_makes_no_tokens():
 @pytest.mark.parametrize(
     ("fields", "said"),
     [
-        ({"name": ""}, "name is no identity"),
-        ({"name": "a b"}, "name is no identity"),
-        ({"role": 0}, "role is 0; it takes 1"),
-        ({"role": 9}, "role is 9; it takes 1"),
+        ({"name": ""}, "name is not a valid identity"),
+        ({"name": "a b"}, "name is not a valid identity"),
+        ({"role": 0}, "role is 0; it must be 1"),
+        ({"role": 9}, "role is 9; it must be 1"),
         ({"prefixes": [""]}, r"prefixes\[0\] is empty"),
         ({"prefixes": ["a\n"]}, r"prefixes\[0\] has the control character"),
-        ({"prefixes": ["a"] * 65}, "prefixes has 65; the bound is 64"),
+        ({"prefixes": ["a"] * 65}, "prefixes has 65; the limit is 64"),
         ({"secret_sha256": b"short"}, "secret_sha256 has 5 bytes; a SHA-256 has 32"),
     ],
 )

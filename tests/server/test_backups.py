@@ -84,7 +84,7 @@ def test_it_takes_an_admin_for_all_names(secret: str):
 def test_a_node_that_is_new_has_nothing_to_save():
     async def run() -> None:
         async with running(leads=False) as node:
-            with pytest.raises(Refusal, match="nothing yet that could be kept"):
+            with pytest.raises(Refusal, match="has not joined the cluster yet"):
                 await parts(node)
 
     asyncio.run(run())

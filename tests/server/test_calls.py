@@ -318,14 +318,14 @@ def test_status_counts():
 @pytest.mark.parametrize(
     ("method", "fields", "message"),
     [
-        ("Lock", {"name": "a", "wants": [pb.Want(name="b")]}, "wants stands beside name and mode"),
-        ("Lock", {"mode": pb.SHARED, "wants": [pb.Want(name="b")]}, "wants stands beside name and mode"),
-        ("Lock", {"name": "a", "mode": 7}, "mode is 7; it takes 0 to 1"),
-        ("Lock", {"name": "a", "request": pb.RequestId(id=b"x", sequence=1, not_after_ms=1)}, "request.id stands"),
+        ("Lock", {"name": "a", "wants": [pb.Want(name="b")]}, "wants cannot be combined with name or mode"),
+        ("Lock", {"mode": pb.SHARED, "wants": [pb.Want(name="b")]}, "wants cannot be combined with name or mode"),
+        ("Lock", {"name": "a", "mode": 7}, "mode is 7; it must be 0 to 1"),
+        ("Lock", {"name": "a", "request": pb.RequestId(id=b"x", sequence=1, not_after_ms=1)}, "request.id cannot be"),
         ("Lock", {"name": "a", "request": pb.RequestId(client=CLIENT, not_after_ms=1)}, "request.sequence is 0"),
         ("Cancel", {}, "request.id has 0 bytes"),
-        ("List", {"mode": 9}, "mode is 9; it takes 0 to 2"),
-        ("Get", {"name": "a", "consistency": 2}, "consistency is 2; it takes 0 to 1"),
+        ("List", {"mode": 9}, "mode is 9; it must be 0 to 2"),
+        ("Get", {"name": "a", "consistency": 2}, "consistency is 2; it must be 0 to 1"),
         ("Get", {"name": "", "consistency": pb.STALE}, "name is empty"),
     ],
 )

@@ -118,7 +118,7 @@ def test_an_expired_certificate_is_refused_and_its_connection_ends() -> None:
             assert await ann.watch.read() == b"begun"
             guests = server.tls.guests
             guests._judge, guests._standings = lambda _ca, _certificate: Standing(time.time() - 60, True), {}
-            with pytest.raises(Refused, match="has expired: connect again") as refused:
+            with pytest.raises(Refused, match="has expired: reconnect") as refused:
                 guests.check(ann.place.decode(), b"")
             assert refused.value.reason is Reason.RECONNECT
             guests.look()

@@ -59,16 +59,16 @@ def test_pages_follow_one_another():
 @pytest.mark.parametrize(
     ("asked", "message"),
     [
-        ({"name": "a", "prefix": "b"}, "name and prefix: one of them only"),
-        ({"limit": 1001}, "limit is 1001; it takes 1 to 1000, or 0 for 100"),
-        ({"name": "a\n"}, "name has the control character U+000A at place 2"),
-        ({"prefix": "a\0"}, "prefix has the control character U+0000 at place 2"),
-        ({"name": "x" * 513}, "name has 513 bytes; the bound is 512"),
+        ({"name": "a", "prefix": "b"}, "name cannot be combined with prefix; give one of them"),
+        ({"limit": 1001}, "limit is 1001; it must be 1 to 1000, or 0 for 100"),
+        ({"name": "a\n"}, "name has the control character U+000A at position 2"),
+        ({"prefix": "a\0"}, "prefix has the control character U+0000 at position 2"),
+        ({"name": "x" * 513}, "name has 513 bytes; the limit is 512"),
         *(
-            ({"name": "a", "after": after}, "after: it takes what `next` of the page before says")
+            ({"name": "a", "after": after}, "after must be the `next` value of the previous page")
             for after in ("x", "zz/a", "1/b", "-1/a", f"{2**64:x}/a", "/a")
         ),
-        ({"after": "1/a\0b"}, "after has the control character U+0000 at place 4"),
+        ({"after": "1/a\0b"}, "after has the control character U+0000 at position 4"),
     ],
 )
 def test_what_cannot_be_asked(asked: dict[str, Any], message: str):

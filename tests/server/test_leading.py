@@ -23,10 +23,10 @@ def test_it_takes_an_admin():
 def test_there_has_to_be_another_node():
     async def run() -> None:
         async with running(auth=AUTH) as node:
-            with pytest.raises(Refusal, match="is no member; the members are 1") as refusal:
+            with pytest.raises(Refusal, match="is not a member; the voters are 1") as refusal:
                 await ask(node, ADMIN, "Transfer", to_node=7)
             assert refusal.value.reason == "INVALID_ARGUMENT"
-            with pytest.raises(Refusal, match="goes on leading") as refusal:
+            with pytest.raises(Refusal, match="remains the leader") as refusal:
                 await ask(node, ADMIN, "Transfer")
             assert refusal.value.reason == "BUSY"
             assert (await ask(node, CI, "Lock", name="ci/still")).acquired
@@ -39,7 +39,7 @@ def test_a_node_that_stands_by_does_not_lead():
         async with running(auth=AUTH) as node:
             members = node.replica.members
             members.roster = Roster(voters={1: 1}, learners={2: 2})
-            with pytest.raises(Refusal, match="2 stands by; those that vote are 1") as refusal:
+            with pytest.raises(Refusal, match="2 is a learner; the voters are 1") as refusal:
                 await ask(node, ADMIN, "Transfer", to_node=2)
             assert refusal.value.reason == "INVALID_ARGUMENT"
 
@@ -49,7 +49,7 @@ def test_a_node_that_stands_by_does_not_lead():
 def test_only_the_leader_can():
     async def run() -> None:
         async with running(auth=AUTH, leads=False) as node:
-            with pytest.raises(Refusal, match="does not lead") as refusal:
+            with pytest.raises(Refusal, match="is not the leader") as refusal:
                 await ask(node, ADMIN, "Transfer", to_node=2)
             assert refusal.value.reason == "NO_LEADER"
 

@@ -119,7 +119,7 @@ def test_a_refusal_that_names_many_prefixes_arrives(letter: str):
                 await node.locks.Lock(pb.LockRequest(name=letter * 100), metadata=bearer(CI))
             trailers = dict(refused.value.trailing_metadata() or ())
             assert (refused.value.code().name, trailers["lockd-reason"]) == ("PERMISSION_DENIED", "PERMISSION_DENIED")
-            assert (refused.value.details() or "").startswith(f"'{letter * 100}' is outside of the prefixes of ci: '00")
+            assert (refused.value.details() or "").startswith(f"'{letter * 100}' is outside the prefixes of ci: '00")
             assert await ask(node, CI, "Status")
 
     asyncio.run(scenario())

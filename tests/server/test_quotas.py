@@ -81,11 +81,11 @@ def test_admins_set_them_and_each_caller_sees_what_it_may_see():
     ("fields", "said"),
     [
         ({"holds": 1}, "prefix and identity are both empty"),
-        ({"prefix": "a", "identity": "b", "holds": 1}, "prefix and identity stand beside each other"),
+        ({"prefix": "a", "identity": "b", "holds": 1}, "prefix and identity are both set"),
         ({"prefix": "a"}, "holds, waiters and sessions are missing"),
-        ({"prefix": "a", "sessions": 1}, "sessions stands beside a prefix"),
-        ({"prefix": "a" * 513, "holds": 1}, "prefix has 513 bytes; the bound is 512"),
-        ({"identity": "a b", "holds": 1}, "identity is none: it takes"),
+        ({"prefix": "a", "sessions": 1}, "sessions cannot be combined with prefix"),
+        ({"prefix": "a" * 513, "holds": 1}, "prefix has 513 bytes; the limit is 512"),
+        ({"identity": "a b", "holds": 1}, "identity is not valid: it must be"),
     ],
 )
 def test_bad_quotas_are_refused_with_the_field(fields: dict[str, Any], said: str):
@@ -99,7 +99,7 @@ def test_bad_quotas_are_refused_with_the_field(fields: dict[str, Any], said: str
 def test_where_nobody_is_asked_there_are_no_identities():
     async def scenario(node: Node) -> None:
         refusal = await refused(node, "SetQuota", identity="ci", holds=1)
-        assert "this cluster asks nobody who they are" in refusal.message
+        assert "authentication is disabled" in refusal.message
 
     on_a_node(scenario)
 

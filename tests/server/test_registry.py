@@ -86,7 +86,7 @@ def test_entries_are_listed_in_pages():
 @pytest.mark.parametrize(
     ("method", "fields", "said"),
     [
-        ("Register", {"name": "a"}, r"kind is 0; it takes 1 \(CLIENT\) or 2 \(RESOURCE\)"),
+        ("Register", {"name": "a"}, r"kind is 0; it must be 1 \(CLIENT\) or 2 \(RESOURCE\)"),
         ("Register", {"kind": 3, "name": "a"}, "kind is 3"),
         ("Register", {"kind": pb.CLIENT}, "name is empty"),
         ("Unregister", {"id": 1}, "kind is 0"),

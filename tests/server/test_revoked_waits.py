@@ -30,7 +30,7 @@ async def held(node: Node, *names: str) -> list[int]:
 
 
 async def ends(waiting: "asyncio.Task[Any]") -> None:
-    with pytest.raises(Refusal, match="UNAUTHENTICATED: the token was revoked"):
+    with pytest.raises(Refusal, match="UNAUTHENTICATED: the access token was revoked"):
         await asyncio.wait_for(waiting, WITHIN_S)
 
 

@@ -134,18 +134,18 @@ def test_an_operation_that_is_wrong_is_answered_and_the_others_go_on():
         async with node.stream(*wrong, is_locked(5, "held")) as talk:
             results = await talk.results(5)
             code = grpc.StatusCode.INVALID_ARGUMENT.value[0]
-            assert error(results[1]) == (code, "INVALID_ARGUMENT", "name is empty; it takes 1 to 512 bytes")
+            assert error(results[1]) == (code, "INVALID_ARGUMENT", "name is empty; it must have 1 to 512 bytes")
             assert error(results[2]) == (
                 code,
                 "INVALID_ARGUMENT",
-                "operations: 2 asks for nothing that this node knows",
+                "operations: 2 is of a kind that this node does not support",
             )
             assert results[3].lock.outcome == pb.QUEUED
-            assert error(results[4])[2] == "consistency is 7; it takes 0 to 1"
+            assert error(results[4])[2] == "consistency is 7; it must be 0 to 1"
             assert results[5].is_locked.is_locked
             await talk.send(is_locked(3, "a"), is_locked(5, "a"))
             results = await talk.results(2)
-            assert error(results[3]) == (code, "INVALID_ARGUMENT", "operations.id: 3 is in flight already")
+            assert error(results[3]) == (code, "INVALID_ARGUMENT", "operations.id: 3 is already in flight")
             assert results[5].WhichOneof("what") == "is_locked", "an id whose operation has ended may be used again"
 
     on_a_node(scenario)
@@ -160,7 +160,7 @@ def test_an_answer_that_cannot_be_encoded_fails_alone(monkeypatch):
         async with node.stream(lock(1, "a"), is_locked(2, "a"), lock(3, "b")) as talk:
             results = await talk.results(3)
             assert (results[1].lock.acquired, results[3].lock.acquired) == (True, True)
-            assert error(results[2])[1:] == ("INTERNAL", "a fault of lockd: TypeError")
+            assert error(results[2])[1:] == ("INTERNAL", "internal error in lockd: TypeError")
             await talk.send(lock(4, "c"))
             assert (await talk.result()).lock.acquired
 

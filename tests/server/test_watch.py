@@ -148,7 +148,7 @@ def test_a_prefix_has_its_bound():
     async def scenario(node: Node) -> None:
         with pytest.raises(Refusal) as raised:
             await node.watch("p" * 513).read()
-        assert raised.value.message == "prefix has 513 bytes; the bound is 512"
+        assert raised.value.message == "prefix has 513 bytes; the limit is 512"
 
     on_a_node(scenario)
 

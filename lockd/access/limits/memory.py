@@ -52,13 +52,15 @@ class Memory:
             return
         detail = f"{used // _MIB} of {bound // _MIB} MiB"
         if used < bound:
-            self._complaints.say("the state will soon have no room for new locks", limit=LIMIT, detail=detail)
+            self._complaints.say("the state is close to its memory limit", limit=LIMIT, detail=detail)
             return
-        self._complaints.say("the state has no room for new locks", limit=LIMIT, detail=detail)
+        self._complaints.say(
+            "the state has reached its memory limit; new locks are refused", limit=LIMIT, detail=detail
+        )
         if _frees(command, state) or (isinstance(command, c.Release | c.Cancel) and used < RESERVE * bound):
             return
         what = (
-            f"{LIMIT}: locks, waits, sessions and remembered requests take {detail} of memory; nothing was done. "
+            f"{LIMIT}: locks, waits, sessions and request records use {detail} of memory; nothing was done. "
             "Locks can still be released; try again later"
         )
         raise Refused(Reason.LIMIT_REACHED, what, limit=LIMIT)

@@ -23,7 +23,5 @@ class Unsent:
     def check(self, key: str) -> None:
         """Raises Refused if the caller's unread responses exceed the limit."""
         if not self.has_room(key):
-            what = (
-                f"unsent_bytes_max: {self._bytes[key]} bytes of answers wait to be read; the bound is {self._bytes_max}"
-            )
+            what = f"unsent_bytes_max: {self._bytes[key]} bytes of responses are unread; the limit is {self._bytes_max}"
             raise Refused(Reason.LIMIT_REACHED, what, limit="unsent_bytes_max")

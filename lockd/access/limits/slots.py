@@ -25,7 +25,7 @@ def check_share(name: str, own: int, used: int, bound: int) -> None:
     """Raises Refused if all slots are in use, or if the caller's `own` slots have reached its fair share."""
     check_limit(name, used, bound)
     if own >= SHARE * (bound - used):
-        what = f"{name}: this caller has {own} of {bound}, and the last ones are for others; try again later"
+        what = f"{name}: this caller has {own} of {bound}, and the rest is reserved for others; try again later"
         raise Refused(Reason.LIMIT_REACHED, what, limit=name)
 
 

@@ -37,7 +37,7 @@ class Backups:
         """Streams a backup to an unrestricted admin, and records that in the audit log."""
         self._authority.check_operator(caller.credential)
         with self._places.one(caller.key):
-            outcome = "broken off"
+            outcome = "interrupted"
             try:
                 await self._send_all(send)
                 outcome = "done"
@@ -76,7 +76,7 @@ class Backups:
         except RaftError:
             if self._replica.has_joined:
                 return False
-            raise Refused(Reason.NO_LEADER, "this node is new, and has nothing yet that could be kept") from None
+            raise Refused(Reason.NO_LEADER, "this node has not joined the cluster yet, and has no state") from None
         return True
 
     async def _in_worker(self, work: Callable[[], T]) -> T:

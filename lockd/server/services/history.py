@@ -54,9 +54,11 @@ class Histories:
 def _ask(message: pb.HistoryRequest) -> Ask:
     """Converts a History request into a query. Raises Refused if its fields conflict or are out of range."""
     if message.name and message.prefix:
-        raise Refused(Reason.INVALID_ARGUMENT, "name and prefix: one of them only")
+        raise Refused(Reason.INVALID_ARGUMENT, "name cannot be combined with prefix; give one of them")
     if message.limit > LIMIT_MAX:
-        raise Refused(Reason.INVALID_ARGUMENT, f"limit is {message.limit}; it takes 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
+        raise Refused(
+            Reason.INVALID_ARGUMENT, f"limit is {message.limit}; it must be 1 to {LIMIT_MAX}, or 0 for {LIMIT}"
+        )
     return Ask(
         name=message.name,
         prefix=message.prefix,
@@ -79,7 +81,7 @@ def _place(message: pb.HistoryRequest) -> Place | None:
             return place
     except ValueError:
         pass
-    raise Refused(Reason.INVALID_ARGUMENT, "after: it takes what `next` of the page before says")
+    raise Refused(Reason.INVALID_ARGUMENT, "after must be the `next` value of the previous page")
 
 
 def _entry(row: Past, sees: Callable[[str], bool]) -> pb.HistoryEntry:

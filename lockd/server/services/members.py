@@ -16,7 +16,7 @@ from lockd.server.services.locks import answer
 from lockd.server.services.translate import Asker, Fields
 from lockd_client.proto import lockd_pb2 as pb
 
-TOO_OLD = "not every member runs a lockd that knows this: upgrade all of them first"
+TOO_OLD = "some members run an older lockd that does not support this: upgrade all nodes first"
 
 _PARTS = {pb.LET_IN: LEARNS, pb.REMOVE: GONE}
 
@@ -31,7 +31,7 @@ class MemberService:
         """
         admission = self._admission
         if not admission.replica.has_joined:
-            raise Refused(Reason.NO_LEADER, "this node is new, and does not know yet what the members know")
+            raise Refused(Reason.NO_LEADER, "this node has not joined the cluster yet")
         if not is_in_force(admission.replica.state, c.ChangeMember):
             self._check_caller(message, caller)
             return pb.ChangeMemberResponse(refused=TOO_OLD, clock_ms=admission.clock_ms)
@@ -60,7 +60,7 @@ def _command(message: pb.ChangeMemberRequest, call: c.Call, _asker: Asker) -> c.
     """Converts a ChangeMember request into its command. Raises Refused if the kind of change is unknown."""
     part = _PARTS.get(message.change)
     if part is None:
-        raise Refused(Reason.INVALID_ARGUMENT, f"change is {message.change}; it takes 1 (LET_IN) or 2 (REMOVE)")
+        raise Refused(Reason.INVALID_ARGUMENT, f"change is {message.change}; it must be 1 (LET_IN) or 2 (REMOVE)")
     return c.ChangeMember(call=call, part=part, node=message.node_id)
 
 

@@ -90,7 +90,7 @@ class Overview:
 def _limit(asked: int) -> int:
     """Returns the page size for a request's `limit`. Raises Refused if that is too large."""
     if asked > LIMIT_MAX:
-        raise Refused(Reason.INVALID_ARGUMENT, f"limit is {asked}; it takes 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
+        raise Refused(Reason.INVALID_ARGUMENT, f"limit is {asked}; it must be 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
     return asked or LIMIT
 
 

@@ -33,7 +33,7 @@ class QuotaService:
     async def SetQuota(self, message: pb.SetQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
         """Sets a quota, after enabling the state machine version with quotas if this is the cluster's first."""
         if message.identity and self._admission.authority.is_open:
-            what = "this cluster asks nobody who they are, so no caller has that name; set a quota by prefix"
+            what = "authentication is disabled, so no caller has that name; set a quota by prefix"
             raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {what}")
         await self._bring_into_force(message, caller)
         return await answer(self._admission, SET_QUOTA, message, caller)
@@ -88,9 +88,7 @@ class QuotaService:
 
 def _who_is_older(nodes: list[int]) -> str:
     if not nodes:
-        return (
-            "not every node has said that it knows quotas: start those that are down, and upgrade those that are older"
-        )
+        return "not every node has reported support for quotas: start the nodes that are down, and upgrade older ones"
     whom = f"node {nodes[0]} runs" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))} run"
     return f"{whom} an older lockd, which does not know quotas: upgrade all nodes first; nothing was done"
 
@@ -102,9 +100,7 @@ def _set(message: pb.SetQuotaRequest, call: c.Call, asker: Asker) -> c.SetQuota:
     """Converts a SetQuota request into its command. Raises Refused if the request sets no limit."""
     bounds = [c.Bound(counts, getattr(message, field)) for counts, field in _FIELDS.items() if message.HasField(field)]
     if not bounds:
-        raise Refused(
-            Reason.INVALID_ARGUMENT, "holds, waiters and sessions are missing; a quota has one of them or more"
-        )
+        raise Refused(Reason.INVALID_ARGUMENT, "holds, waiters and sessions are missing; a quota requires at least one")
     return _command(message, call, asker, tuple(bounds))
 
 

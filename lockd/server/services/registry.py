@@ -33,7 +33,7 @@ def _kind(number: int) -> c.Kind:
     """Converts a protobuf enum value to a kind of registry entry. Raises Refused if the value is unknown."""
     kind = _KINDS.get(number)
     if kind is None:
-        raise Refused(Reason.INVALID_ARGUMENT, f"kind is {number}; it takes 1 (CLIENT) or 2 (RESOURCE)")
+        raise Refused(Reason.INVALID_ARGUMENT, f"kind is {number}; it must be 1 (CLIENT) or 2 (RESOURCE)")
     return kind
 
 

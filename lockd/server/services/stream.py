@@ -102,7 +102,7 @@ class Streams:
         """
         for stream in self._open:
             if not self._admission.authority.knows(stream.caller.credential):
-                stream.break_off(Refused(Reason.UNAUTHENTICATED, "the token was revoked"))
+                stream.break_off(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
         self._admission.end_unknown()
 
     async def move(self, pace: Pace) -> None:
@@ -279,10 +279,10 @@ class _Stream:
         """
         id, admission = operation.id, self._admission
         if id in self._in_flight:
-            raise Refused(Reason.INVALID_ARGUMENT, f"operations.id: {id} is in flight already")
+            raise Refused(Reason.INVALID_ARGUMENT, f"operations.id: {id} is already in flight")
         if method is None:
             if what != "status":
-                raise Refused(Reason.INVALID_ARGUMENT, f"operations: {id} asks for nothing that this node knows")
+                raise Refused(Reason.INVALID_ARGUMENT, f"operations: {id} is of a kind that this node does not support")
             self._put_at_once(id, what, self._cluster.status(self.caller))
             return True
         message = getattr(operation, method.field)

@@ -14,7 +14,7 @@ def create_token(message: pb.CreateTokenRequest, call: c.Call, asker: Asker) -> 
     """Converts a CreateToken request into its command. Raises Refused if the role is unknown."""
     role = _ROLES.get(message.role)
     if role is None:
-        raise Refused(Reason.INVALID_ARGUMENT, f"role is {message.role}; it takes 1 (READ), 2 (LOCK) or 3 (ADMIN)")
+        raise Refused(Reason.INVALID_ARGUMENT, f"role is {message.role}; it must be 1 (READ), 2 (LOCK) or 3 (ADMIN)")
     return c.CreateCredential(
         call=call,
         request=request(message, call, asker),

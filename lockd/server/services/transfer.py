@@ -37,10 +37,10 @@ class Leading:
         if to and to not in members:
             known = ", ".join(map(str, members))
             if to in replica.members.roster.learners:
-                raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} stands by; those that vote are {known}")
-            raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is no member; the members are {known}")
+                raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is a learner; the voters are {known}")
+            raise Refused(Reason.INVALID_ARGUMENT, f"to_node: {to} is not a member; the voters are {known}")
         if not replica.is_leader:
-            raise Refused(Reason.NO_LEADER, f"node {replica.me} does not lead; nothing was done")
+            raise Refused(Reason.NO_LEADER, f"node {replica.me} is not the leader; nothing was done")
         if to == replica.me:
             return pb.TransferResponse(leader_id=to)
         outcome = "not done"
@@ -48,27 +48,27 @@ class Leading:
             await self._hand_over(frozenset({to}) if to else replica.others)
             outcome = "done"
         finally:
-            audit.note_work("lead handed over", outcome, caller, to=to or "any", leader=replica.leader)
+            audit.note_work("leadership transferred", outcome, caller, to=to or "any", leader=replica.leader)
         return pb.TransferResponse(leader_id=replica.leader or 0)
 
     async def _hand_over(self, heirs: frozenset[int]) -> None:
         replica = self._replica
         if not heirs:
-            raise Refused(Reason.BUSY, f"node {replica.me} is the only one that votes, and goes on leading")
+            raise Refused(Reason.BUSY, f"node {replica.me} is the only voter, and remains the leader")
         who = " or ".join(map(str, sorted(heirs)))
 
         def is_ready() -> bool:
             return any(replica.lag(heir) < NEARLY for heir in heirs & replica.connected)
 
         if not heirs & replica.connected or not await _comes(lambda: not replica.is_leader or is_ready(), CATCH_UP_S):
-            raise Refused(Reason.BUSY, f"node {who} is not up, or lags behind; node {replica.me} goes on leading")
+            raise Refused(Reason.BUSY, f"node {who} is down or lags behind; node {replica.me} remains the leader")
         replica.hand_over(heirs)
         try:
             is_done = await _comes(lambda: not replica.is_leader and replica.reaches_leader, TAKE_OVER_S)
         finally:
             replica.hand_over(frozenset())
         if not is_done:
-            raise Refused(Reason.BUSY, f"node {who} did not take over in time; see `lockd status` for who leads")
+            raise Refused(Reason.BUSY, f"node {who} did not take over in time; see `lockd status` for the leader")
 
 
 async def _comes(condition: Callable[[], bool], within_s: float) -> bool:

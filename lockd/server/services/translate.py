@@ -58,12 +58,12 @@ def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refus
     The error is returned rather than raised, because gRPC answers an exception in a deserializer with UNKNOWN.
     """
     if len(data) > bytes_max:
-        what = f"message_bytes: the request has {len(data)} bytes; the bound is {bytes_max}"
+        what = f"message_bytes: the request has {len(data)} bytes; the limit is {bytes_max}"
         return Refused(Reason.INVALID_ARGUMENT, what, limit="message_bytes")
     try:
         return kind.FromString(data)
     except (DecodeError, UnicodeDecodeError):
-        what = "does not decode: it is no protobuf of this form, or a text field is not valid UTF-8"
+        what = "does not decode: it is malformed, or a string field is not valid UTF-8"
         return Refused(Reason.INVALID_ARGUMENT, f"{kind.DESCRIPTOR.name} {what}")
 
 
@@ -133,14 +133,14 @@ def _wants(message: pb.LockRequest) -> tuple[c.Want, ...]:
     if not wants:
         return (c.Want(message.name, _one_of(_MODES, "mode", message.mode)),)
     if message.name or message.mode:
-        raise Refused(Reason.INVALID_ARGUMENT, "wants stands beside name and mode; a request has one of them")
+        raise Refused(Reason.INVALID_ARGUMENT, "wants cannot be combined with name or mode; give one of them")
     return tuple([c.Want(want.name, _one_of(_MODES, "mode", want.mode)) for want in wants])
 
 
 def _one_of(values: Sequence[Value], field: str, number: int) -> Value:
     """Returns the value for a protobuf enum number. Raises Refused if it is out of range, which protobuf allows."""
     if not 0 <= number < len(values):
-        raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {number}; it takes 0 to {len(values) - 1}")
+        raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {number}; it must be 0 to {len(values) - 1}")
     return values[number]
 
 

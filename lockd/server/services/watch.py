@@ -99,9 +99,9 @@ class Watches:
         if not replica.others:
             return None
         if replica.writing_s > STALLED_S:
-            return Refused(Reason.NO_ANSWER, "this node's disk does not complete a write; watch on another node")
+            return Refused(Reason.NO_ANSWER, "a disk write on this node has stalled; watch on another node")
         if not replica.reaches_leader and replica.news_age_ms > 1000 * STALLED_S:
-            return Refused(Reason.NO_LEADER, "this node does not reach a leader; watch on another node")
+            return Refused(Reason.NO_LEADER, "this node cannot reach a leader; watch on another node")
         return None
 
     def count(self) -> int:
