@@ -71,9 +71,9 @@ def test_a_command_ends_where_its_service_does(tmp_path, end):
     """A paused service keeps no lock, and another may have begun the same job."""
     program = f"""
 import time
-from lockd.workflows import commands
-commands.SILENCE_S = 1.0
-commands.run(["sh", "-c", {SLEEPERS.format(tmp_path / "pid") + "wait"!r}], "", {{}}, time.sleep)
+from lockd.workflows import subprocesses
+subprocesses.KEEPALIVE_TIMEOUT_S = 1.0
+subprocesses.run(["sh", "-c", {SLEEPERS.format(tmp_path / "pid") + "wait"!r}], "", {{}}, time.sleep)
 """
     service = subprocess.Popen([sys.executable, "-c", program], cwd=os.getcwd())
     try:
