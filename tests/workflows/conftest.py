@@ -1,4 +1,4 @@
-"""A MariaDB of the session's own, on loopback and with a password, and empty databases in it."""
+"""Fixtures that start a MariaDB server on loopback for the test session, and provide empty databases on it."""
 
 import itertools
 from collections.abc import Callable, Iterator
@@ -18,7 +18,7 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="session")
 def mariadb() -> Iterator[Address]:
-    """The server, as a user who may do everything."""
+    """Yields the address of the MariaDB server, with a user that has all privileges."""
     port = free_port()
     with databases.mariadb(port) as url:
         with create_engine(url, poolclass=NullPool).begin() as root:
@@ -29,7 +29,7 @@ def mariadb() -> Iterator[Address]:
 
 @pytest.fixture(scope="session")
 def mysql8() -> Iterator[Address]:
-    """A MySQL 8 server, as root."""
+    """Yields the address of a MySQL 8 server, with the user root."""
     if not mysql_server.PROGRAM.exists():
         pytest.skip("MySQL 8 is not installed: run `make mysql8`, or set MYSQLD")
     with mysql_server.running() as server:

@@ -1,4 +1,4 @@
-"""A real RabbitMQ in a folder of its own, on loopback alone. It can be killed, and started again with what it kept."""
+"""Runs a real RabbitMQ on loopback, in its own folder. Tests can kill it and restart it with its data."""
 
 import os
 import shutil
@@ -12,7 +12,7 @@ from typing import Self
 from tests.support.cluster import free_port
 from tests.support.eventually import eventually
 
-SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # Debian's; the one in PATH begins by becoming another user
+SERVER = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # Debian's script; the one in PATH switches to another user
 READY_WITHIN_S = 60.0
 MISSING = "RabbitMQ is not installed (apt-get install rabbitmq-server)"
 
@@ -23,7 +23,7 @@ def is_installed() -> bool:
 
 class RabbitMQ:
     def __init__(self, folder: Path, settings: str = "") -> None:
-        """`settings` is the content of rabbitmq.conf."""
+        """Prepares a broker in `folder`, with `settings` as the content of its rabbitmq.conf."""
         assert is_installed(), MISSING
         self.folder = folder
         folder.mkdir(parents=True, exist_ok=True)
@@ -35,7 +35,7 @@ class RabbitMQ:
         self._epmd_port = free_port()
         self._environment = {
             "PATH": os.environ["PATH"],
-            "HOME": str(folder),  # Erlang's cookie
+            "HOME": str(folder),  # for Erlang's cookie file
             "LANG": "C.UTF-8",
             "ERL_EPMD_PORT": f"{self._epmd_port}",
             "ERL_EPMD_ADDRESS": "127.0.0.1",
@@ -52,7 +52,8 @@ class RabbitMQ:
             "RABBITMQ_ADVANCED_CONFIG_FILE": f"{folder}/none",
             "RABBITMQ_CONF_ENV_FILE": f"{folder}/none",
         }
-        self._names: subprocess.Popen[bytes] | None = None  # epmd, which Erlang would start as a daemon that stays
+        # epmd, which Erlang would otherwise leave running as a daemon
+        self._names: subprocess.Popen[bytes] | None = None
         self._server: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:
@@ -86,7 +87,7 @@ class RabbitMQ:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,  # the script starts others, which end with it
+                start_new_session=True,  # so that the script's children can be killed with it
             )
 
     def _is_ready(self) -> bool:

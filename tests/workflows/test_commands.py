@@ -1,4 +1,4 @@
-"""Commands that events run: what they get, what they leave, and that nothing of them stays."""
+"""Tests the input and output of the commands that jobs run, and that none of their processes is left behind."""
 
 import os
 import signal
@@ -68,7 +68,7 @@ def test_a_job_that_may_not_go_on_ends_its_command_first(tmp_path):
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "paused"])
 def test_a_command_ends_where_its_service_does(tmp_path, end):
-    """A paused service keeps no lock, and another may have begun the same job."""
+    """A paused service loses its locks, so another one may have started the same job."""
     program = f"""
 import time
 from lockd.workflows import subprocesses

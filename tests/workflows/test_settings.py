@@ -1,4 +1,4 @@
-"""Settings come from options, the environment and a file, in this order, and what is wrong is named."""
+"""Tests the precedence of options, environment variables and the settings file, and the errors for invalid values."""
 
 from pathlib import Path
 

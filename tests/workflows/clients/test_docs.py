@@ -1,4 +1,4 @@
-"""The examples of docs/ensembl-clients.md, as a reader would type them, against real services."""
+"""Runs the examples in docs/ensembl-clients.md against real services."""
 
 import doctest
 import re

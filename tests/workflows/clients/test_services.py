@@ -1,5 +1,6 @@
-"""What both clients do with a service that answers slowly, wrongly or not at all. Its server here is a small one of the
-standard library, which says what the test wants.
+"""Tests how the handover and event clients handle a service that answers slowly, wrongly or not at all.
+
+The service here is a small scripted HTTP server.
 """
 
 import json
@@ -25,7 +26,10 @@ Answer = tuple[int, Any] | None
 
 
 class Server(ThreadingHTTPServer):
-    """answers: taken one by one, the last one for ever: status and JSON, or None to hang up without any."""
+    """A scripted HTTP server that gives its `answers` in order and then repeats the last one.
+
+    Each answer is a status and a JSON body, or None to close the connection without a response.
+    """
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)

@@ -1,4 +1,4 @@
-"""Databases to begin with."""
+"""Creates the databases that the tests start from."""
 
 from pathlib import Path
 

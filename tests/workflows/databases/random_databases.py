@@ -108,7 +108,7 @@ DAMAGES = _literals(
     "ALTER TABLE {table} DROP COLUMN {column}",
     "DROP TABLE {table}",
 )
-"""Statements that may damage a copy. Depending on the column and its values, some fail or change nothing."""
+"""Returns statements that may damage a copy. Depending on the column and its values, some fail or change nothing."""
 
 
 def build(database: Address, tables: list[RandomTable]) -> None:

@@ -1,4 +1,4 @@
-"""A MariaDB database with one of everything, and what it is: to be compared with a copy's."""
+"""Creates a MariaDB database with every kind of object, and describes a database for comparison with its copy."""
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.databases.connections import quoted
@@ -65,14 +65,14 @@ def create(address: Address, script: str = EVERYTHING, default: str = "CHARACTER
 
 
 def described(address: Address) -> dict[str, object]:
-    """All definitions, and a checksum of each table's rows."""
+    """Returns all definitions in a database, and a checksum of each table's rows."""
     found: dict[str, object] = {}
     with open_session(address) as execute:
         found["default"] = execute("SELECT @@character_set_database, @@collation_database")[0]
         for kind, query in _SHOWN.items():
             for (name,) in execute(query):
                 (row,) = execute(f"SHOW CREATE {kind} {quoted(name)}")
-                # a trigger has the time when it was made last
+                # A trigger's description includes its creation time, which differs in a copy.
                 found[f"{kind} {name}"] = [
                     str(value).replace(quoted(address.name), "HERE")
                     for value in (row[:-1] if kind == "TRIGGER" else row)

@@ -1,4 +1,4 @@
-"""Addresses of databases: what a URI means, what is shown of it, and which lock it has."""
+"""Tests how database URIs are parsed and displayed, and which lock name each has."""
 
 import pickle
 from pathlib import Path

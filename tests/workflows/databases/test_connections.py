@@ -1,4 +1,4 @@
-"""What is asked of databases, and dropping them, on SQLite and on a real MariaDB."""
+"""Tests querying and dropping databases, on SQLite and on a real MariaDB server."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -15,7 +15,7 @@ from tests.workflows.databases.making import make_empty
 
 @pytest.fixture(params=["sqlite", "mariadb"])
 def database(request: pytest.FixtureRequest, tmp_path: Path, new_name: Callable[[], str]) -> Address:
-    """With a table `meta`, and a view."""
+    """Creates a database with a `meta` table and a view."""
     if request.param == "sqlite":
         place = Address.of_location(f"sqlite:///{tmp_path}")
     else:

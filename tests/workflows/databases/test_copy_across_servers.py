@@ -1,4 +1,4 @@
-"""Copies between MariaDB and MySQL 8, in all four directions."""
+"""Tests copies between MariaDB and MySQL 8, in all four directions."""
 
 import os
 from collections.abc import Callable

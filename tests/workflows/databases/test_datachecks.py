@@ -1,4 +1,4 @@
-"""Datachecks: what the file may say, and what people are told of a database that is not as expected."""
+"""Tests the format of the datacheck file, and the messages for databases that fail a check."""
 
 import sys
 from collections.abc import Callable
@@ -32,7 +32,7 @@ CHECKS = """\
 
 @pytest.fixture(params=["sqlite", "mariadb"])
 def database(request: pytest.FixtureRequest, tmp_path: Path, new_name: Callable[[], str]) -> Address:
-    """Two of its four genes have a transcript."""
+    """Creates a database in which two of the four genes have a transcript."""
     on_disk = request.param == "sqlite"
     place = Address.of_location(f"sqlite:///{tmp_path}") if on_disk else request.getfixturevalue("mariadb")
     address = make_empty(place.with_name(new_name()))
@@ -118,7 +118,7 @@ def test_a_command_is_told_of_the_database_and_says_what_is_wrong(database: Addr
 - {name: D, expects: x, command: ["false"]}
 """,
     )
-    same = database.engine == "sqlite"  # there is no password in it
+    same = database.engine == "sqlite"  # a SQLite URI has no password
     assert problems(database, found, []) == [
         f"A expects that x: {database.name} is bad {same} {database.safe_uri}",
         "C expects that x: sleep did not finish within 0.1 s",

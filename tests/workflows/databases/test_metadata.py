@@ -1,4 +1,4 @@
-"""What is taken down of databases that were handed over, and what follows from it."""
+"""Tests what is recorded about handed-over databases, and which events and drops result from it."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -20,7 +20,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path, new_name: Callable[[],
 
 @pytest.fixture
 def handed_over(tmp_path: Path) -> Callable[..., Address]:
-    """Makes a database on the staging server, with these species in it."""
+    """Returns a function that creates a database with the given species on the staging server."""
     folder = tmp_path / "staging"
     folder.mkdir()
 

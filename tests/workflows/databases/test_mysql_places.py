@@ -1,4 +1,4 @@
-"""What only MySQL and MariaDB have: everything that is in a database besides tables, and a swap in several steps."""
+"""Tests what is specific to MySQL and MariaDB: stored objects, and a swap that takes several statements."""
 
 import itertools
 import random
@@ -32,7 +32,7 @@ from tests.support.eventually import eventually
 from tests.workflows.databases.rich import create, described, rows
 
 TOKEN = "token-a"
-EACH = 3  # of so many statements one is tried in a run: all take a minute and a half
+EACH = 3  # each run interrupts only every third statement, because trying all takes 90 seconds
 SMALLER = """
 CREATE TABLE gene (gene_id INT PRIMARY KEY, old INT,
   CONSTRAINT exon_of_gene FOREIGN KEY (old) REFERENCES gene (gene_id));
@@ -80,7 +80,7 @@ def test_all_that_is_in_a_database_is_copied_and_comes_back(source: Address, tar
     finalize(target, TOKEN)
     assert described(target) == new
     assert described(source) == new
-    with open_session(target) as execute:  # and it works
+    with open_session(target) as execute:  # the copied objects must also work
         execute("INSERT INTO gene (name) VALUES ('new')")
         execute("DELETE FROM gene WHERE name = 'BRCA2'")
     assert rows(target, "SELECT gene_id FROM gene WHERE name = 'new'") == [(4714,)]
@@ -198,7 +198,7 @@ def test_foreign_keys_from_elsewhere_are_not_lost(mariadb: Address, source: Addr
 
 
 def test_a_killed_worker_does_not_disturb_the_next(source: Address, target: Address) -> None:
-    """Its last statements may still be running on the server."""
+    """The last statements of the killed worker may still be running on the server."""
     with open_session(source) as execute:
         execute("CREATE TABLE zz_large ENGINE=MyISAM SELECT seq, REPEAT('x', 200) AS what FROM seq_1_to_300000")
     program = (
@@ -216,11 +216,11 @@ def test_a_killed_worker_does_not_disturb_the_next(source: Address, target: Addr
 
 
 class Killed(BaseException):
-    """Nothing in lockd expects it, so that it ends an act as kill -9 would: the server sees the connection end."""
+    """Simulates kill -9. lockd does not catch it, so the server only sees the connection close."""
 
 
 def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
-    """Lets the session that changes the target run so many statements. The result says how many it has run."""
+    """Makes the session that changes the target die after `after` statements. Returns a function that counts them."""
     count = 0
     real = swap._swap_session
 
@@ -263,7 +263,7 @@ def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
         assert described(target) == (former if act is restore else new), f"after {after} statements"
         if act is finalize:
             drop(target)
-            former = described(create_target(target))  # an event has the time when it was made
+            former = described(create_target(target))  # an event's definition includes its creation time
         else:
             restore(target, TOKEN)
         assert described(target) == former

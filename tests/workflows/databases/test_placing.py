@@ -1,4 +1,4 @@
-"""Copies that take their target's place, on SQLite and on a real MariaDB: what works for both."""
+"""Tests copying a database and swapping it in, as far as SQLite and MariaDB behave alike."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -27,7 +27,7 @@ TOKEN, OTHER = "token-a", "token-b"
 
 
 def make(address: Address, version: str) -> Address:
-    """A database with this version in its table `meta`, which is all there is to tell it by."""
+    """Creates a database that is identified by this version in its `meta` table."""
     with connected(make_empty(address), write=True) as connection:
         connection.execute(text("CREATE TABLE meta (meta_id INTEGER PRIMARY KEY, meta_key TEXT, meta_value TEXT)"))
         connection.execute(text("INSERT INTO meta VALUES (1, 'version', :version)"), {"version": version})
@@ -53,7 +53,7 @@ def source(place: Address, new_name: Callable[[], str]) -> Address:
 
 @pytest.fixture(params=["former", None])
 def former(request: pytest.FixtureRequest) -> str | None:
-    """What the target is before: a database or nothing."""
+    """Provides the version of the target before the copy, or None if the target does not exist."""
     content: str | None = request.param
     return content
 

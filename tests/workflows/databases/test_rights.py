@@ -1,4 +1,4 @@
-"""The checks before a copy, and the privileges that copied objects run with."""
+"""Tests the checks before a copy, and the privileges that copied objects run with."""
 
 from collections.abc import Callable
 from dataclasses import replace as changed

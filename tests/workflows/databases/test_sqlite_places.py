@@ -1,4 +1,4 @@
-"""What only SQLite has: files beside the file, and acts that are a few renames."""
+"""Tests what is specific to SQLite: journal files, and a swap that consists of several renames."""
 
 import itertools
 import os
@@ -30,7 +30,7 @@ def make(path: Path, content: str, journal: str = "DELETE") -> Address:
 
 
 def content(path: Path) -> object:
-    """None: there is no file."""
+    """Returns the content of a database file, or None if the file does not exist."""
     if not path.exists():
         return None
     with closing(sqlite3.connect(path)) as connection:
@@ -38,7 +38,7 @@ def content(path: Path) -> object:
 
 
 def leave_in_log(path: Path, value: str) -> None:
-    """A writer that was killed: what it committed is in the file's write-ahead log alone."""
+    """Simulates a killed writer, whose committed value exists only in the write-ahead log."""
     program = (
         "import os, sqlite3, sys; connection = sqlite3.connect(sys.argv[1]);"
         "connection.execute('UPDATE t SET a = ?', (sys.argv[2],)); connection.commit(); os._exit(0)"
@@ -99,11 +99,11 @@ def test_a_file_that_is_no_database_is_not_replaced(tmp_path: Path) -> None:
 
 
 class Killed(BaseException):
-    """Ends an act as kill -9 would: nothing in lockd expects it."""
+    """Simulates kill -9, because lockd does not catch it."""
 
 
 class Os:
-    """The module os, until a number of changes have been made."""
+    """A stand-in for the os module that raises Killed after a given number of changes."""
 
     def __init__(self, after: int) -> None:
         self.after, self.count = after, 0

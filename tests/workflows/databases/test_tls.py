@@ -1,4 +1,4 @@
-"""A MariaDB that is reached by TLS: its certificate is checked, by the driver and by the tools that copy."""
+"""Tests that both the driver and the command-line client verify the certificate of a MariaDB server."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,7 +21,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 @pytest.fixture(scope="module")
 def port(authority: Authority) -> Iterator[int]:
-    """Of a server whose certificate is for 127.0.0.1 alone."""
+    """Yields the port of a server whose certificate is valid only for 127.0.0.1."""
     port = free_port()
     cert, key = authority.node(1, "127.0.0.1")
     with databases.mariadb(port, f"--ssl-ca={authority.ca}", f"--ssl-cert={cert}", f"--ssl-key={key}"):
@@ -39,7 +39,7 @@ def test_a_database_is_copied_over_tls(authority: Authority, port: int) -> None:
 
 @pytest.mark.parametrize("act", [tables, lambda address: run(address, b"SELECT 1")])
 def test_a_stranger_is_not_told_the_password(authority: Authority, port: int, tmp_path: Path, act: object) -> None:
-    """Also one with a certificate of the right authority, but for another host."""
+    """This includes a server whose certificate is from the right CA but for another host."""
     assert callable(act)
     of_another = Authority(tmp_path).ca
     for place, ca in (("127.0.0.1", of_another), ("localhost", authority.ca)):

@@ -1,4 +1,4 @@
-"""eHive pipelines on SQLite and on MariaDB, and an event service that uses them."""
+"""Fixtures for eHive pipelines on SQLite and on MariaDB, and for an event service that uses them."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +15,7 @@ from tests.workflows.event.hives import Hive, look_ups
 
 @pytest.fixture
 def hive(tmp_path: Path) -> Hive:
-    """On SQLite."""
+    """Creates an empty eHive pipeline in SQLite."""
     path = tmp_path / "hive.sqlite"
     path.touch()
     return Hive(Address.of(f"sqlite:///{path}"))

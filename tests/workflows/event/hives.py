@@ -1,4 +1,4 @@
-"""A small eHive pipeline for tests: its tables, as far as they matter here, and events that use it."""
+"""A small eHive pipeline for tests, with the tables that lockd uses and lookup files that refer to it."""
 
 import json
 import os
@@ -12,7 +12,7 @@ from lockd.workflows.databases import Address, connected
 from lockd.workflows.event import Settings
 
 REAL = Path(os.environ.get("ENSEMBL_DATA", os.devnull))
-"""A folder with the look-up files and the eHive database that come with Ensembl's own services."""
+"""The folder with the lookup files and the eHive database that come with Ensembl's own services."""
 NO_REAL = "ENSEMBL_DATA names no folder with files of Ensembl's services"
 
 SLEEP = "import json, os, sys, time; open(json.load(sys.stdin)['file'], 'w').write(str(os.getpid())); time.sleep(1000)"
@@ -60,7 +60,7 @@ ALTER TABLE log_message ADD FOREIGN KEY (job_id) REFERENCES job(job_id) ON DELET
 
 
 class Hive:
-    """address: of an empty database that exists."""
+    """An eHive pipeline, whose tables are created in an existing empty database."""
 
     def __init__(self, address: Address) -> None:
         self.address = address
@@ -74,12 +74,12 @@ class Hive:
                 connection.execute(text("INSERT INTO analysis_stats (analysis_id) VALUES (:id)"), {"id": id})
 
     def say(self, statement: str, **values: Any) -> Any:
-        """What a statement gives: the id of a row that it inserts, or rows."""
+        """Runs a statement, and returns its rows or the id of the row that it inserted."""
         with connected(self.address, write=True) as connection:
             return _say(connection, statement, values)
 
     def jobs(self) -> Mapping[int, str]:
-        """The status of each."""
+        """Maps the id of each job to its status."""
         return {row.job_id: row.status for row in self.say("SELECT job_id, status FROM job ORDER BY job_id")}
 
     def set(self, id: int, status: str) -> None:
@@ -87,7 +87,7 @@ class Hive:
         self.say(f"UPDATE job SET status = :status, when_completed = {ended} WHERE job_id = :id", status=status, id=id)
 
     def job(self, analysis: str, status: str, led_by: int | None = None, controls: int | None = None) -> int:
-        """Its id."""
+        """Inserts a job and returns its id."""
         with connected(self.address, write=True) as connection:
             number = (_say(connection, "SELECT MAX(job_id) AS newest FROM job", {})[0].newest or 0) + 1
             return int(
@@ -106,8 +106,9 @@ class Hive:
             )
 
     def fan_out(self, factory: int, parts: Iterable[str]) -> tuple[int, list[int]]:
-        """What a job makes that has parts done beside each other and then merged: the merging job, and the parts with
-        their statuses.
+        """Adds a fan of jobs with the statuses in `parts`, and its funnel.
+
+        Returns the ids of the funnel and the fan.
         """
         funnel = self.job("merge", "SEMAPHORED", led_by=factory)
         parts = list(parts)
@@ -125,7 +126,7 @@ def _say(connection: Connection, statement: str, values: Mapping[str, Any]) -> A
 
 
 def look_ups(folder: Path, hive: Hive) -> Settings:
-    """Both files, with processes in eHive and commands."""
+    """Writes both lookup files, with eHive processes and commands, and returns the settings that use them."""
     in_hive = {"hive_uri": hive.address.uri}
     processes = {
         "dump_dna": in_hive | {"analysis": "dump_dna"},

@@ -1,4 +1,4 @@
-"""Jobs in an eHive pipeline: what is written for its workers, and how what they leave is read."""
+"""Tests what lockd writes into an eHive pipeline, and how it reads what eHive's workers leave there."""
 
 import shutil
 from pathlib import Path
@@ -109,7 +109,7 @@ def test_a_job_that_waits_for_others_has_not_begun(hive):
 
 @pytest.mark.parametrize("controls_itself", [False, True])
 def test_a_pipeline_that_was_converted_may_have_lost_who_waits_for_whom(hive, controls_itself):
-    """Then a job waits for those that were made beside it."""
+    """A funnel without that link waits for its siblings."""
     root = hive.job("dump_dna", "DONE")
     funnel, (part, _) = hive.fan_out(root, ["DONE", "READY"])
     hive.say("UPDATE job SET controlled_semaphore_id = NULL")
@@ -176,10 +176,11 @@ def test_another_database_is_refused(tmp_path):
 
 @pytest.mark.skipif(not REAL.is_dir(), reason=NO_REAL)
 def test_the_jobs_of_a_real_pipeline(tmp_path):
-    """Three events. Each has a job that makes the others: one that merges, and parts, each followed by one more.
+    """The pipeline has three events. Each has a root job that creates a funnel and a fan, whose jobs have one child
+    each.
 
-    1 made 2 to 6 and 14 made 15 to 19, which are done. 7 made 8 to 13. Of these, 11 failed, so that 8, which merges,
-    waits for ever. 20 stands alone.
+    Job 1 created 2 to 6, and job 14 created 15 to 19; these are all done. Job 7 created 8 to 13. Of these, 11 failed,
+    so the funnel 8 waits forever. Job 20 has no children.
     """
     path = shutil.copy(REAL / "ehive_pipeline.sqlite", tmp_path / "hive.sqlite")
     Path(path).chmod(0o600)

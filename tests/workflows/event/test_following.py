@@ -1,4 +1,4 @@
-"""What becomes of the jobs of an event: one run at a time for a process and a genome, each followed to its end."""
+"""Tests that an event's jobs run one at a time for each process and genome, and are tracked until they end."""
 
 import itertools
 import json
@@ -29,7 +29,7 @@ DNA = "event:dump_dna:homo_sapiens"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory) -> Iterator[Cluster]:
-    """Of one node."""
+    """Starts a cluster with one node."""
     with running(tmp_path_factory.mktemp("node"), 1) as cluster:
         yield cluster
 
@@ -42,14 +42,14 @@ def lockd_client(cluster: Cluster) -> Iterator[LockdClient]:
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch) -> None:
-    """Looks at eHive often."""
+    """Shortens the intervals at which eHive is polled."""
     for name in ("LOOK_S", "TURN_S", "REST_S"):
         monkeypatch.setattr(workflow, name, 0.1)
 
 
 @pytest.fixture
 def done(hive: Hive) -> Iterator[list[int]]:
-    """Workers do the jobs of the pipeline. The ids of those that they began with, in order."""
+    """Runs a fake eHive worker, and yields the ids of the jobs that it has started, in order."""
     with working(hive) as began:
         yield began
 
@@ -130,7 +130,7 @@ def test_a_failure_deep_in_a_fan_out_is_reported(events, hive, serve, lockd_clie
     assert is_now(events, job, State.FAILED).message == (
         f"job {lost} of part failed: disk full; 2 of its other jobs may still run"
     )
-    assert lockd_client.is_locked(DNA)  # they may write to the same files as the next run
+    assert lockd_client.is_locked(DNA)  # the remaining jobs may write to the same files as the next run
     for id in (3, 4, other):
         hive.set(id, "DONE")
     eventually(lambda: not lockd_client.is_locked(DNA), SOON_S)
@@ -182,14 +182,14 @@ def test_two_runs_for_a_genome_never_overlap(events, hive, serve, done):
 
 
 def test_a_job_whose_service_died_is_waited_for(events, hive, serve, jobs, lockd_client, monkeypatch):
-    """eHive goes on without the service, whose locks are free after some seconds."""
+    """eHive keeps running when the service dies, but the service's locks expire after a few seconds."""
     first_service = serve(events)
     (first,) = events.submit(EVENT)
     eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
     first_service.stop()
     eventually(lambda: not lockd_client.is_locked(DNA), SOON_S)
     (second,) = events.submit(EVENT)
-    with lockd_client.lock(f"job:event:{first.task}"):  # nobody goes on with it yet
+    with lockd_client.lock(f"job:event:{first.task}"):  # keeps workers from resuming the job
         serve(events)
         eventually(
             lambda: "Waiting for job 1, which is still running dump_dna for homo_sapiens" in messages(jobs, second),
@@ -207,7 +207,7 @@ def test_an_outage_of_the_pipeline_is_waited_out(events, hive, serve, jobs, tmp_
     eventually(lambda: hive.jobs() == {1: "READY"}, SOON_S)
     path = tmp_path / "hive.sqlite"
     away = path.rename(tmp_path / "away")
-    path.mkdir()  # which is no database, and says "unable to open database file"
+    path.mkdir()  # opening a directory fails with "unable to open database file"
     eventually(lambda: any("Retrying process" in message for message in messages(jobs, job)), SOON_S)
     path.rmdir()
     away.rename(path)
@@ -254,7 +254,7 @@ def test_events_follow_a_success(events, serve, jobs):
 
 @pytest.mark.parametrize("status", [200, 400])
 def test_events_follow_elsewhere(events, serve, jobs, status):
-    """Also to a service that knows no such event."""
+    """The other service may also refuse the event as unknown."""
     got = []
 
     class Service(BaseHTTPRequestHandler):

@@ -1,4 +1,4 @@
-"""The two look-up files, as people write and save them."""
+"""Tests reading the two lookup files, including the mistakes that people make in them."""
 
 import json
 
@@ -120,7 +120,7 @@ def test_what_matters_to_some_events_alone_is_a_warning(load):
 def test_settings_name_the_files(load, tmp_path, monkeypatch):
     load({"a": ["b"]}, {"b": {"command": "true"}})
     monkeypatch.chdir(tmp_path)
-    expected = Settings.of({})  # both files are there, under their usual names
+    expected = Settings.of({})  # both files exist under their default names
     (tmp_path / "event_lookup.json").rename("types.json")
     assert Settings.of({"event_lookup": "types.json"}) == expected
     assert Settings.of({"event_lookup_file": "types.json", "event_lookup": "other.json"}) == expected

@@ -1,4 +1,4 @@
-"""The input of an eHive job, as Perl writes and reads it."""
+"""Tests writing and parsing the Perl literals that hold an eHive job's input."""
 
 import re
 import shutil
@@ -66,7 +66,7 @@ def test_perl_reads_the_same_texts(texts):
     [
         ("{'a' => 'it\\'s $5',b=>2,}", {"a": "it's $5", "b": 2}),
         (' { "a" , [ undef, "1.5", .5, 1e3, -0 ] } ', {"a": [None, "1.5", 0.5, 1000.0, 0]}),
-        ('"\\351\\x{263a}\\xe9\\t\\e\\q"', "é☺é\t\x1bq"),  # as Data::Dumper writes bytes, and what only looks escaped
+        ('"\\351\\x{263a}\\xe9\\t\\e\\q"', "é☺é\t\x1bq"),  # bytes as Data::Dumper writes them, and a needless backslash
         ('{"comment" => "two\tblanks"}', {"comment": "two\tblanks"}),
         ("{} # nothing", {}),
         ('"costs 5$, mail a@"', "costs 5$, mail a@"),
@@ -89,7 +89,7 @@ def test_people_write_it_in_other_ways(text, value):
         ("{[1] => 1}", "a key must be a string"),
         ("[1 2]", "a comma or ] is missing"),
         ("1; 2", "unexpected text"),
-        ("010", "expected a value"),  # which is 8 to Perl
+        ("010", "expected a value"),  # Perl would read this as octal
         ("9" * 5000, "too large"),
         ("1e999", "too large"),
         ('"\\x{110000}"', "does not exist"),

@@ -1,4 +1,4 @@
-"""Submitting events, looking at their jobs, and deleting these."""
+"""Tests submitting events, and reading and deleting their jobs."""
 
 import json
 import threading
@@ -24,7 +24,7 @@ def test_an_event_starts_a_job_for_each_of_its_processes(events, hive):
     ]
     assert events.get("dump_peptide", "2") == peptide
     assert peptide.event == EVENT
-    assert hive.jobs() == {1: "SEMAPHORED", 2: "SEMAPHORED"}  # until a worker of the service has their locks
+    assert hive.jobs() == {1: "SEMAPHORED", 2: "SEMAPHORED"}  # blocked until a worker of the service holds their locks
 
 
 def test_a_command_has_the_id_of_its_event(events):
@@ -122,7 +122,7 @@ def test_the_same_event_id_acts_once_until_a_job_has_failed_or_was_deleted(event
     given = EVENT | {"event_id": 42}
     first = events.submit(given)
     assert events.submit(given) == first
-    assert events.submit(given, id="monday") == first  # as the command line does, which makes an id for each call
+    assert events.submit(given, id="monday") == first  # the command line generates a new id for each call
     assert events.submit(given | {"comment": "another"}) != first
     events.delete("dump_dna", first[0].id)
     again = events.submit(given)

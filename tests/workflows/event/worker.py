@@ -1,9 +1,9 @@
-"""Does the jobs of an eHive pipeline as its workers do, as far as their rows go. For tests, and by hand:
+"""A fake eHive worker that updates a pipeline's rows like a real one. Tests use it, and it can be run by hand:
 
     python -m tests.workflows.event.worker sqlite:////tmp/hive.sqlite
 
-Fields of an event say what happens. `parts`: how many jobs run beside each other, which another one merges. `fails`:
-the number of the part that leads to a job that fails. `seconds`: how long each job takes.
+The event's fields control it. `parts` is the number of parallel jobs that a funnel waits for, `fails` is the number of
+the part whose child job fails, and `seconds` is the duration of each job.
 """
 
 import json
@@ -21,7 +21,7 @@ LOOK_S = 0.2
 
 
 def work(address: Address, stops: threading.Event, tell: Callable[[str], object] = lambda _: None) -> None:
-    """Until it is told to stop. tell: hears what is done."""
+    """Runs ready jobs until `stops` is set, and passes a line about each one to `tell`."""
     while not stops.is_set():
         with connected(address, write=True) as connection:
             job = _say(connection, "SELECT * FROM job WHERE status = 'READY' ORDER BY job_id LIMIT 1", {}).first()
@@ -38,7 +38,7 @@ def work(address: Address, stops: threading.Event, tell: Callable[[str], object]
 
 
 def _do(connection: Connection, job: Any, input: Mapping[str, Any]) -> str:
-    """The status that it ends with."""
+    """Runs one job and returns its final status."""
     event = input.get("event", {})
     if input.get("fails") == "now":
         message = {"id": job.job_id, "text": f"cannot open part {input['part']}: No space left on device"}
@@ -76,7 +76,7 @@ def _do(connection: Connection, job: Any, input: Mapping[str, Any]) -> str:
 def _add(
     connection: Connection, job: Any, input: Mapping[str, Any], status: str = "READY", controls: Any = None
 ) -> int:
-    """A job that this one leads to. Its id."""
+    """Creates a child of this job and returns its id."""
     values = {
         "by": job.job_id,
         "analysis": job.analysis_id,
@@ -92,7 +92,7 @@ def _add(
 
 
 def _count(connection: Connection, semaphore: int | None, change: int) -> None:
-    """Who waits behind a semaphore is ready once nobody holds it closed."""
+    """Changes a semaphore's counter, and makes its funnel ready when the counter reaches zero."""
     if semaphore is None:
         return
     values = {"id": semaphore, "change": change}

@@ -1,4 +1,4 @@
-"""A service as those of Ensembl, over real HTTP: jobs are posted, and asked for until they have ended."""
+"""A fake of Ensembl's job services over real HTTP, which accepts jobs by POST and reports their status by GET."""
 
 import json
 import threading
@@ -11,9 +11,11 @@ Job = dict[str, Any]
 
 
 class Ensembl:
-    """looks: what the job is at each look, the last one from then on; each is given the request's body and what is
-    here is added. trouble: answers that come before the right ones, as (status, text); 0 closes the connection after
-    the work was done. get: answers to other paths.
+    """Holds the script and the recorded requests of a fake Ensembl service.
+
+    `states` lists the fields that a job has at each poll, besides the request's body; the last entry repeats. `errors`
+    lists (status, text) responses that precede the normal ones, where status 0 closes the connection after the work is
+    done. `others` maps further paths to their responses.
     """
 
     def __init__(self, id_field: str = "id") -> None:
@@ -44,7 +46,7 @@ class Ensembl:
 
 @contextmanager
 def serving(service: Ensembl, base: str = "/jobs") -> Iterator[Ensembl]:
-    """On loopback. base: the path of its jobs."""
+    """Serves the fake on loopback, with its jobs under the path `base`."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"

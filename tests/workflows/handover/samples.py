@@ -1,4 +1,4 @@
-"""Small databases as Ensembl has them."""
+"""Creates small sample databases in Ensembl's format."""
 
 import sqlite3
 from contextlib import closing
@@ -12,7 +12,7 @@ CORE = "homo_sapiens_core_100_38"
 
 
 def sqlite(path: Path, *, genes: int = 3, **meta: str) -> Address:
-    """meta: more rows of its table meta, with __ for a dot; an empty value leaves one out."""
+    """Creates a SQLite database. `meta` adds rows to its meta table, with __ for a dot; an empty value omits a row."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.unlink(missing_ok=True)
     with closing(sqlite3.connect(path)) as connection, connection:
@@ -41,7 +41,7 @@ def statements(genes: int, meta: dict[str, str]) -> list[str]:
 
 
 def genes(address: Address) -> int:
-    """How many there are, which tells contents apart."""
+    """Returns the number of genes, by which the tests tell the contents of databases apart."""
     with closing(sqlite3.connect(address.path)) as connection:
         return int(connection.execute("SELECT COUNT(*) FROM gene").fetchone()[0])
 

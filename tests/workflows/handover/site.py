@@ -1,4 +1,4 @@
-"""A site that hands SQLite files over, step by step and without an engine."""
+"""Runs handovers of SQLite files step by step, without the job engine."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -12,11 +12,11 @@ from tests.workflows.handover.small_run import SmallRun
 
 
 class Killed(BaseException):
-    """As by kill -9: nothing that follows is done."""
+    """Simulates kill -9: none of the code that follows is run."""
 
 
 class Site:
-    """A folder with sources and one for staging, and what is set."""
+    """A folder of source databases, a staging folder, and the settings that use them."""
 
     def __init__(self, folder: Path, client: LockdClient) -> None:
         self.folder = folder
@@ -40,7 +40,7 @@ class Site:
         return SmallRun(self.client, check(self.settings, given).spec, job_id)
 
     def work(self, run: SmallRun, on_step: Callable[[str], object] = lambda name: None) -> None:
-        """From the first step that is not done."""
+        """Runs the handover's steps, starting with the first one that is not done."""
         for step in build_workflow(self.settings).steps:
             if step.name not in run.done:
                 on_step(step.name)

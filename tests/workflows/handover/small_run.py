@@ -1,4 +1,4 @@
-"""A job in the hands of a worker, without an engine: what it remembers is JSON, and its locks are in a real lockd."""
+"""A steps.Run for tests that needs no job engine. It remembers values as JSON, and takes its locks in a real lockd."""
 
 import json
 from collections.abc import Callable, Collection, Mapping
@@ -10,8 +10,10 @@ from lockd_client.locks import Lock
 
 
 class SmallRun:
-    """at: called at each chance to stop, so that a test can look, or end the run by raising. moment: called before and
-    after whatever a step asks of the run.
+    """Runs steps directly, with two hooks for tests.
+
+    `at` is called wherever the run could be stopped, so that a test can inspect it, or end it by raising. `moment` is
+    called before and after each call that a step makes to the run.
     """
 
     def __init__(self, client: LockdClient, spec: Mapping[str, Any], job_id: str = "job-1") -> None:
@@ -75,11 +77,11 @@ class SmallRun:
         self.check()
 
     def die(self) -> None:
-        """As after kill -9: what it remembers stays, and its locks end by themselves."""
+        """Simulates kill -9: the remembered values stay, and the locks are released."""
         self.moment = lambda: None
         self.unlock(*self._locks)
 
     @property
     def held(self) -> dict[str, str]:
-        """All locks that anybody holds, as lockd has them."""
+        """Returns all locks that are held in lockd, by any owner."""
         return {holder.name: holder.mode.name for holder in self.client.list()}

@@ -1,4 +1,4 @@
-"""Which databases a handover may read, replace and drop."""
+"""Tests which databases a handover may read, replace and drop."""
 
 import os
 from dataclasses import replace

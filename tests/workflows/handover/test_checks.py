@@ -1,4 +1,7 @@
-"""What is taken in, and what is refused with which reason: over SQLite files. test_mariadb.py has servers."""
+"""Tests which requests are accepted, and the reasons for rejecting others, on SQLite.
+
+test_servers.py covers MariaDB.
+"""
 
 import os
 from pathlib import Path

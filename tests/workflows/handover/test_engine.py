@@ -1,4 +1,4 @@
-"""Handovers that real workers do: two of them at once, in a circle, deleted under way, and to a target that fails."""
+"""Tests handovers run by real workers: concurrent ones, deadlocked ones, deleted ones, and ones whose target fails."""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -21,7 +21,7 @@ WITHIN_S = 30
 
 
 class Service:
-    """Jobs, and who does them."""
+    """A job store with the workers that run its handovers."""
 
     def __init__(self, folder: Path, client: LockdClient) -> None:
         self.folder = folder
@@ -66,7 +66,7 @@ def service(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Service]:
 
 
 class Gate:
-    """Holds runs up where they come to a function of `databases`."""
+    """Pauses runs when they reach a given function of `databases`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
         self.came: list[tuple[object, ...]] = []
@@ -140,7 +140,7 @@ def test_one_that_is_deleted_under_way_leaves_the_target(service, monkeypatch):
 
 
 def test_no_message_before_the_last_says_how_it_ends(service):
-    """Old clients look for these words in the newest message."""
+    """Ensembl's clients look for these words in the newest message."""
     service.submit(service.source(3), "a")
     service.ended("a")
     *before, last = service.messages("a")

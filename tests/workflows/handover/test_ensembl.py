@@ -1,4 +1,4 @@
-"""A handover of MariaDB databases by Ensembl's services, which are asked over HTTP as their own clients ask them."""
+"""Tests handovers of MariaDB databases through fakes of Ensembl's services, which must get the usual requests."""
 
 import json
 from collections.abc import Iterator
@@ -34,7 +34,7 @@ def genes(address: Address) -> int:
 
 
 class Services:
-    """All four, and a server with a source, and a target that has content already."""
+    """The four fake services, and a server with a source and a target that already has content."""
 
     def __init__(self, server: Address, client, folder) -> None:
         self.server = server
@@ -73,7 +73,7 @@ class Services:
             step.action(run)
 
     def fails(self, run: SmallRun) -> str:
-        """With which reason. The workflow is told, as the engine does it."""
+        """Runs a handover that must fail, rolls it back as the engine would, and returns the reason."""
         with pytest.raises(Failed) as failure:
             self.work(run)
         failed = build_workflow(self.settings).rollback
@@ -83,7 +83,7 @@ class Services:
         return str(failure.value)
 
     def left(self) -> list[str]:
-        """What the service made beside its target, and did not remove."""
+        """Returns the working databases that were left behind beside the target."""
         return sorted(self._made() - self._before)
 
     def _made(self) -> set[str]:
@@ -235,7 +235,7 @@ def test_a_copy_that_always_lacks_something_is_none(services):
 
 
 def test_the_target_is_given_back_once_the_copy_service_has_let_go_of_it(services):
-    """It cannot be stopped."""
+    """A job in the copy service cannot be stopped, so the rollback has to wait for it."""
     services.copies.looks = [{"overall_status": "Running"}]
     run = services.run()
 

@@ -1,4 +1,4 @@
-"""A handover of SQLite files from its first step to its last, also by workers that are killed on the way."""
+"""Tests a handover of SQLite files from its first step to its last, including workers that are killed on the way."""
 
 import itertools
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What names of databases say."""
+"""Tests parsing the names of Ensembl databases."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Submissions of MariaDB databases: one server may have many names."""
+"""Tests submissions of MariaDB databases, whose server may have several names."""
 
 import pytest
 from sqlalchemy import text
@@ -62,7 +62,7 @@ def test_a_source_that_was_written_to_or_replaced_is_not_what_was_checked(source
     assert before == state_of(source)
 
     def write() -> bool:
-        """The server counts in seconds."""
+        """Changes the source, and returns whether its state differs from the earlier one."""
         with connected(source, write=True) as connection:
             connection.execute(text("UPDATE gene SET stable_id = CONCAT(stable_id, 'x')"))
         return state_of(source) != before

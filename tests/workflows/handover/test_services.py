@@ -1,4 +1,4 @@
-"""Jobs in services over HTTP: submitted once, looked at until they end, and refused with the service's own words."""
+"""Tests that a job in an Ensembl service is submitted once and polled until it ends, and that errors are passed on."""
 
 from collections.abc import Iterator
 

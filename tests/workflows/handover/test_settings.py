@@ -1,4 +1,4 @@
-"""What a site can set, and how wrong values are answered."""
+"""Tests the handover service's settings, and the errors for invalid values."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Databases of jobs, each started when a test first asks for it, and workers over a real node of lockd."""
+"""Fixtures for job databases, each started on first use, and for workers that use a real lockd node."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,7 +24,7 @@ def postgresql() -> Iterator[str]:
 
 @pytest.fixture(params=["sqlite", "postgresql", "mariadb"])
 def address(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """Of an empty database."""
+    """Yields the URI of an empty database."""
     if request.param == "sqlite":
         yield f"sqlite:///{tmp_path}/jobs.db"
         return
@@ -42,7 +42,7 @@ def jobs(address: str) -> Iterator[Jobs]:
 
 @pytest.fixture
 def local_jobs(tmp_path: Path) -> Iterator[Jobs]:
-    """In SQLite."""
+    """Yields a job store in SQLite."""
     database = Database(f"sqlite:///{tmp_path}/jobs.db")
     yield Jobs(database)
     database.close()
@@ -50,7 +50,7 @@ def local_jobs(tmp_path: Path) -> Iterator[Jobs]:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Of one node."""
+    """Starts a cluster with one node."""
     with running(tmp_path_factory.mktemp("node"), 1) as cluster:
         yield cluster
 
@@ -63,7 +63,7 @@ def client(cluster: Cluster) -> Iterator[LockdClient]:
 
 @pytest.fixture
 def serve(local_jobs: Jobs, cluster: Cluster) -> Iterator[Callable[..., WorkerPool]]:
-    """Starts workers for the jobs in SQLite: of these steps, or of this workflow."""
+    """Yields a function that starts workers for the jobs in SQLite, given some steps or a workflow."""
     started: list[WorkerPool] = []
 
     def start(*steps: Callable[[Run], None], workflow: Workflow | None = None, **settings: Any) -> WorkerPool:

@@ -1,4 +1,4 @@
-"""An empty database on a server that others use, too."""
+"""Creates a temporary database on a server that other tests share."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,7 +9,7 @@ from sqlalchemy.pool import NullPool
 
 @contextmanager
 def empty_database(server: str) -> Iterator[str]:
-    """Its address; as long as it is needed."""
+    """Creates an empty database, yields its URI, and drops it afterwards."""
     url = make_url(server.replace("mysql://", "mysql+pymysql://"))
     engine = create_engine(url, poolclass=NullPool, isolation_level="AUTOCOMMIT")
     with engine.connect() as connection:

@@ -1,4 +1,4 @@
-"""Services and workers as processes that are killed and started again."""
+"""Runs services and workers as processes that tests can kill and restart."""
 
 import json
 import os
@@ -17,7 +17,7 @@ EXIT_WITHIN_S = 60.0
 
 
 class Program:
-    """role: as program.py's."""
+    """A process that runs program.py in the role `service` or `worker`."""
 
     def __init__(self, folder: Path, role: str, settings: Mapping[str, Any]) -> None:
         self.log = folder / f"{role}-{len(list(folder.glob('*.log')))}.log"
@@ -38,7 +38,7 @@ class Program:
             )
 
     def end(self, number: signal.Signals = signal.SIGKILL) -> int:
-        """The exit code."""
+        """Sends a signal to the process and returns its exit code."""
         assert self._process is not None
         self._process.send_signal(number)
         return self._process.wait(EXIT_WITHIN_S)
@@ -50,7 +50,7 @@ class Program:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """It stands still, as in a long pause of its machine."""
+        """Suspends the process during the `with` block, like a long stall of its machine."""
         os.kill(self.pid, signal.SIGSTOP)
         try:
             yield

@@ -1,6 +1,6 @@
-"""A worker in a process of its own, which tests kill: python -m tests.workflows.jobs.program service|worker SETTINGS.
+"""A worker process for tests to kill: python -m tests.workflows.jobs.program service|worker SETTINGS.
 
-SETTINGS is JSON: those of Common, and `notes`, the file in which each act is a line.
+SETTINGS is a JSON object with the fields of CommonSettings, and `notes`, a file that gets a line for each action.
 """
 
 import json
@@ -19,7 +19,7 @@ from lockd.workflows.worker_main import run_worker, workers_of_service
 
 
 def workflow(notes: Path) -> Workflow:
-    """Steps that note what they do."""
+    """Returns a workflow whose steps write their actions to the notes file."""
 
     def note(run: Run, what: str) -> None:
         with notes.open("a") as file:

@@ -1,4 +1,4 @@
-"""A worker that is late changes nothing, in each database that may hold jobs."""
+"""Tests that a worker with an outdated fencing token changes nothing, in each supported job database."""
 
 import threading
 from collections.abc import Iterator
@@ -111,7 +111,7 @@ def test_mail_that_was_not_sent_goes_with_its_job(jobs: Jobs, ref: JobRef) -> No
 
 
 def test_a_change_of_which_nobody_knows_is_made_once(jobs: Jobs, ref: JobRef, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The connection breaks after the commit."""
+    """The connection breaks after the commit, so the writer cannot know that its change was made."""
     claim = taken(jobs, ref, 1)
     said = [NewReport(Level.INFO, "done", [Delivery("amqp", {"n": 1})])]
 

@@ -1,4 +1,4 @@
-"""What a job holds in lockd: shared or exclusive, until it is freed, and after answers that did not arrive."""
+"""Tests the locks that a job holds in lockd: their modes, their release, and recovery from lost replies."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +17,7 @@ SOON_S = 20.0
 
 
 class Deaf:
-    """A client that asks for locks and misses the answer, for as long as is_deaf is set."""
+    """A client that loses the replies to its lock requests while `is_deaf` is set."""
 
     def __init__(self, client: LockdClient) -> None:
         self._client = client
@@ -36,27 +36,27 @@ class Deaf:
                 raise OutcomeUnknown
             return acquired
 
-        lock.acquire = answer  # type: ignore[assignment,method-assign]  # what a lost connection makes of it
+        lock.acquire = answer  # type: ignore[assignment,method-assign]  # simulates a lost connection
         return lock
 
 
 @pytest.fixture
 def deaf(cluster: Cluster) -> Iterator[Deaf]:
-    """Not the client that the tests look with."""
+    """Yields a client that can lose replies, separate from the one with which the tests inspect locks."""
     with cluster.client() as client:
         yield Deaf(client)
 
 
 @pytest.fixture
 def hand(deaf: Deaf) -> Iterator[JobLocks]:
-    hand = JobLocks(deaf, "handover:a", lambda: None)  # type: ignore[arg-type]  # it is one for all that a hand does
+    hand = JobLocks(deaf, "handover:a", lambda: None)  # type: ignore[arg-type]  # it has all the methods that JobLocks calls
     assert hand.acquire_job_lock("job:handover:a")
     yield hand
     hand.close()
 
 
 def take(hand: JobLocks, **names: bool) -> bool:
-    """As a step does: each with whether it is shared."""
+    """Acquires locks as a step does. Each keyword names a lock, and says whether it is shared."""
     missing = hand.keep(names)
     return not missing or hand.acquire(missing, blocking=False) or hand.acquire(missing, blocking=True)
 
@@ -124,7 +124,7 @@ def test_after_trouble_a_broken_lock_is_found_before_another_is_taken(
 
 
 def test_what_arrives_late_costs_a_retry(hand: JobLocks, deaf: Deaf, client: LockdClient) -> None:
-    """lockd gives the lock only after it was asked what the job holds."""
+    """lockd grants the lock only after the job has asked which locks it holds."""
     late = deaf.lock_all([("a", False)], session=hand._session, owner="handover:a")
     assert late.acquire(False)
     with pytest.raises(TryAgain):

@@ -1,4 +1,4 @@
-"""Workers are killed, and others go on from the last step that was finished."""
+"""Tests that when a worker is killed, another one resumes after the last finished step."""
 
 import signal
 import time
@@ -22,7 +22,7 @@ from tests.workflows.jobs.program import workflow
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
 
 SOON_S = 40.0
-FREE_WITHIN_S = 10.0  # what is promised of the locks of a worker that was killed
+FREE_WITHIN_S = 10.0  # the documented time in which a killed worker's locks are released
 
 
 @pytest.fixture(scope="module")
@@ -129,7 +129,7 @@ def test_a_celery_worker_that_stops_gives_its_job_back_at_once(
 def test_jobs_are_found_without_their_messages(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ
 ) -> None:
-    """Nobody tells the broker of this job."""
+    """The job is submitted without a message to the broker."""
     with Program(tmp_path, "worker", settings | {"broker_uri": broker.url}):
         local_jobs.submit("handover", Submission({}, id="a"))
         eventually(lambda: has_succeeded(local_jobs), SOON_S)
@@ -138,7 +138,7 @@ def test_jobs_are_found_without_their_messages(
 def test_a_message_wakes_a_worker(
     local_jobs: Jobs, settings: dict[str, Any], tmp_path: Path, broker: RabbitMQ, cluster: Cluster
 ) -> None:
-    """Sooner than it would look by itself."""
+    """The worker starts the job sooner than polling would find it."""
     common = CommonSettings.of(settings | {"broker_uri": broker.url}, tmp_path)
     flow = workflow(tmp_path / "notes")
     announcer = workers_of_service(local_jobs, flow, common, Reports(local_jobs.database, common))

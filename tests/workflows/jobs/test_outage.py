@@ -1,4 +1,4 @@
-"""The database of jobs goes away while they run."""
+"""Tests an outage of the job database while jobs are running."""
 
 import threading
 from dataclasses import replace

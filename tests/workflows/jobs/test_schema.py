@@ -1,4 +1,4 @@
-"""Databases of jobs outlive releases: their tables are those that the version says."""
+"""Tests that the tables of the job database match their schema version, since databases outlive releases."""
 
 from pathlib import Path
 

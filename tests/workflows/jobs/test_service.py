@@ -1,4 +1,4 @@
-"""Jobs are worked off: in order, under locks, through trouble, and once."""
+"""Tests that the worker pool runs each job once, with its steps in order, under locks and despite transient errors."""
 
 import threading
 import time
@@ -18,11 +18,11 @@ SOON_S = 20.0
 
 
 def ended(jobs: Jobs, id: str) -> Job:
-    return eventually(lambda: job if (job := jobs.get("handover", id)).state.is_final else None, SOON_S)  # type: ignore[return-value]  # it is true
+    return eventually(lambda: job if (job := jobs.get("handover", id)).state.is_final else None, SOON_S)  # type: ignore[return-value]  # eventually() never returns None
 
 
 def is_at(jobs: Jobs, id: str, state: State) -> Job:
-    return eventually(lambda: job if (job := jobs.get("handover", id)).state is state else None, SOON_S)  # type: ignore[return-value]  # it is true
+    return eventually(lambda: job if (job := jobs.get("handover", id)).state is state else None, SOON_S)  # type: ignore[return-value]  # eventually() never returns None
 
 
 def messages(jobs: Jobs, id: str) -> list[str]:
@@ -137,7 +137,7 @@ def test_a_fault_of_ours_is_told_without_its_text(local_jobs: Jobs, serve: Serve
 
 
 def undoing(act: Callable[[Run], None], client: LockdClient, undone: list[Any]) -> Workflow:
-    """Notes what is undone, and which locks are held then; the first time it meets trouble."""
+    """Returns a workflow whose rollback records its reason and the held locks, and fails transiently the first time."""
 
     def undo(run: Run, reason: str) -> None:
         undone.append((reason, client.is_locked("db/target")))

@@ -1,4 +1,4 @@
-"""Jobs are taken in, found again and forgotten, in each database that may hold them."""
+"""Tests submitting, finding and deleting jobs, in each supported job database."""
 
 import asyncio
 import itertools
@@ -181,7 +181,7 @@ def test_a_server_that_does_not_answer_is_down_and_its_password_is_not_told() ->
 
 @pytest.mark.parametrize("filters", [{}, {"states": [State.FAILED]}, {"labels": {"release": "100"}}])
 def test_a_page_of_a_kind_costs_what_is_on_it(local_jobs: Jobs, filters: dict[str, Any]) -> None:
-    """An index gives the jobs in their order: none is looked at that is not wanted, and nothing is sorted."""
+    """An index returns the jobs in order, so the query neither reads unwanted rows nor sorts."""
     plans: list[str] = []
 
     def explain(connection: Connection, _cursor: object, statement: str, parameters: Any, *_: object) -> None:

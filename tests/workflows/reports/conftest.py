@@ -1,4 +1,4 @@
-"""A job database, and report senders that poll and retry quickly."""
+"""Fixtures for a job database, and for report senders that poll and retry quickly."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -80,7 +80,7 @@ class _Session(socketserver.StreamRequestHandler):
 
 
 class Mailbox(socketserver.ThreadingTCPServer):
-    """`refusals` maps a stage (RCPT, DATA or content) and a recipient to a reply, or to HANG_UP."""
+    """A fake SMTP server. `refusals` maps a stage (RCPT, DATA or content) and a recipient to a reply or HANG_UP."""
 
     allow_reuse_address = True
     daemon_threads = True

@@ -1,4 +1,4 @@
-"""Reports reach RabbitMQ in the form that is read there, and the contact by mail, also after an outage."""
+"""Tests that reports reach RabbitMQ in Ensembl's format and the contact by email, even after an outage."""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -39,7 +39,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQ]:
 
 
 def say(database: Database, reports: Reports, *messages: str, level: Level = Level.INFO) -> None:
-    """As a worker does that has the job."""
+    """Adds reports to a job, as its worker would."""
     job = Jobs(database).submit("handover", Submission(SPEC, {"contact": "ada@example.org"}, 3, id="a"))
     claim = Claim(database, job.number, 1)
     claim.take(0)
@@ -49,7 +49,7 @@ def say(database: Database, reports: Reports, *messages: str, level: Level = Lev
 
 @contextmanager
 def listening(url: str) -> Iterator[Callable[[], tuple[str, dict[str, Any]]]]:
-    """To all that is sent to the exchange: as the services that index reports do."""
+    """Subscribes to the whole exchange, like Ensembl's report indexers, and yields a function that reads a message."""
     with Connection(url) as connection:
         bound = Queue("", Exchange("report_exchange", type="topic"), routing_key="report.#", exclusive=True)
         with connection.SimpleQueue(bound) as found:

@@ -1,4 +1,4 @@
-"""A workflow service in this process, with its ports on loopback. Nobody works on its jobs."""
+"""Runs a workflow service in the test process, on loopback ports and without workers."""
 
 import asyncio
 import threading
@@ -26,7 +26,7 @@ WITHIN_S = 30.0
 
 
 class Service(NamedTuple):
-    """rejected: what was reported of submissions that were not taken in."""
+    """A running service and its clients. `rejected` collects the reasons reported for rejected submissions."""
 
     http: httpx.AsyncClient
     server: Server
@@ -34,7 +34,7 @@ class Service(NamedTuple):
     rejected: list[str]
 
     def report(self, token: str, level: Level, message: str) -> None:
-        """As a worker does."""
+        """Adds a report to a handover, as its worker would."""
         job = self.jobs.get("handover", token)
         now = round(time.time() * 1000)
         with self.jobs.database.writing() as connection:
@@ -53,7 +53,7 @@ async def serving(
     callers: Callers | None = None,
     place: Mapping[str, Any] | None = None,
 ) -> AsyncIterator[Service]:
-    """folder: has the service's own files, and a folder `staging`. make: other than for handovers."""
+    """Runs a service whose files and `staging` folder are in `folder`. It serves handovers unless `make` is given."""
     if make is None:
         (folder / "staging").mkdir(exist_ok=True)
         make = handover_service(handover.Settings.of({"staging_uri": f"sqlite:///{folder}/staging/"}, folder))
@@ -75,7 +75,7 @@ async def serving(
 
 @contextmanager
 def started(folder: Path, **options: Any) -> Iterator[Service]:
-    """The same in a thread, for tests that block. Its `http` belongs to that thread."""
+    """Runs serving() in a thread, for blocking tests. Only that thread may use the service's `http` client."""
     ready: list[Service] = []
     loop = asyncio.new_event_loop()
     begun, ends = threading.Event(), asyncio.Event()
@@ -94,9 +94,9 @@ def started(folder: Path, **options: Any) -> Iterator[Service]:
             begun.set()
 
     thread = threading.Thread(target=run, name="service")
-    before = structlog.get_config()  # perhaps that of a node in this process
+    before = structlog.get_config()  # a node in this process may have configured it
     structlog.reset_defaults()
-    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # what it prints would be the test's output
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # keeps the log out of the captured output
     thread.start()
     begun.wait(WITHIN_S)
     try:

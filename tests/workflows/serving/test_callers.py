@@ -1,4 +1,4 @@
-"""Who may call a workflow service: whoever lockd knows, as far as it lets them."""
+"""Tests that a workflow service accepts the access tokens of lockd, and enforces their roles and prefixes."""
 
 import asyncio
 import hashlib
@@ -34,7 +34,7 @@ def run(test: Coroutine[Any, Any, None]) -> None:
 
 @asynccontextmanager
 async def asking(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Service]:
-    """A service that asks its callers, and the lockd that knows them."""
+    """Runs a service that requires access tokens, and a lockd node that has these tokens."""
     async with whole(auth=Auth(tokens=tokens) if tokens else None) as (node, _):
         callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
         async with serving(folder, callers=callers) as service:
@@ -134,7 +134,7 @@ def test_while_lockd_is_down_only_those_are_let_in_who_were_before(
 
 
 def test_a_watch_is_begun_anew_now_and_then(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that a token that was revoked does not follow for ever."""
+    """Otherwise a caller could keep watching forever with a revoked token."""
     monkeypatch.setattr("lockd.workflows.serving.job_api.WATCH_S", 0.0)
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
     spec = {"srcUri": uri, "contact": "a@b.c", "comment": "x"}

@@ -38,7 +38,7 @@ def http(service: Service) -> Iterator[httpx.Client]:
 
 @pytest.fixture
 def stub(service: Service) -> Iterator[Any]:
-    """A gRPC client with the default limits."""
+    """Yields a gRPC client with the default message size limits."""
     with grpc.insecure_channel(f"127.0.0.1:{service.server.grpc_port}") as channel:
         yield EventServiceStub(channel)
 

@@ -1,4 +1,4 @@
-"""The event service: lockd.event.v1, and the REST of Ensembl's event service as its clients read it."""
+"""Tests the event service's gRPC API, and its implementation of Ensembl's REST API."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

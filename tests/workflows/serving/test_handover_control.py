@@ -1,4 +1,4 @@
-"""Dry runs, retries and cancellations through the CLI, the Python client and Ensembl's REST paths."""
+"""Tests dry runs, retries and cancellations through the CLI, the Python client and Ensembl's REST paths."""
 
 import json
 from collections.abc import Iterator
@@ -140,7 +140,7 @@ def test_a_retry_repeats_a_copy_that_was_rolled_back(
     assert samples.genes(site.target()) == 1
     if genes != 3:
         site.spec(genes=genes)
-    for _ in range(2):  # as after a lost answer
+    for _ in range(2):  # the second call is a retry after a lost response
         assert site.request("POST", f"/v1/handovers/{token}/retry", json={"requestId": "a"}).status_code == 200
     site.reaches(token, state)
     assert samples.genes(site.target()) == (genes or 1)

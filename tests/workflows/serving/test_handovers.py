@@ -1,4 +1,4 @@
-"""lockd.handover.v1, over gRPC and HTTP."""
+"""Tests the handover service's API, lockd.handover.v1, over gRPC and HTTP."""
 
 import asyncio
 import json
@@ -57,7 +57,7 @@ def test_the_same_token_and_content_again_changes_nothing(tmp_path: Path) -> Non
         async with serving(tmp_path) as service:
             calls, message = stub(service), request(tmp_path, token="friday-1")
             first = await calls.Submit(message)
-            Path(message.src_uri.removeprefix("sqlite:///")).unlink()  # the answer is not about what is there now
+            Path(message.src_uri.removeprefix("sqlite:///")).unlink()  # a repeated submission must not need the source
             again = await calls.Submit(message)
             assert (first.existed, again.existed, again.handover) == (False, True, first.handover)
             message.comment = "others"

@@ -1,4 +1,4 @@
-"""Where a workflow service listens, and what it needs for that."""
+"""Tests where a workflow service listens, and when it requires TLS and access tokens."""
 
 import asyncio
 import ssl

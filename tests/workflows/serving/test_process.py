@@ -1,4 +1,4 @@
-"""`lockd handover serve`, as a user starts it: a database handed over, and a clean end."""
+"""Runs `lockd handover serve` as a user would, hands a database over, and stops the service cleanly."""
 
 import os
 import signal
@@ -25,7 +25,7 @@ def command(*arguments: str) -> list[str]:
 
 @pytest.fixture
 def lockd(tmp_path: Path) -> Iterator[str]:
-    """The address of a node."""
+    """Starts a lockd node and yields its address."""
     with Cluster(tmp_path / "lockd", 1) as cluster:
         cluster.start()
         cluster.wait_until_whole()

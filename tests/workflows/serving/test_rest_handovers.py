@@ -1,4 +1,4 @@
-"""The REST of Ensembl's handover service, as its clients read it."""
+"""Tests the implementation of Ensembl's handover REST API, as Ensembl's clients use it."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -60,7 +60,7 @@ def test_a_handover_is_submitted_looked_at_and_deleted(tmp_path: Path, base: str
 
 
 def test_two_slashes_are_one(tmp_path: Path) -> None:
-    """Later clients put one before the path, whatever their URI ends with."""
+    """Ensembl's newer clients put a slash before the path even if their base URI ends with one."""
 
     async def go() -> None:
         async with serving(tmp_path) as service:

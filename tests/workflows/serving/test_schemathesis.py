@@ -1,4 +1,4 @@
-"""Both services are asked all that their OpenAPI documents describe, and much that they do not."""
+"""Fuzzes both services with valid and invalid requests that are generated from their OpenAPI documents."""
 
 import asyncio
 from pathlib import Path
