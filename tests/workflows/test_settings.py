@@ -27,7 +27,7 @@ def test_options_win_over_the_environment_and_that_over_the_file(tmp_path: Path)
         ("staging_uri: a\nstaging_uri: b", "line 2: staging_uri stands there twice"),
     ],
 )
-def test_a_file_that_cannot_be_says_why(tmp_path: Path, content: str, message: str) -> None:
+def test_an_invalid_file_is_explained(tmp_path: Path, content: str, message: str) -> None:
     file = tmp_path / "handover.yml"
     file.write_text(content)
     with pytest.raises(BadSetting, match=message):
@@ -66,6 +66,6 @@ def test_what_both_services_have(tmp_path: Path) -> None:
         ({"report_server": ["a"]}, "report_server must be a string"),
     ],
 )
-def test_a_value_that_cannot_be_names_its_bounds(tmp_path: Path, values: dict[str, object], message: str) -> None:
+def test_an_invalid_value_is_reported_with_its_limits(tmp_path: Path, values: dict[str, object], message: str) -> None:
     with pytest.raises(BadSetting, match=message):
         CommonSettings.of(values, tmp_path)

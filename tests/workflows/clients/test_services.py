@@ -129,9 +129,7 @@ def test_a_refusal_is_not_repeated_and_says_why(server: Server, status: int, err
 
 
 @pytest.mark.parametrize(("answer", "error"), [((429, {}), LimitReached), ((503, {}), NoAnswer), (None, NoAnswer)])
-def test_trouble_that_may_pass_is_waited_out_until_the_time_is_over(
-    server: Server, answer: Answer, error: type[Exception]
-) -> None:
+def test_transient_errors_are_retried_until_the_timeout(server: Server, answer: Answer, error: type[Exception]) -> None:
     server.answers = [answer]
     with pytest.raises(error):
         HandoverClient(server.uri, timeout=1).list_handovers()
@@ -212,7 +210,7 @@ def test_a_uri_that_names_no_service_is_refused(make: Callable[[], object]) -> N
         ({"tgt_uri": "S3cret"}, "tgt_uri names no database"),
     ],
 )
-def test_a_handover_that_cannot_be_is_refused_at_once(changed: dict[str, Any], reason: str) -> None:
+def test_an_invalid_handover_is_refused_at_once(changed: dict[str, Any], reason: str) -> None:
     with pytest.raises(ValueError, match=reason) as refused:
         HandoverClient().submit_handover({**SPEC, **changed})
     assert "S3cret" not in str(refused.value)

@@ -70,7 +70,7 @@ def test_a_file_that_is_no_database_is_refused_and_kept(tmp_path: Path) -> None:
         meta(Address.of(f"sqlite:///{tmp_path}/x.db"), "schema_version")
 
 
-def test_a_wrong_password_will_not_pass_and_a_server_that_does_not_answer_may(mariadb: Address) -> None:
+def test_a_wrong_password_is_permanent_and_an_outage_is_transient(mariadb: Address) -> None:
     wrong = replace(mariadb, password="Wr0ng-pa55")
     with pytest.raises(Failed, match="user or password is wrong") as refused:
         exists(wrong.with_name("x"))

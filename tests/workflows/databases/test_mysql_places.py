@@ -98,7 +98,7 @@ def test_a_row_may_be_as_large_as_the_server_takes(source: Address, target: Addr
     assert described(target) == described(source)
 
 
-def test_a_database_with_the_longest_name_has_places(mariadb: Address, source: Address) -> None:
+def test_a_database_with_the_longest_name_can_be_copied(mariadb: Address, source: Address) -> None:
     target = mariadb.with_name("x" * 64)
     copy(source, target, TOKEN)
     replace(target, TOKEN)
@@ -106,7 +106,7 @@ def test_a_database_with_the_longest_name_has_places(mariadb: Address, source: A
     assert described(target) == described(source)
 
 
-def test_what_an_unknown_user_defined_belongs_to_who_copies(mariadb: Address, source: Address, target: Address) -> None:
+def test_objects_of_an_unknown_definer_get_the_copying_user(mariadb: Address, source: Address, target: Address) -> None:
     with open_session(source) as execute:
         execute("CREATE DEFINER=ghost@nowhere SQL SECURITY DEFINER VIEW haunted AS SELECT gene_id FROM gene")
         execute("CREATE DEFINER=ghost@nowhere PROCEDURE haunt() SELECT 1")
@@ -243,7 +243,7 @@ def killing(monkeypatch: pytest.MonkeyPatch, after: int) -> Callable[[], int]:
 
 
 @pytest.mark.parametrize("act", [replace, restore, finalize])
-def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
+def test_an_operation_that_is_interrupted_anywhere_is_repaired_by_the_next(
     act: Callable[[Address, str], None], mariadb: Address, target: Address, new_name: Callable[[], str]
 ) -> None:
     source = create(mariadb.with_name(new_name()), OTHER)

@@ -38,7 +38,9 @@ def test_a_database_is_copied_over_tls(authority: Authority, port: int) -> None:
 
 
 @pytest.mark.parametrize("act", [tables, lambda address: run(address, b"SELECT 1")])
-def test_a_stranger_is_not_told_the_password(authority: Authority, port: int, tmp_path: Path, act: object) -> None:
+def test_an_untrusted_server_never_gets_the_password(
+    authority: Authority, port: int, tmp_path: Path, act: object
+) -> None:
     """This includes a server whose certificate is from the right CA but for another host."""
     assert callable(act)
     of_another = Authority(tmp_path).ca

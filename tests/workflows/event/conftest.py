@@ -10,7 +10,7 @@ from lockd.workflows.databases import Address, connected
 from lockd.workflows.event import Events, Settings
 from lockd.workflows.jobs import Database, Jobs
 from lockd_client import LockdClient
-from tests.workflows.event.hives import Hive, look_ups
+from tests.workflows.event.hives import Hive, write_lookups
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def either_hive(request, new_name):
 
 @pytest.fixture
 def settings(tmp_path: Path, hive: Hive) -> Settings:
-    return look_ups(tmp_path, hive)
+    return write_lookups(tmp_path, hive)
 
 
 @pytest.fixture

@@ -125,7 +125,7 @@ def _say(connection: Connection, statement: str, values: Mapping[str, Any]) -> A
     return done.all() if done.returns_rows else done.lastrowid
 
 
-def look_ups(folder: Path, hive: Hive) -> Settings:
+def write_lookups(folder: Path, hive: Hive) -> Settings:
     """Writes both lookup files, with eHive processes and commands, and returns the settings that use them."""
     in_hive = {"hive_uri": hive.address.uri}
     processes = {

@@ -103,13 +103,13 @@ def test_a_missing_file_says_what_belongs_there(tmp_path):
         lookups.load(tmp_path / "event_lookup.json", tmp_path / "process_lookup.json")
 
 
-def test_events_that_would_follow_each_other_for_ever_are_refused(load):
+def test_a_cycle_of_follow_up_events_is_refused(load):
     processes = {"a": {"command": "a", "events": ["two"]}, "b": {"command": "b", "events": ["one"]}}
     with pytest.raises(ConfigError, match="events: two -> one -> two: these events would trigger each other forever"):
         load({"zero": ["a"], "one": ["a"], "two": ["b"]}, processes)
 
 
-def test_what_matters_to_some_events_alone_is_a_warning(load):
+def test_an_inconsistency_between_the_files_is_a_warning(load):
     found = load({"one": ["a", "b"]}, {"a": {"command": "a", "events": ["two"]}})
     assert found.warnings == (
         "event_lookup.json: one: process_lookup.json has no process 'b', so such events are refused",

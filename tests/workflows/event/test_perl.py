@@ -40,7 +40,7 @@ def test_what_is_written_is_read_again(value):
 
 
 @given(st.text(st.sampled_from("{}[]=>,'\"\\$@#-+.0179exundfaZ \n"), max_size=30))
-def test_whatever_stands_there_is_read_or_refused(text):
+def test_any_text_is_parsed_or_refused(text):
     try:
         written = perl.write(perl.read(text))
     except perl.NotData:

@@ -21,8 +21,8 @@ class Ensembl:
     def __init__(self, id_field: str = "id") -> None:
         self.url = ""
         self.id_field = id_field
-        self.looks: list[Job] = [{"status": "complete"}]
-        self.trouble: list[tuple[int, str]] = []
+        self.states: list[Job] = [{"status": "complete"}]
+        self.errors: list[tuple[int, str]] = []
         self.others: dict[str, Any] = {}
         self.posted: list[Job] = []
         self.asked: list[str] = []
@@ -36,9 +36,9 @@ class Ensembl:
         return {"job_id": len(self.posted)}
 
     def job(self, number: int) -> Job:
-        look = min(self._seen.get(number, 0), len(self.looks) - 1)
-        self._seen[number] = look + 1
-        return {self.id_field: number, **self.shape(self.posted[number - 1]), **self.looks[look]}
+        poll = min(self._seen.get(number, 0), len(self.states) - 1)
+        self._seen[number] = poll + 1
+        return {self.id_field: number, **self.shape(self.posted[number - 1]), **self.states[poll]}
 
     def all(self) -> list[Job]:
         return [{self.id_field: place, **self.shape(body)} for place, body in enumerate(self.posted, 1)]
@@ -66,17 +66,17 @@ def serving(service: Ensembl, base: str = "/jobs") -> Iterator[Ensembl]:
 
         def do_POST(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            if service.trouble and service.trouble[0][0] == 0:
-                service.trouble.pop(0)
+            if service.errors and service.errors[0][0] == 0:
+                service.errors.pop(0)
                 service.post(body)
                 self.close_connection = True
             elif not self._troubled():
                 self._answer(201, service.post(body))
 
         def _troubled(self) -> bool:
-            if not service.trouble:
+            if not service.errors:
                 return False
-            status, text = service.trouble.pop(0)
+            status, text = service.errors.pop(0)
             self._answer(status, text)
             return True
 

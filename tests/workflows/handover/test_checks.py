@@ -61,7 +61,7 @@ def test_nothing_has_to_be_set_for_a_file_and_a_folder(tmp_path, staging):
         build_spec(settings, {"src_uri": source.uri, **CONTACT})
 
 
-def test_a_staging_server_for_other_databases_is_none(tmp_path, staging):
+def test_a_staging_server_of_another_engine_is_refused(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     assert refusal(staging, source, {"staging_uri": "mysql://ada:pw@db1/"}) == (
         f"tgt_uri: is missing, and staging_uri, mysql://ada@db1:3306/, uses another database engine than {source}"
@@ -125,7 +125,7 @@ def test_a_database_that_does_not_say_what_the_site_asks_for(tmp_path, staging):
     )
 
 
-def test_the_first_thing_that_does_not_fit_is_the_answer(tmp_path, staging):
+def test_the_first_failed_check_is_reported(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db", schema_version="99", species__division="EnsemblPlants")
     wrong = {"allowed_database_types": "variation", "ens_release": "100", "allowed_divisions": "vertebrates"}
     nowhere = "sqlite:////nowhere/a.db"
@@ -196,7 +196,7 @@ def test_a_submission_is_found_by_contact_release_and_name(tmp_path, staging):
     assert submission.progress_total == 2
 
 
-def test_how_much_there_is_to_do_and_to_lock(tmp_path, staging):
+def test_the_number_of_stages_and_the_lock_names(tmp_path, staging):
     source = samples.sqlite(tmp_path / f"{CORE}.db")
     given = {"src_uri": source.uri, **CONTACT}
     settings = settings_of(staging)

@@ -44,8 +44,8 @@ class Services:
         self.source = make(server.with_name(SOURCE), genes=3)
         self.target = make(server.with_name(TARGET), genes=1)
         self.datachecks, self.copies, self.metadata, self.events = Ensembl(), Ensembl("job_id"), Ensembl(), Ensembl()
-        self.datachecks.looks = [{"status": "running"}, {"status": "complete", "output": {"failed_total": 0}}]
-        self.copies.looks = [{"overall_status": "Scheduled"}, {"overall_status": "Complete"}]
+        self.datachecks.states = [{"status": "running"}, {"status": "complete", "output": {"failed_total": 0}}]
+        self.copies.states = [{"overall_status": "Scheduled"}, {"overall_status": "Complete"}]
         self.copies.shape = lambda body: body
         self.copies.on_post = lambda body: make(server.with_name(body["tgt_db_name"]), genes=3)
         self.events.others["/events"] = ["new_genebuild"]
@@ -110,7 +110,7 @@ def of_metadata(*events: Job) -> list[Job]:
 def test_each_service_is_asked_as_its_own_client_asks_it(services):
     former = make(services.server.with_name(FORMER), genes=1)
     details = json.dumps({"current_database_list": [FORMER, "mysql", "mus_musculus_core_100_38"]})
-    services.metadata.looks = of_metadata(
+    services.metadata.states = of_metadata(
         {"type": "new_genebuild", "genome": "homo_sapiens", "details": details},
         {"type": "new_variation", "genome": "homo_sapiens", "details": "{}"},
     )
@@ -173,7 +173,7 @@ def test_each_service_is_asked_as_its_own_client_asks_it(services):
 
 
 def test_datachecks_that_find_something_end_it(services):
-    services.datachecks.looks = [{"status": "failed", "output": {"failed_total": 2}}]
+    services.datachecks.states = [{"status": "failed", "output": {"failed_total": 2}}]
     assert services.fails(services.run()) == (
         f"datachecks found problems in {services.source}; "
         f"the results are at {services.datachecks.url}/download_datacheck_outputs/1"
@@ -182,21 +182,21 @@ def test_datachecks_that_find_something_end_it(services):
 
 
 def test_datachecks_that_do_not_run(services):
-    services.datachecks.looks = [{"status": "dc-run-error"}]
+    services.datachecks.states = [{"status": "dc-run-error"}]
     assert services.fails(services.run()) == (
         f"datachecks did not finish (dc-run-error): {services.datachecks.url}/jobs/1"
     )
 
 
 def test_a_copy_that_fails_leaves_the_target(services):
-    services.copies.looks = [{"overall_status": "Failed", "detailed_status": {"status": "Error: disk full"}}]
+    services.copies.states = [{"overall_status": "Failed", "detailed_status": {"status": "Error: disk full"}}]
     reason = services.fails(services.run())
     assert reason.startswith(f"the copy service could not copy {services.source}: Error: disk full; see http://")
     assert genes(services.target) == 1
 
 
 def test_metadata_that_cannot_be_loaded_leave_the_target_as_it_was(services):
-    services.metadata.looks = [{"status": "failed"}]
+    services.metadata.states = [{"status": "failed"}]
     why = f"cannot connect to {services.target.uri}"
     services.metadata.others["/jobs/1?format=failures"] = {"msg": why}
     assert services.fails(services.run()) == (
@@ -208,7 +208,7 @@ def test_metadata_that_cannot_be_loaded_leave_the_target_as_it_was(services):
 
 
 def test_a_copy_that_was_cleared_away_meanwhile_is_made_again(services):
-    services.metadata.looks = of_metadata()
+    services.metadata.states = of_metadata()
     run = services.run()
     services.copies.on_post = lambda body: None
     with pytest.raises(TryAgain, match="lacks 2 tables, such as gene; copying again"):
@@ -225,7 +225,7 @@ def test_a_copy_of_the_copy_service_is_verified(services):
     assert genes(services.target) == 1
 
 
-def test_a_copy_that_always_lacks_something_is_none(services):
+def test_a_copy_that_is_always_incomplete_fails(services):
     run = services.run()
     services.copies.on_post = lambda body: None
     for _ in range(2):
@@ -234,9 +234,9 @@ def test_a_copy_that_always_lacks_something_is_none(services):
     assert services.fails(run).endswith("lacks 2 tables, such as gene")
 
 
-def test_the_target_is_given_back_once_the_copy_service_has_let_go_of_it(services):
+def test_a_rollback_waits_for_the_copy_service(services):
     """A job in the copy service cannot be stopped, so the rollback has to wait for it."""
-    services.copies.looks = [{"overall_status": "Running"}]
+    services.copies.states = [{"overall_status": "Running"}]
     run = services.run()
 
     def stop() -> None:
@@ -248,7 +248,7 @@ def test_the_target_is_given_back_once_the_copy_service_has_let_go_of_it(service
         services.work(run)
     run.at = lambda: None
     asked = len(services.copies.asked)
-    services.copies.looks += [{"overall_status": "Running"}, {"overall_status": "Complete"}]
+    services.copies.states += [{"overall_status": "Running"}, {"overall_status": "Complete"}]
     failed = build_workflow(services.settings).rollback
     assert failed is not None
     failed(run, "it was deleted")
@@ -258,9 +258,9 @@ def test_the_target_is_given_back_once_the_copy_service_has_let_go_of_it(service
 
 
 def test_an_event_that_is_refused_does_not_take_the_new_content_away(services):
-    services.metadata.looks = of_metadata({"type": "new_genebuild", "genome": "homo_sapiens"})
+    services.metadata.states = of_metadata({"type": "new_genebuild", "genome": "homo_sapiens"})
     run = services.run()
-    services.events.trouble = [(404, ""), (400, '{"error": "unknown genome"}')]
+    services.events.errors = [(404, ""), (400, '{"error": "unknown genome"}')]
     reason = services.fails(run)
     assert reason.startswith(
         f"{services.target} has the new content, but its event new_genebuild of homo_sapiens was not sent: the event"
@@ -291,13 +291,13 @@ def test_the_metadata_service_can_drop_what_this_service_has_handed_over(service
     ],
 )
 def test_a_datacheck_job_without_a_result_fails_the_handover(services, job, reason):
-    services.datachecks.looks = [job]
+    services.datachecks.states = [job]
     services.datachecks.others["/jobs?job_id=1"] = [{"id": 1, "status": "failed"}]
     assert reason in services.fails(services.run())
 
 
 def test_a_cancelled_handover_keeps_a_target_whose_metadata_get_loaded(services):
-    services.metadata.looks = of_metadata()
+    services.metadata.states = of_metadata()
     run = services.run()
 
     def stop() -> None:

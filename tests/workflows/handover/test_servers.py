@@ -43,7 +43,7 @@ def test_a_server_is_named_as_in_the_settings(source, mariadb, tmp_path):
     assert (spec["src_uri"], spec["tgt_uri"]) == (source.uri, target.uri)
 
 
-def test_databases_that_cannot_be_had(source, mariadb, tmp_path):
+def test_unavailable_databases_are_refused(source, mariadb, tmp_path):
     missing = mariadb.with_name("mus_musculus_core_100_40")
     with pytest.raises(Rejected, match=f"^src_uri: {missing} does not exist$"):
         ask(missing.uri, tmp_path, mariadb)

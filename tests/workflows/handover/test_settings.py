@@ -40,7 +40,7 @@ def test_as_in_the_environment_of_the_old_service():
     assert settings.events == "http://events:5004"
 
 
-def test_a_service_or_what_lockd_does_itself(tmp_path):
+def test_a_uri_selects_a_service_or_lockd_itself(tmp_path):
     file = tmp_path / "datachecks.yml"
     file.write_text(DATACHECKS)
     settings = of(dc_uri="https://a/datacheck/", copy_uri="http://b/api/dbcopy/requestjob", meta_uri="http://c:5003/")

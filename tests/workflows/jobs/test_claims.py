@@ -48,7 +48,7 @@ def test_the_last_worker_writes_and_the_one_before_does_not(jobs: Jobs, ref: Job
     assert jobs_to_stop(jobs.database, {ref.number: 5}) == {ref.number: False}
 
 
-def test_one_of_many_takes_it_where_all_saw_the_same(jobs: Jobs, ref: JobRef) -> None:
+def test_only_one_of_many_concurrent_claims_wins(jobs: Jobs, ref: JobRef) -> None:
     seen = last_token(jobs.database, ref.number)
     won: list[int] = []
 
@@ -68,7 +68,7 @@ def test_one_of_many_takes_it_where_all_saw_the_same(jobs: Jobs, ref: JobRef) ->
     assert last_token(jobs.database, ref.number) == won[0]
 
 
-def test_a_job_that_has_ended_is_nobodys(jobs: Jobs, ref: JobRef) -> None:
+def test_a_job_that_has_ended_cannot_be_claimed(jobs: Jobs, ref: JobRef) -> None:
     taken(jobs, ref, 1).write({"state": State.SUCCEEDED})
     with pytest.raises(ClaimLost):
         taken(jobs, ref, 2)
@@ -110,7 +110,9 @@ def test_mail_that_was_not_sent_goes_with_its_job(jobs: Jobs, ref: JobRef) -> No
     assert sorted(map(tuple, left), key=str) == [("amqp", {"n": 1}), ("amqp", {"n": 1}), ("mail", mail)]
 
 
-def test_a_change_of_which_nobody_knows_is_made_once(jobs: Jobs, ref: JobRef, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_write_with_an_unknown_outcome_is_applied_once(
+    jobs: Jobs, ref: JobRef, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The connection breaks after the commit, so the writer cannot know that its change was made."""
     claim = taken(jobs, ref, 1)
     said = [NewReport(Level.INFO, "done", [Delivery("amqp", {"n": 1})])]
@@ -133,7 +135,7 @@ def test_a_change_of_which_nobody_knows_is_made_once(jobs: Jobs, ref: JobRef, mo
     assert jobs.get("handover", "a").done == ("first", "second")
 
 
-def test_what_there_is_to_do(jobs: Jobs, ref: JobRef) -> None:
+def test_queued_and_started_jobs_are_found(jobs: Jobs, ref: JobRef) -> None:
     second = jobs.submit("handover", Submission({}, id="b"))
     jobs.submit("event", Submission({}, id="c"))
     database = jobs.database

@@ -54,7 +54,7 @@ def has_succeeded(jobs: Jobs, id: str = "a") -> Job | None:
     return job if job.state is State.SUCCEEDED else None
 
 
-def test_a_killed_service_frees_its_locks_and_the_next_goes_on(
+def test_a_killed_service_loses_its_locks_and_the_next_one_resumes(
     local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path
 ) -> None:
     with Program(tmp_path, "service", settings) as service:

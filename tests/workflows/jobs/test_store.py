@@ -65,7 +65,7 @@ def test_submitted_by_many_at_once_it_is_one_job(jobs: Jobs) -> None:
     assert len(set(numbers)) == 1
 
 
-def test_several_are_taken_in_or_none(jobs: Jobs) -> None:
+def test_submit_all_is_atomic(jobs: Jobs) -> None:
     heard: list[str] = []
     jobs.on_submit(lambda job: heard.append(job.id))
     jobs.submit("event", Submission({"n": 2}, id="b"))
@@ -80,7 +80,7 @@ def test_several_are_taken_in_or_none(jobs: Jobs) -> None:
 
 
 @pytest.mark.parametrize("id", ["a b", "a/b", "ä", "x" * 129])
-def test_an_id_that_cannot_be_is_refused(local_jobs: Jobs, id: str) -> None:
+def test_an_invalid_id_is_refused(local_jobs: Jobs, id: str) -> None:
     with pytest.raises(ValueError, match="letters, digits"):
         local_jobs.submit("handover", Submission(SPEC, id=id))
 
@@ -158,7 +158,7 @@ def test_the_file_of_sqlite_is_private(tmp_path: Path) -> None:
         ("sqlite:////proc/none/jobs.db", "/proc/none/jobs.db: "),
     ],
 )
-def test_an_address_that_cannot_be_says_why(address: str, message: str) -> None:
+def test_an_invalid_address_is_explained(address: str, message: str) -> None:
     with pytest.raises(WrongDatabase, match=message) as caught:
         Database(address)
     assert "s3cret" not in str(caught.value)
@@ -173,14 +173,14 @@ def test_a_database_of_a_later_lockd_is_refused(address: str) -> None:
         Database(address)
 
 
-def test_a_server_that_does_not_answer_is_down_and_its_password_is_not_told() -> None:
+def test_an_unreachable_server_is_reported_without_its_password() -> None:
     with pytest.raises(DatabaseDown, match="does not answer") as caught:
         Database("postgresql://ada:s3cret@127.0.0.1:1/jobs")
     assert "s3cret" not in str(caught.value)
 
 
 @pytest.mark.parametrize("filters", [{}, {"states": [State.FAILED]}, {"labels": {"release": "100"}}])
-def test_a_page_of_a_kind_costs_what_is_on_it(local_jobs: Jobs, filters: dict[str, Any]) -> None:
+def test_a_page_is_read_from_an_index(local_jobs: Jobs, filters: dict[str, Any]) -> None:
     """An index returns the jobs in order, so the query neither reads unwanted rows nor sorts."""
     plans: list[str] = []
 

@@ -38,7 +38,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQ]:
         yield broker
 
 
-def say(database: Database, reports: Reports, *messages: str, level: Level = Level.INFO) -> None:
+def add_reports(database: Database, reports: Reports, *messages: str, level: Level = Level.INFO) -> None:
     """Adds reports to a job, as its worker would."""
     job = Jobs(database).submit("handover", Submission(SPEC, {"contact": "ada@example.org"}, 3, id="a"))
     claim = Claim(database, job.number, 1)
@@ -67,7 +67,7 @@ def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker
     reports = Reports(database, CommonSettings(jobs_uri="", report_server=broker.url))
     with listening(broker.url) as get:
         reports.start()
-        say(database, reports, "Copying")
+        add_reports(database, reports, "Copying")
         key, content = get()
         reports.reject("handover", SPEC, "Handover failed: mysql://ada:s3cret@db/x does not exist")
         rejected_key, rejected = get()
@@ -88,7 +88,7 @@ def test_rabbitmq_gets_the_fields_that_are_read_there(database: Database, broker
 def test_what_was_reported_without_a_broker_arrives_later_and_in_order(database: Database, broker: RabbitMQ) -> None:
     away = Reports(database, CommonSettings(jobs_uri="", report_server=f"amqp://127.0.0.1:{free_port()}//"))
     away.start()
-    say(database, away, "one", "two", "three")
+    add_reports(database, away, "one", "two", "three")
     away.stop()
     assert waiting(database) == 3
     with listening(broker.url) as get:
@@ -108,7 +108,7 @@ def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Datab
         connection.SimpleQueue(Queue("errors", exchange, "report.error")) as errors,
         sending(database, report_server=broker.url, report_exchange="limited") as reports,
     ):
-        say(database, reports, "one", "two")
+        add_reports(database, reports, "one", "two")
         reports.reject("handover", SPEC, "three")
         assert errors.get(timeout=SOON_S).payload["message"] == "three"
         assert [infos.get(timeout=SOON_S).payload["message"] for _ in range(2)] == ["one", "two"]
@@ -116,7 +116,7 @@ def test_a_nacked_report_is_sent_again_and_does_not_delay_others(database: Datab
 
 def test_a_report_that_is_too_large_for_the_broker_is_set_aside(database: Database, broker: RabbitMQ) -> None:
     with listening(broker.url) as get, sending(database, report_server=broker.url) as reports:
-        say(database, reports, "x" * MESSAGE_MAX, "small")
+        add_reports(database, reports, "x" * MESSAGE_MAX, "small")
         assert get()[1]["message"] == "small"
     (report,) = set_aside(database, "amqp")
     assert "PRECONDITION_FAILED" in report["error"]
@@ -128,11 +128,13 @@ def test_an_existing_exchange_with_other_properties_is_used(database: Database, 
         connection.SimpleQueue(Queue("everything", Exchange("broadcast", type="fanout"))) as queue,
         sending(database, report_server=broker.url, report_exchange="broadcast") as reports,
     ):
-        say(database, reports, "one")
+        add_reports(database, reports, "one")
         assert queue.get(timeout=SOON_S).payload["message"] == "one"
 
 
-def test_the_announcer_survives_a_nack(database: Database, broker: RabbitMQ, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_broker_notifier_survives_a_nack(
+    database: Database, broker: RabbitMQ, monkeypatch: pytest.MonkeyPatch
+) -> None:
     accepts = threading.Event()
 
     def send_task(*_arguments: Any, **_options: Any) -> None:
@@ -156,7 +158,7 @@ def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Data
         database, CommonSettings(jobs_uri="", smtp_server=f"127.0.0.1:{port}", mail_from="lockd@example.org")
     )
     reports.start()
-    say(database, reports, "Copying")
+    add_reports(database, reports, "Copying")
     assert waiting(database) == 0
     say_failed = "Handover failed: no tables"
     job = Jobs(database).get("handover", "a")
@@ -175,7 +177,7 @@ def test_the_contact_gets_a_mail_of_a_failure_and_of_nothing_else(database: Data
     assert "lockd handover get a" in text
 
 
-def test_a_recipient_that_is_refused_keeps_nobody_up(database: Database) -> None:
+def test_a_refused_recipient_delays_no_other_mail(database: Database) -> None:
     port = free_port()
     reports = Reports(database, CommonSettings(jobs_uri="", smtp_server=f"127.0.0.1:{port}"))
     with Mailbox(port) as mailbox:

@@ -33,7 +33,7 @@ def run(test: Coroutine[Any, Any, None]) -> None:
 
 
 @asynccontextmanager
-async def asking(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Service]:
+async def with_tokens(folder: Path, *tokens: DeclaredToken) -> AsyncIterator[Service]:
     """Runs a service that requires access tokens, and a lockd node that has these tokens."""
     async with whole(auth=Auth(tokens=tokens) if tokens else None) as (node, _):
         callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
@@ -51,7 +51,7 @@ def test_each_role_may_do_what_it_may_in_lockd(tmp_path: Path) -> None:
     spec = {"srcUri": uri, "contact": "a@b.c", "comment": "x"}
 
     async def go() -> None:
-        async with asking(tmp_path, token("ann", "lock"), token("eve", "read")) as service:
+        async with with_tokens(tmp_path, token("ann", "lock"), token("eve", "read")) as service:
             for name, look, submit in (("", 401, 401), ("mallory", 401, 401), ("eve", 200, 403), ("ann", 200, 200)):
                 assert (await call(service, "GET", "/v1/handovers", name)).status_code == look
                 assert (await call(service, "POST", "/v1/handovers", name, json=spec)).status_code == submit
@@ -64,14 +64,14 @@ def test_each_role_may_do_what_it_may_in_lockd(tmp_path: Path) -> None:
     run(go())
 
 
-def test_prefixes_bound_what_is_submitted_and_seen(tmp_path: Path) -> None:
+def test_prefixes_limit_what_is_submitted_and_seen(tmp_path: Path) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
     samples.sqlite(ours / f"{samples.CORE}.db")
     samples.sqlite(theirs / f"{samples.CORE}.db")
     prefixes = (f"sqlite:///{ours}/", f"sqlite:///{tmp_path}/staging/")
 
     async def go() -> None:
-        async with asking(tmp_path, token("ann", "lock", *prefixes), token("root", "admin")) as service:
+        async with with_tokens(tmp_path, token("ann", "lock", *prefixes), token("root", "admin")) as service:
             answers = {}
             for folder in (ours, theirs):
                 spec = {"srcUri": f"sqlite:///{folder}/{samples.CORE}.db", "contact": "a@b.c", "comment": "x"}
@@ -104,18 +104,16 @@ def test_prefixes_bound_what_is_submitted_and_seen(tmp_path: Path) -> None:
     run(go())
 
 
-def test_a_lockd_that_asks_nobody_lets_nobody_in(tmp_path: Path) -> None:
+def test_all_callers_are_refused_if_lockd_has_no_authentication(tmp_path: Path) -> None:
     async def go() -> None:
-        async with asking(tmp_path) as service:
+        async with with_tokens(tmp_path) as service:
             answer = await call(service, "GET", "/v1/handovers", "ann")
             assert (answer.status_code, "auth section" in answer.json()["detail"]) == (401, True)
 
     run(go())
 
 
-def test_while_lockd_is_down_only_those_are_let_in_who_were_before(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_cached_tokens_are_accepted_while_lockd_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.workflows.serving.callers.CACHE_S", 0.0)
 
     async def go() -> None:
@@ -133,14 +131,14 @@ def test_while_lockd_is_down_only_those_are_let_in_who_were_before(
     run(go())
 
 
-def test_a_watch_is_begun_anew_now_and_then(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_authenticated_watch_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a caller could keep watching forever with a revoked token."""
     monkeypatch.setattr("lockd.workflows.serving.job_api.WATCH_S", 0.0)
     uri = samples.sqlite(tmp_path / f"{samples.CORE}.db").uri
     spec = {"srcUri": uri, "contact": "a@b.c", "comment": "x"}
 
     async def go() -> None:
-        async with asking(tmp_path, token("ann", "lock")) as service:
+        async with with_tokens(tmp_path, token("ann", "lock")) as service:
             made = (await call(service, "POST", "/v1/handovers", "ann", json=spec)).json()["handover"]
             answer = await call(service, "GET", f"/v1/handovers/{made['token']}/watch", "ann")
             assert "QUEUED" in answer.text

@@ -163,7 +163,7 @@ def test_jobs_are_counted_by_the_states_of_events() -> None:
     assert (found["RUNNING"], sum(found.values())) == (2, len(State))
 
 
-def test_what_there_is_is_listed(run: Callable[..., None]) -> None:
+def test_event_types_and_processes_are_listed(run: Callable[..., None]) -> None:
     async def test(service: Service) -> None:
         assert "new_assembly" in (await service.http.get("/events")).json()
         assert "dump_dna" in (await service.http.get("/processes")).json()
@@ -173,7 +173,7 @@ def test_what_there_is_is_listed(run: Callable[..., None]) -> None:
     run(test)
 
 
-def test_the_description_is_whole() -> None:
+def test_the_openapi_document_is_complete() -> None:
     whole = document(API)
     assert {route.call for route in API.routes} == {
         method.name for method in pb.DESCRIPTOR.services_by_name["EventService"].methods

@@ -106,7 +106,7 @@ def test_reports_are_limited_in_a_get_and_split_in_a_watch(tmp_path: Path, monke
     run(go())
 
 
-def test_a_watch_over_http_is_of_events(tmp_path: Path) -> None:
+def test_a_watch_over_http_uses_server_sent_events(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             token = (await stub(service).Submit(request(tmp_path))).handover.token
@@ -124,7 +124,7 @@ def _deletes_it(service: Service, token: str, line: str) -> bool:
     return True
 
 
-def test_pages_of_a_list_are_whole_and_do_not_overlap(tmp_path: Path) -> None:
+def test_pages_are_complete_and_do_not_overlap(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             message = request(tmp_path)
@@ -171,7 +171,7 @@ def test_passwords_appear_in_no_answer(tmp_path: Path) -> None:
     run(go())
 
 
-def test_the_description_is_whole() -> None:
+def test_the_openapi_document_is_complete() -> None:
     whole = document(API)
     assert {route.call for route in API.routes} == {
         method.name for method in pb.DESCRIPTOR.services_by_name["HandoverService"].methods

@@ -114,7 +114,7 @@ def test_the_list_is_of_one_release_the_newest_first(tmp_path: Path) -> None:
         ({"src_uri": "sqlite:////nowhere/x_core_100_1.db"}, "does not exist"),
     ],
 )
-def test_what_is_not_taken_in_is_answered_with_the_reason_and_reported(
+def test_a_rejected_request_gets_the_reason_and_is_reported(
     tmp_path: Path, change: dict[str, str | None], said: str
 ) -> None:
     async def go() -> None:

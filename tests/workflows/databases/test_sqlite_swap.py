@@ -124,7 +124,7 @@ class Os:
 
 @pytest.mark.parametrize("act", [replace, restore, finalize])
 @pytest.mark.parametrize("former", ["former", None])
-def test_an_act_that_was_cut_off_anywhere_is_put_right_by_the_next(
+def test_an_operation_that_is_interrupted_anywhere_is_repaired_by_the_next(
     tmp_path: Path, former: str | None, act: Callable[[Address, str], None]
 ) -> None:
     source, path = make(tmp_path / "s.db", "new"), tmp_path / "t.db"

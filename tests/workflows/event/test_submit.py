@@ -75,7 +75,7 @@ def test_a_pipeline_that_does_not_answer_starts_nothing(events, jobs, hive):
     assert (hive.jobs(), jobs.list().jobs) == ({}, ())
 
 
-def test_what_was_made_is_taken_back_where_the_event_cannot_be_recorded(events, jobs, hive, monkeypatch):
+def test_ehive_jobs_are_removed_if_the_event_cannot_be_stored(events, jobs, hive, monkeypatch):
     def down(*_):
         assert len(hive.jobs()) == 2
         raise DatabaseDown("no answer")

@@ -55,7 +55,7 @@ def test_what_it_has_started_ends_with_it(tmp_path):
     assert gone(tmp_path / "pid")
 
 
-def test_a_job_that_may_not_go_on_ends_its_command_first(tmp_path):
+def test_a_stopped_job_terminates_its_command_first(tmp_path):
     def pause(seconds: float) -> None:
         if (tmp_path / "pid").exists() and (tmp_path / "pid").read_text():
             raise Stopped
@@ -67,7 +67,7 @@ def test_a_job_that_may_not_go_on_ends_its_command_first(tmp_path):
 
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "paused"])
-def test_a_command_ends_where_its_service_does(tmp_path, end):
+def test_a_command_ends_with_its_service(tmp_path, end):
     """A paused service loses its locks, so another one may have started the same job."""
     program = f"""
 import time

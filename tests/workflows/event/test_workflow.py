@@ -20,7 +20,7 @@ from lockd_client import LockdClient
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
 from tests.workflows.event import worker
-from tests.workflows.event.hives import Hive, look_ups
+from tests.workflows.event.hives import Hive, write_lookups
 
 SOON_S = 30.0
 EVENT = {"type": "assembled", "genome": "homo_sapiens"}
@@ -155,7 +155,7 @@ def test_a_repeat_waits_and_says_for_whom(events, hive, serve, lockd_client):
 
 
 def test_a_pipeline_on_either_database(either_hive, jobs, lockd_client, serve, tmp_path):
-    events = Events(look_ups(tmp_path, either_hive), jobs, lockd_client)
+    events = Events(write_lookups(tmp_path, either_hive), jobs, lockd_client)
     serve(events)
     with working(either_hive):
         (good,) = events.submit(EVENT | {"parts": 3, "comment": "é" * 300})

@@ -72,7 +72,7 @@ def left_beside(target: Address) -> list[str]:
         return [name for name in names if name.startswith(target.name + "_")]
 
 
-def test_a_copy_takes_its_target_s_place_and_is_settled(source: Address, target: Address, former: str | None) -> None:
+def test_a_copy_replaces_its_target_and_is_finalized(source: Address, target: Address, former: str | None) -> None:
     copy(source, target, TOKEN)
     assert version(target) == former, "it is as before"
     assert not is_swapped_in(target, TOKEN)
@@ -109,7 +109,7 @@ def test_a_copy_that_is_not_wanted_any_more_leaves_nothing(
         replace(target, TOKEN)
 
 
-def test_another_s_copy_undoes_what_was_not_settled(source: Address, target: Address, former: str | None) -> None:
+def test_a_new_copy_undoes_an_unfinished_swap(source: Address, target: Address, former: str | None) -> None:
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     copy(source, target, OTHER)
@@ -141,7 +141,7 @@ def test_a_check_that_refuses_ends_each_act_before_it_changes_anything(
     assert version(target) == former
 
 
-def test_who_fills_the_side_does_not_matter(source: Address, target: Address) -> None:
+def test_another_program_may_fill_the_scratch_database(source: Address, target: Address) -> None:
     make(scratch(target, TOKEN), "by another service")
     replace(target, TOKEN)
     assert version(target) == "by another service"
@@ -160,7 +160,7 @@ def test_what_cannot_be_copied_is_refused(source: Address, target: Address, tmp_
         copy(source, target, TOKEN)
 
 
-def test_progress_is_told_and_the_check_is_asked_meanwhile(source: Address, target: Address) -> None:
+def test_progress_and_check_are_called_during_a_copy(source: Address, target: Address) -> None:
     shares: list[float] = []
     checks: list[None] = []
     with connected(source, write=True) as connection:

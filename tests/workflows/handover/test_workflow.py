@@ -102,7 +102,7 @@ def test_a_failure_before_the_metadata_are_loaded_gives_the_former_content_back(
     assert site.left() == {f"{CORE}.db"}
 
 
-def test_what_is_known_of_a_target_is_what_it_has_wherever_the_handover_is_deleted(site):
+def test_metadata_match_the_target_whenever_the_handover_is_deleted(site):
     source = site.source(3)
     seen = set()
     for moment in range(100):

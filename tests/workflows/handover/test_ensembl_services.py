@@ -45,8 +45,8 @@ def ask(run, ensembl, bounds=BOUNDS):
     )
 
 
-def test_it_waits_until_the_job_has_ended_ever_longer(run, ensembl):
-    ensembl.looks = [{"status": "submitted"}, *[{"status": "running"}] * 9, {"status": "complete", "output": 5}]
+def test_a_job_is_polled_at_growing_intervals(run, ensembl):
+    ensembl.states = [{"status": "submitted"}, *[{"status": "running"}] * 9, {"status": "complete", "output": 5}]
     assert ask(run, ensembl)["output"] == 5
     assert ensembl.posted == [REQUEST]
     assert run.pauses == sorted(run.pauses)
@@ -55,8 +55,8 @@ def test_it_waits_until_the_job_has_ended_ever_longer(run, ensembl):
     assert run.messages == [f"Waiting for the datacheck service, job 1: {ensembl.url}/jobs/1"]
 
 
-def test_a_job_is_not_submitted_again_by_who_goes_on_with_it(run, ensembl):
-    ensembl.looks = [{"status": "running"}, {"status": "complete"}]
+def test_a_resumed_step_does_not_submit_its_job_again(run, ensembl):
+    ensembl.states = [{"status": "running"}, {"status": "complete"}]
 
     def stop():
         if run.pauses:
@@ -72,7 +72,7 @@ def test_a_job_is_not_submitted_again_by_who_goes_on_with_it(run, ensembl):
 
 def test_a_job_whose_id_was_lost_on_the_way_is_found_in_the_list(run, ensembl):
     ensembl.post({"database": "b", "tag": "job-0"})
-    ensembl.trouble = [(0, "")]
+    ensembl.errors = [(0, "")]
     with pytest.raises(TryAgain, match="the datacheck service at http://127.0.0.1:.*/jobs does not answer"):
         ask(run, ensembl)
     assert ask(run, ensembl)["id"] == 2
@@ -80,14 +80,14 @@ def test_a_job_whose_id_was_lost_on_the_way_is_found_in_the_list(run, ensembl):
 
 
 def test_what_did_not_arrive_is_submitted_again(run, ensembl):
-    ensembl.trouble = [(503, "<h1>Service Unavailable</h1>")]
+    ensembl.errors = [(503, "<h1>Service Unavailable</h1>")]
     with pytest.raises(TryAgain, match="/jobs answered 503: <h1>Service Unavailable</h1>"):
         ask(run, ensembl)
     assert ask(run, ensembl)["id"] == 1
 
 
 def test_a_service_without_a_list_is_asked_again(run, ensembl):
-    ensembl.trouble = [(0, ""), (405, "")]
+    ensembl.errors = [(0, ""), (405, "")]
     with pytest.raises(TryAgain):
         ask(run, ensembl)
     assert ask(run, ensembl)["id"] == 2
@@ -103,7 +103,7 @@ def test_a_service_without_a_list_is_asked_again(run, ensembl):
     ],
 )
 def test_the_answer_of_a_service_that_refuses_is_the_reason(run, ensembl, answer, reason):
-    ensembl.trouble = [(400, answer)]
+    ensembl.errors = [(400, answer)]
     with pytest.raises(Failed) as failure:
         ask(run, ensembl)
     assert str(failure.value) == f"the datacheck service at {ensembl.url}/jobs answered 400: {reason}"
@@ -115,19 +115,19 @@ def test_a_service_that_is_not_there_may_come_back(run, ensembl):
 
 
 def test_a_job_without_an_end_ends_the_handover(run, ensembl):
-    ensembl.looks = [{"status": "running"}]
+    ensembl.states = [{"status": "running"}]
     with pytest.raises(Failed, match="has not finished its job 1 within 0 hours"):
         ask(run, ensembl, PollLimits(retry_wait_s=10, service_max_s=0))
 
 
 def test_an_answer_that_says_nothing_is_asked_for_again(run, ensembl):
-    ensembl.looks = [{"status": "complete"}]
+    ensembl.states = [{"status": "complete"}]
     ensembl.others["/jobs/1"] = [1]
     with pytest.raises(TryAgain, match="the datacheck service returned no status for its job 1"):
         ask(run, ensembl)
 
 
-def test_what_a_service_says_is_made_short():
+def test_a_long_error_message_is_truncated():
     assert clean_message("a\n  b" + "c" * 1000) == "a b" + "c" * 497 + "…"
     assert clean_message("at mysql://ada:p@ss/w0rd@db1:3306/x") == "at mysql://ada:***@db1:3306/x"
 
@@ -138,7 +138,7 @@ def test_an_outdated_job_is_not_mistaken_for_one_whose_answer_was_lost(run, ense
 
     def fail_the_submission() -> None:
         run.at = lambda: None
-        ensembl.trouble = [(502, "Bad Gateway")]
+        ensembl.errors = [(502, "Bad Gateway")]
 
     run.at = fail_the_submission
     with pytest.raises(TryAgain):
@@ -147,7 +147,7 @@ def test_an_outdated_job_is_not_mistaken_for_one_whose_answer_was_lost(run, ense
 
 
 def test_a_submission_that_always_gets_status_500_is_refused(run, ensembl):
-    ensembl.trouble = [(500, "KeyError"), (200, "[]")] * 4
+    ensembl.errors = [(500, "KeyError"), (200, "[]")] * 4
     for _ in range(3):
         with pytest.raises(TryAgain):
             ask(run, ensembl)
@@ -157,12 +157,12 @@ def test_a_submission_that_always_gets_status_500_is_refused(run, ensembl):
 
 def test_a_job_counts_as_gone_only_after_several_polls(run, ensembl):
     run.remember(key={"id": ensembl.post(REQUEST)["job_id"], "since": 2**40})
-    ensembl.trouble = [(404, '{"error": "DB error for job: 1"}')]
+    ensembl.errors = [(404, '{"error": "DB error for job: 1"}')]
     with pytest.raises(TryAgain, match="DB error"):
         ask(run, ensembl)
-    ensembl.trouble = [(404, "not found")] * 4
+    ensembl.errors = [(404, "not found")] * 4
     assert ask(run, ensembl)["status"] == "complete"
-    ensembl.trouble = [(404, "not found")] * 5
+    ensembl.errors = [(404, "not found")] * 5
     with pytest.raises(Failed, match="not found"):
         ask(run, ensembl)
 

@@ -29,9 +29,7 @@ def messages(jobs: Jobs, id: str) -> list[str]:
     return [report.message for report in jobs.reports("handover", id)]
 
 
-def test_steps_come_in_their_order_and_know_what_was_remembered(
-    local_jobs: Jobs, serve: Serve, client: LockdClient
-) -> None:
+def test_steps_run_in_order_and_recall_stored_values(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     held: list[str] = []
 
     def first(run: Run) -> None:
@@ -75,7 +73,7 @@ def test_workers_of_several_services_run_each_job_once(local_jobs: Jobs, serve: 
     assert sorted(did, key=int) == [f"{number}" for number in range(30)]
 
 
-def test_a_conflict_waits_and_says_for_whom(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_a_waiting_job_names_the_holder(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     goes_on = threading.Event()
 
     def copy(run: Run) -> None:
@@ -95,7 +93,7 @@ def test_a_conflict_waits_and_says_for_whom(local_jobs: Jobs, serve: Serve, clie
     assert ended(local_jobs, "second").waits_for == ()
 
 
-def test_trouble_costs_a_retry_and_no_job(local_jobs: Jobs, serve: Serve) -> None:
+def test_a_transient_error_is_retried(local_jobs: Jobs, serve: Serve) -> None:
     tries: list[int] = []
 
     def ask(run: Run) -> None:
@@ -125,7 +123,7 @@ def test_an_outage_that_is_too_long_ends_the_job_with_its_reason(local_jobs: Job
     assert job.message.startswith("Handover failed: the copy service does not answer (tried for ")
 
 
-def test_a_fault_of_ours_is_told_without_its_text(local_jobs: Jobs, serve: Serve) -> None:
+def test_an_internal_error_is_reported_without_its_message(local_jobs: Jobs, serve: Serve) -> None:
     def ask(run: Run) -> None:
         raise KeyError("s3cret")
 
@@ -149,9 +147,7 @@ def undoing(act: Callable[[Run], None], client: LockdClient, undone: list[Any]) 
     return Workflow("handover", (Step("act", act),), rollback=undo)
 
 
-def test_what_a_failed_job_has_begun_is_undone_under_its_locks(
-    local_jobs: Jobs, serve: Serve, client: LockdClient
-) -> None:
+def test_a_failed_job_is_rolled_back_under_its_locks(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     def act(run: Run) -> None:
         run.lock(exclusive=["db/target"])
         raise Failed("the source has no tables")
@@ -165,9 +161,7 @@ def test_what_a_failed_job_has_begun_is_undone_under_its_locks(
     eventually(lambda: not list(client.list()), SOON_S)
 
 
-def test_a_job_that_is_deleted_under_way_is_undone_and_gone(
-    local_jobs: Jobs, serve: Serve, client: LockdClient
-) -> None:
+def test_a_deleted_running_job_is_rolled_back_and_removed(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     def act(run: Run) -> None:
         run.lock(exclusive=["db/target"])
         while True:
@@ -199,7 +193,7 @@ def test_a_job_that_is_deleted_while_it_waits_is_gone(local_jobs: Jobs, serve: S
         assert not list(client.waiters())
 
 
-def test_a_lost_lock_stops_the_next_act(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_a_lost_lock_stops_the_next_action(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     stopped: list[str] = []
 
     def act(run: Run) -> None:
@@ -222,7 +216,7 @@ def test_a_lost_lock_stops_the_next_act(local_jobs: Jobs, serve: Serve, client: 
     assert len(stopped) == 1
 
 
-def test_a_clean_stop_frees_the_locks_and_the_next_service_goes_on(
+def test_a_clean_stop_releases_the_locks_and_the_job_resumes(
     local_jobs: Jobs, serve: Serve, client: LockdClient
 ) -> None:
     begun: list[str] = []
@@ -250,7 +244,7 @@ def test_a_clean_stop_frees_the_locks_and_the_next_service_goes_on(
     assert begun == ["first", "second", "second"]
 
 
-def test_a_ring_of_waits_ends_one_of_the_jobs(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
+def test_a_deadlock_fails_one_of_the_jobs(local_jobs: Jobs, serve: Serve, client: LockdClient) -> None:
     both = threading.Barrier(2)
 
     def act(run: Run) -> None:

@@ -48,96 +48,96 @@ def deaf(cluster: Cluster) -> Iterator[Deaf]:
 
 
 @pytest.fixture
-def hand(deaf: Deaf) -> Iterator[JobLocks]:
-    hand = JobLocks(deaf, "handover:a", lambda: None)  # type: ignore[arg-type]  # it has all the methods that JobLocks calls
-    assert hand.acquire_job_lock("job:handover:a")
-    yield hand
-    hand.close()
+def job_locks(deaf: Deaf) -> Iterator[JobLocks]:
+    job_locks = JobLocks(deaf, "handover:a", lambda: None)  # type: ignore[arg-type]  # it has all the methods that JobLocks calls
+    assert job_locks.acquire_job_lock("job:handover:a")
+    yield job_locks
+    job_locks.close()
 
 
-def take(hand: JobLocks, **names: bool) -> bool:
+def take(job_locks: JobLocks, **names: bool) -> bool:
     """Acquires locks as a step does. Each keyword names a lock, and says whether it is shared."""
-    missing = hand.keep(names)
-    return not missing or hand.acquire(missing, blocking=False) or hand.acquire(missing, blocking=True)
+    missing = job_locks.keep(names)
+    return not missing or job_locks.acquire(missing, blocking=False) or job_locks.acquire(missing, blocking=True)
 
 
 def holds(client: LockdClient) -> list[str]:
     return [f"{holder.name} {holder.mode}" for holder in client.list() if not holder.name.startswith("job:")]
 
 
-def test_a_shared_lock_does_not_do_for_an_exclusive_one(hand: JobLocks, client: LockdClient) -> None:
-    assert take(hand, a=True)
-    assert take(hand, a=False)
+def test_a_shared_lock_is_not_enough_for_an_exclusive_one(job_locks: JobLocks, client: LockdClient) -> None:
+    assert take(job_locks, a=True)
+    assert take(job_locks, a=False)
     assert holds(client) == ["a EXCLUSIVE"]
-    assert hand.keep({"a": True}) == {}
+    assert job_locks.keep({"a": True}) == {}
 
 
-def test_a_lock_that_others_share_is_waited_for(hand: JobLocks, client: LockdClient) -> None:
-    assert take(hand, a=True)
+def test_a_lock_that_others_share_is_waited_for(job_locks: JobLocks, client: LockdClient) -> None:
+    assert take(job_locks, a=True)
     with client.lock("a", shared=True):
-        assert not hand.acquire(hand.keep({"a": False}), blocking=False)
-    assert take(hand, a=False)
+        assert not job_locks.acquire(job_locks.keep({"a": False}), blocking=False)
+    assert take(job_locks, a=False)
 
 
-def test_what_was_taken_together_with_another_lock_is_not_freed_for_a_stronger_one(hand: JobLocks) -> None:
-    assert take(hand, a=True, b=False)
+def test_a_lock_in_a_group_is_not_released_for_an_upgrade(job_locks: JobLocks) -> None:
+    assert take(job_locks, a=True, b=False)
     with pytest.raises(Deadlock, match="handover:a waits for a"):
-        take(hand, a=False)
+        take(job_locks, a=False)
 
 
-def test_a_lock_that_waits_for_others_to_be_freed_is_kept(hand: JobLocks, client: LockdClient) -> None:
-    assert take(hand, a=True, b=False)
-    hand.release(["b"])
+def test_a_lock_that_waits_for_others_to_be_freed_is_kept(job_locks: JobLocks, client: LockdClient) -> None:
+    assert take(job_locks, a=True, b=False)
+    job_locks.release(["b"])
     assert holds(client) == ["a SHARED", "b EXCLUSIVE"]
-    assert hand.keep({"a": True, "b": False}) == {}
-    hand.release(["a"])
+    assert job_locks.keep({"a": True, "b": False}) == {}
+    job_locks.release(["a"])
     assert holds(client) == ["a SHARED", "b EXCLUSIVE"]
-    hand.release(["b"])
+    job_locks.release(["b"])
     assert holds(client) == []
 
 
-def test_what_lockd_gave_without_being_heard_is_in_nobodys_way(hand: JobLocks, deaf: Deaf, client: LockdClient) -> None:
-    assert take(hand, b=False)
+def test_a_lock_whose_reply_was_lost_blocks_nobody(job_locks: JobLocks, deaf: Deaf, client: LockdClient) -> None:
+    assert take(job_locks, b=False)
     deaf.is_deaf = True
     with pytest.raises(OutcomeUnknown):
-        take(hand, a=False)
+        take(job_locks, a=False)
     deaf.is_deaf = False
     assert holds(client) == ["a EXCLUSIVE", "b EXCLUSIVE"]
-    assert take(hand, a=False)
+    assert take(job_locks, a=False)
     assert holds(client) == ["a EXCLUSIVE", "b EXCLUSIVE"]
-    hand.check()
-    hand.release(["a", "b"])
+    job_locks.check()
+    job_locks.release(["a", "b"])
     assert holds(client) == []
 
 
-def test_after_trouble_a_broken_lock_is_found_before_another_is_taken(
-    hand: JobLocks, deaf: Deaf, client: LockdClient
+def test_after_an_error_a_broken_lock_is_found_before_another_is_taken(
+    job_locks: JobLocks, deaf: Deaf, client: LockdClient
 ) -> None:
-    assert take(hand, b=False)
+    assert take(job_locks, b=False)
     deaf.is_deaf = True
     with pytest.raises(OutcomeUnknown):
-        take(hand, a=False)
+        take(job_locks, a=False)
     deaf.is_deaf = False
     client.break_hold(client.holders("b")[0].token, reason="a test")
     with pytest.raises(LocksLost, match="b may have been lost"):
-        take(hand, a=False)
+        take(job_locks, a=False)
 
 
-def test_what_arrives_late_costs_a_retry(hand: JobLocks, deaf: Deaf, client: LockdClient) -> None:
+def test_a_late_grant_causes_a_retry(job_locks: JobLocks, deaf: Deaf, client: LockdClient) -> None:
     """lockd grants the lock only after the job has asked which locks it holds."""
-    late = deaf.lock_all([("a", False)], session=hand._session, owner="handover:a")
+    late = deaf.lock_all([("a", False)], session=job_locks._session, owner="handover:a")
     assert late.acquire(False)
     with pytest.raises(TryAgain):
-        take(hand, a=False)
-    assert take(hand, a=False)
+        take(job_locks, a=False)
+    assert take(job_locks, a=False)
     eventually(lambda: holds(client) == ["a EXCLUSIVE"], SOON_S)
 
 
-def test_it_lets_go_without_lockd(tmp_path: Path) -> None:
+def test_closing_works_without_lockd(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster, cluster.client(timeout=1) as client:
-        hand = JobLocks(client, "handover:a", lambda: None)
-        assert take(hand, a=False)
+        job_locks = JobLocks(client, "handover:a", lambda: None)
+        assert take(job_locks, a=False)
         cluster.kill(1)
-        hand.close()
+        job_locks.close()
         with pytest.raises(LocksLost):
-            hand.check()
+            job_locks.check()
