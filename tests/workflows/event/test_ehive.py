@@ -28,7 +28,7 @@ def test_ehive_finds_its_counts_right(either_hive):
     first, second = ehive.add(either_hive.address, [("dump_dna", EVENT), ("dump_dna", EVENT | {"timestamp": 2})])
     ehive.start(either_hive.address, first)
     ehive.withdraw(either_hive.address, [second])
-    stats = either_hive.execute("SELECT * FROM analysis_stats WHERE analysis_id = 1")[0]
+    stats = either_hive.say("SELECT * FROM analysis_stats WHERE analysis_id = 1")[0]
     assert (stats.status, stats.total_job_count, stats.semaphored_job_count, stats.ready_job_count) == (
         "LOADING",
         1,
@@ -46,7 +46,7 @@ def test_a_hive_that_counts_by_triggers_is_left_to_it(hive):
 def test_a_long_input_stands_in_a_table_of_its_own(either_hive):
     event = EVENT | {"comment": "ü$@" * 400}
     (id,) = ehive.add(either_hive.address, [("dump_dna", event)])
-    assert either_hive.execute("SELECT input_id FROM job")[0].input_id == "_extended_data_id 1"
+    assert either_hive.say("SELECT input_id FROM job")[0].input_id == "_extended_data_id 1"
     assert ehive.read_state(either_hive.address, id).input == event
 
 
@@ -81,7 +81,7 @@ def test_a_job_is_done_once_all_that_it_led_to_is(either_hive):
     assert seen() == (Status.RUNNING, 3, 6, 2, 0)
     for each in (other, again, funnel):
         either_hive.set(each, "DONE")
-    either_hive.execute("INSERT INTO result VALUES (:id, :output)", id=id, output='{"files": 3}')
+    either_hive.say("INSERT INTO result VALUES (:id, :output)", id=id, output='{"files": 3}')
     assert seen() == (Status.COMPLETE, 6, 6, 0, 0)
     done = ehive.read_state(address, id)
     assert done.output == {"files": 3}
@@ -93,7 +93,7 @@ def test_a_failure_deep_in_a_fan_out_is_one_of_the_job(either_hive):
     outer, (part, _) = either_hive.fan_out(root, ["DONE", "READY"])
     inner, (lost, *_) = either_hive.fan_out(part, ["FAILED", "READY", "DONE"])
     for message, kind in (("disk full", "PIPELINE_ERROR"), ("gave up", "INFO")):
-        either_hive.execute(
+        either_hive.say(
             "INSERT INTO log_message (job_id, msg, message_class) VALUES (:id, :m, :k)", id=lost, m=message, k=kind
         )
     for id in (root, part, inner, outer, lost):
@@ -149,10 +149,10 @@ def test_one_job_is_deleted_and_nothing_else(either_hive):
     either_hive.set(funnel, "DONE")
     before = either_hive.jobs()
     for id in (factory, funnel):
-        either_hive.execute("INSERT INTO result VALUES (:id, '{}')", id=id)
+        either_hive.say("INSERT INTO result VALUES (:id, '{}')", id=id)
         ehive.remove(either_hive.address, id)
     assert either_hive.jobs() == {id: before[id] for id in (root, *parts)}
-    assert either_hive.execute("SELECT * FROM result") == []
+    assert either_hive.say("SELECT * FROM result") == []
     with pytest.raises(ehive.NoSuchJob, match=f"has no job {factory}"):
         ehive.remove(either_hive.address, factory)
 
