@@ -22,6 +22,9 @@ from tests.support.servers import serving
 
 POSTGRESQL = sorted(Path("/usr/lib/postgresql").glob("*/bin"))  # Debian's place, not in PATH
 
+MARIADB_FAST = ("--debug-no-sync", "--innodb-flush-log-at-trx-commit=0")
+"""Options that save disk writes. The data need not survive a crash."""
+
 
 @contextlib.contextmanager
 def postgresql() -> Iterator[str]:
@@ -50,11 +53,13 @@ def mariadb(port: int = 0, *options: str) -> Iterator[str]:
     with tempfile.TemporaryDirectory(prefix="mariadb-") as folder:
         common = ["--no-defaults", f"--datadir={folder}/data", f"--user={pwd.getpwuid(os.getuid()).pw_name}"]
         common.append(f"--tmpdir={folder}")  # a server that starts empties it, also of what is another's
+        common += MARIADB_FAST
         _run([install, *common, "--auth-root-authentication-method=normal", "--skip-test-db"], folder)
         command = [server, *common, f"--socket={folder}/s", f"--pid-file={folder}/pid"]
         command += ["--bind-address=127.0.0.1", f"--port={port}"] if port else ["--skip-networking"]
-        url = f"mysql+pymysql://root@/?unix_socket={folder}/s"
-        with _serving([*command, "--innodb-flush-log-at-trx-commit=0", *options], folder, f"{folder}/s", url):
+        # Unless TLS is disabled, PyMySQL loads the system's CA certificates for each connection, which takes 40 ms.
+        url = f"mysql+pymysql://root@/?unix_socket={folder}/s&ssl_disabled=true"
+        with _serving([*command, *options], folder, f"{folder}/s", url):
             _execute(url, "CREATE DATABASE guarded")  # in the character set that comes with it
             yield str(make_url(url).set(database="guarded"))
 
