@@ -1,4 +1,4 @@
-"""What befalls the hosts of nodes: clocks that jump, and a network that is slow."""
+"""Simulates faults of the hosts that nodes run on: clocks that jump and networks that are slow."""
 
 from contextlib import ExitStack
 from pathlib import Path
@@ -7,11 +7,14 @@ from tests.support.cluster import Node, free_port
 from tests.support.proxy import Proxy
 
 FAKETIME = "/usr/lib/*/faketime/libfaketimeMT.so.1"
-"""Of Debian's package libfaketime."""
+"""The path pattern of the library that Debian's libfaketime package installs."""
 
 
 class Clock:
-    """The wall clock of a host. What runs `under` it sees its jumps within a second; other clocks do not jump."""
+    """Fakes the wall clock of a process that is started under the command `under`.
+
+    The process sees each jump within a second. Its monotonic clock does not jump.
+    """
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -19,7 +22,7 @@ class Clock:
 
     @staticmethod
     def library() -> Path | None:
-        """None: it is not installed."""
+        """Returns the path of libfaketime, or None if it is not installed."""
         return next(Path("/").glob(FAKETIME[1:]), None)
 
     @property
@@ -33,17 +36,19 @@ class Clock:
         return ["env", *(f"{name}={value}" for name, value in settings.items())]
 
     def jump_to(self, ahead_s: int) -> None:
-        """Of the right time."""
+        """Sets the clock this many seconds ahead of the real time."""
         new = self._file.with_suffix(".new")
         new.write_text(f"{ahead_s:+d}\n")
         new.replace(self._file)
 
 
 class Detour:
-    """Whoever wants to reach a node goes by ways that can be slow. The node has to be started anew, with `options`."""
+    """Puts proxies on a stopped node's client and peer ports, so that its traffic can be delayed.
+
+    The node must then be started with `options`, which make it listen behind the proxies.
+    """
 
     def __init__(self, node: Node) -> None:
-        """The node does not run."""
         self._ways, self.options = list[Proxy](), list[str]()
         self._end = ExitStack()
         for option, port in (("--listen", node.port), ("--peer-listen", node.peer_port)):
@@ -52,7 +57,7 @@ class Detour:
             self.options += [option, f"{node.host}:{behind}"]
 
     def delay(self, seconds: float) -> None:
-        """In each direction."""
+        """Delays the node's incoming connections by this long in each direction."""
         for way in self._ways:
             way.delay(seconds)
 

@@ -1,6 +1,6 @@
 """Operators' mistakes, made on real nodes under load. Each checks the outcome, and then repairs the node.
 
-The outcomes and repairs are those of docs/snapshots-and-clones.md. The callers check that no lock gets two holders.
+The outcomes and repairs are those of docs/backup.md. The callers check that no lock gets two holders.
 """
 
 import shutil
@@ -119,7 +119,7 @@ class CarelessOperator(Operator):
                 end = time.monotonic() + ONE_WAY_S
                 eventually(lambda: time.monotonic() >= end, ONE_WAY_S)
                 leader = self._status(self.cluster.wait_for_leader(*others))
-                # A node that hears nobody can raise its term only by campaigning, which would depose the leader.
+                # A node that receives nothing can raise its term only by campaigning, which would depose the leader.
                 assert self._status(id).term <= (term if is_deaf else leader.term)
                 pool.submit(next, (event for event in events if event.revision > leader.revision)).result(WITHIN_S)
         role = "the leader" if was_leader else "a follower"

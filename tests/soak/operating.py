@@ -1,6 +1,6 @@
-"""What operators do to a cluster, and what befalls it. After each of these the cluster is whole again.
+"""The procedures and faults of the soak test. The cluster must be healthy again after each of them.
 
-All of it goes by the manual: docs/members.md, docs/backup.md, docs/cluster.md, docs/compatibility.md, docs/quotas.md.
+The procedures follow the manual's instructions for members, backups, certificates, upgrades and quotas.
 """
 
 import json
@@ -22,47 +22,50 @@ from tests.support.eventually import eventually
 from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
 
 LEAST, MOST = 3, 5
-"""Nodes that are members."""
+"""The smallest and the largest number of members that the cluster has during a trial."""
 
 SPARE_PLACES = 2
 WITHIN_S = 60.0
 DOWN_MAX_S = 3.0
 EXIT_IO, EXIT_REMOVED = 74, 78
 SLOW_S = (0.02, 0.15)
-"""How long data is on its way between two hosts while the network is slow, in each direction."""
+"""The range of one-way delays between two hosts while the network is slow."""
 
 CLOCK_BACK_S, CLOCK_AHEAD_S = 240, 30 * 86_400
-"""How far a clock jumps, at most. Certificates are valid from five minutes before they were made."""
+"""The largest jumps of a clock. A certificate is valid from five minutes before it was made, which limits the first."""
 
 RELEASE = "ba8620c"
-"""The release that the cluster runs at first."""
+"""The commit of the release that the cluster runs until it is upgraded."""
 
 QUOTAS = {KEPT: STEADY_PROCESSES, SHARED: SHARED_LOCKS + 1, "0/": STEADY_TASKS + 1}
-"""For prefixes, how many holds there may be. Callers have at most as many of the first, and one less of the others: if
-a hold that has ended still counts, they are refused.
+"""The limits on holds that the trial sets, by prefix.
+
+The callers use up the first, and stay one below the others. If a released lock still counted, they would be refused.
 """
 
 UPGRADE = "upgrade"
 
 Operation = Callable[[], str]
-"""Returns what it was done to."""
+"""An operation runs one procedure or fault, and returns a description of what it affected."""
 
 
 class Operator:
-    """nodes: all that there are; the cluster has those that its cluster.yml names. endpoints: of all, and of the places
-    that nodes move to.
-    """
+    """Runs procedures on a cluster, and injects faults into it, with random choices of nodes and timing."""
 
     def __init__(self, folder: Path, chance: Random, released: Path) -> None:
-        """The cluster has MOST nodes, none of which was started. released: the code of RELEASE."""
+        """Configures the largest cluster without starting it. `released` is the folder with the code of `RELEASE`."""
         self._under = defaultdict[int, list[str]](list)
         self.cluster = Cluster(folder, MOST, tls="none", under=self._under.__getitem__)
         self.chance, self.nodes, self._released = chance, dict(self.cluster.nodes), released
+        """`nodes` has every node that exists. `cluster.nodes` has only those that cluster.yml currently names."""
         self._places = [(free_port(), free_port()) for _ in range(SPARE_PLACES)]
         self.endpoints = self.cluster.endpoints() + [f"{self.nodes[1].host}:{port}" for port, _ in self._places]
+        """The client addresses of all nodes, and the spare addresses that nodes may move to."""
         self._backups = 0
         self._has_changed_members = False
-        """Until then, a new disk is not let in: it joins by itself."""
+        """Until the first membership change, a node with an empty disk rejoins by itself and cannot be replaced by
+        command.
+        """
         self._is_upgraded = False
         self.operations: dict[str, Operation] = {
             "add": self.add,
@@ -109,7 +112,7 @@ class Operator:
         return nodes(new)
 
     def remove(self) -> str:
-        """It may lead."""
+        """Removes a member, which may be the leader."""
         gone = self._one()
         self.lockd("member", "remove", str(gone))
         self._has_changed_members = True
@@ -127,7 +130,7 @@ class Operator:
         return f"{nodes([lost])}, {self._replaced(lost)}"
 
     def lose_host(self) -> str:
-        """A new one takes its number, at another address."""
+        """Replaces a node by an empty one with the same ID at another address."""
         lost = self._one()
         self.cluster.kill(lost)
         self.cluster.empty_data_directory(lost)
@@ -135,7 +138,7 @@ class Operator:
         return f"{nodes([lost])}, {self._replaced(lost)}"
 
     def move(self) -> str:
-        """To another address, with its disk."""
+        """Moves a node to another address, together with its data."""
         moved = self._one()
         self.cluster.stop(moved)
         self._move(moved)
@@ -150,17 +153,17 @@ class Operator:
         self.cluster.start(id)
 
     def _replaced(self, id: int) -> str:
-        """By a command, or by the cluster itself."""
+        """Replaces a node that lost its disk, or leaves that to the cluster, and says which happened."""
         if not self._has_changed_members or self.chance.random() < 0.5:
             return "which comes back by itself"
         eventually(lambda: self.cluster.status(id), WITHIN_S)
         replaced = run(None, "member", "replace", str(id), "--cluster", str(self.cluster.file))
-        if "answers on its disk" in replaced.output:  # the cluster has done it meanwhile
+        if "answers on its disk" in replaced.output:  # The cluster has already replaced it.
             return "which was replaced before the command came"
         assert replaced.exit_code == 0, replaced.output
-        return "which is replaced by hand"
+        return "which is replaced by command"
 
-    # -- the lead, restarts, faults
+    # -- leadership, restarts and faults
 
     def transfer(self) -> str:
         return self._transfer(self._one())
@@ -216,7 +219,7 @@ class Operator:
         return nodes([paused])
 
     def fill_disk(self) -> str:
-        """Until there is room again, the node does not run."""
+        """Fills a node's disk, waits until the node exits, and restarts it with space again."""
         full = self._one()
         self.cluster.fill_disk(full, room=20_000)
         assert self.cluster.wait_for_exit(full) == EXIT_IO
@@ -224,7 +227,7 @@ class Operator:
         return nodes([full])
 
     def let_clock_jump(self) -> str:
-        """That of one host, while its node runs, and back again."""
+        """Makes the clock of one running node jump and return, and checks that `lockd doctor` notices both."""
         id, ahead_s = self._one(), self.chance.choice([-CLOCK_BACK_S, self.chance.randint(60, CLOCK_AHEAD_S)])
         clock = Clock(self.cluster.folder / f"clock{id}")
         self._restart(id, clock.under)
@@ -237,7 +240,7 @@ class Operator:
         return f"{nodes([id])}, by {ahead_s} s"
 
     def slow_network(self) -> str:
-        """Between all nodes, and for callers."""
+        """Delays all traffic for a while, both between the nodes and from the clients."""
         delay_s, detours = self.chance.uniform(*SLOW_S), dict[int, Detour]()
         try:
             for id, node in self.cluster.nodes.items():
@@ -261,20 +264,20 @@ class Operator:
     # -- quotas
 
     def set_quota(self) -> str:
-        """Where callers are at work."""
+        """Sets a tight quota on a prefix that the callers are using."""
         prefix = self.chance.choice([*QUOTAS])
         self.lockd("quota", "set", "--prefix", prefix, "--holds", str(QUOTAS[prefix]))
         return f"{prefix} may have {QUOTAS[prefix]} locks"
 
     def check_quotas(self) -> None:
-        """When callers have stopped: all that they hold counts, and nothing else."""
+        """Asserts that each quota counts exactly the locks that are held. The load must have stopped."""
         for quota in json.loads(self.lockd("quota", "list", "-o", "json"))["quotas"]:
             assert quota["holds"]["used"] == len(held_through(self.cluster, self._one(), quota["prefix"])), quota
 
     # -- files
 
     def back_up(self) -> str:
-        """The backup becomes a cluster of its own, which is looked at and stopped."""
+        """Takes a backup, restores it into a new cluster, and checks that the kept locks are there."""
         self._backups += 1
         folder = self.cluster.folder / f"restored-{self._backups}"
         with Cluster(folder, 1) as restored:
@@ -300,17 +303,19 @@ class Operator:
             self.cluster.wait_for_log(id, "certificates renewed", after=before)
         return nodes(self.cluster.nodes)
 
-    # -- between them
+    # -- checks between operations
 
     def look(self) -> None:
-        """The cluster is whole, and its doctor finds only what the trial itself brings about."""
+        """Waits until the cluster is healthy, and asserts that `lockd doctor` finds only what the trial itself
+        causes.
+        """
         self.cluster.wait_until_whole()
         self.lockd("status", "--wait", "120")
         wrong = [each for each in self._findings() if not _is_expected(each)]
         assert not wrong, wrong
 
     def _findings(self) -> list[dict[str, str]]:
-        """Of the doctor."""
+        """Returns the findings of `lockd doctor`."""
         told = json.loads(run(None, "doctor", "--cluster", str(self.cluster.file), "-o", "json").stdout)
         return [*told["findings"]]
 
@@ -324,22 +329,23 @@ class Operator:
         self._start_again(id, under)
 
     def _start_again(self, id: int, under: Sequence[str] = (), options: Sequence[str] = ()) -> None:
-        """And waits until the cluster is whole, as before the next step of all that goes node by node."""
+        """Starts a node and waits until the cluster is healthy, as a rolling procedure does before its next step."""
         self._under[id], self.nodes[id].options = [*under], [*options]
         self.cluster.start(id)
         self.lockd("status", "--wait", "120")
 
     def _one(self) -> int:
-        """The leader is as likely as all others together."""
+        """Picks a random member. The leader is as likely as all the others together."""
         leader = self.cluster.wait_for_leader()
         return self.chance.choice([leader, self.chance.choice(self.cluster.others(leader))])
 
     def _rest(self) -> None:
+        """Lets a random time of up to DOWN_MAX_S pass."""
         end = time.monotonic() + self.chance.uniform(0, DOWN_MAX_S)
         eventually(lambda: time.monotonic() >= end, DOWN_MAX_S)
 
     def _name(self, *ids: int) -> None:
-        """In cluster.yml."""
+        """Rewrites cluster.yml so that it names exactly these nodes."""
         self.cluster.nodes = {id: self.nodes[id] for id in sorted(ids)}
         self.cluster.write_file(self.cluster.file)
 
@@ -350,6 +356,7 @@ class Operator:
 
 
 def done(*arguments: str) -> str:
+    """Runs a `lockd` command that must succeed, and returns its output."""
     result = run(None, *arguments)
     assert result.exit_code == 0, f"lockd {' '.join(arguments)}: {result.output}"
     return str(result.output)
@@ -360,7 +367,7 @@ def nodes(ids: Collection[int]) -> str:
 
 
 def _is_expected(finding: dict[str, str]) -> bool:
-    """This machine is slow, the number of nodes may be even, and the quotas are tight on purpose."""
-    if finding["about"] == "quotas":  # callers fill that of KEPT alone
+    """Returns whether a finding is due to the trial: a slow disk, an even number of nodes, or its tight quotas."""
+    if finding["about"] == "quotas":  # The callers use up only the quota of KEPT.
         return "is nearly used up" in finding["what"] or f"{KEPT} is used up: {STEADY_PROCESSES} of" in finding["what"]
     return finding["about"] == "disks" or "odd number" in finding["what"]

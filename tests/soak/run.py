@@ -1,8 +1,8 @@
-"""All that operators do to a cluster, in random order, while callers take locks: `make trial`.
+"""The soak test of `make trial`: runs every operator's procedure and fault in random order on a cluster under load.
 
     python -m tests.soak.run --minutes 30 --seed 7
 
-No call may fail, no lock may be lost, and none may have two holders. A seed means the same operations in one order.
+No call may fail, no lock may be lost, and no lock may have two holders. A seed fixes the operations and their order.
 """
 
 import os
@@ -29,12 +29,14 @@ from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 
 
 class Trial:
-    """done: how often each operation was. longest_gap_s: in which nobody was granted a lock, and during what."""
+    """Runs an operator's operations one after another, and checks the cluster and the load after each."""
 
     def __init__(self, operator: Operator, load: LoadProcesses, chance: Random) -> None:
         self.operator, self.load, self._chance = operator, load, chance
         self.done: Counter[str] = Counter()
+        """How often each operation has been run."""
         self.longest_gap_s, self.longest_at = 0.0, ""
+        """The longest interval in which no lock was granted, and the operation during which it occurred."""
         self._began = time.monotonic()
         self._next: list[str] = []
 
@@ -43,13 +45,15 @@ class Trial:
         return time.monotonic() - self._began
 
     def run(self, seconds: float = 0.0) -> None:
-        """Upgrade the cluster, and then go on for so long, and at least until each operation was done once."""
+        """Upgrades the cluster, then runs operations for `seconds`, and at least until each has been run once."""
         self.do(UPGRADE)
         while self.took_s < seconds or self.done.keys() != self.operator.operations.keys():
             self.do(self._choose())
 
     def _choose(self) -> str:
-        """Each comes before any comes again, unless it has to wait for the right number of members."""
+        """Picks the next operation. Each runs once before any is repeated, unless it must wait for a suitable cluster
+        size.
+        """
         while not (able := [name for name in self._next if self.operator.can(name)]):
             self._next += self._chance.sample([*self.operator.operations], len(self.operator.operations))
         self._next.remove(able[0])
@@ -70,7 +74,7 @@ class Trial:
         )
 
     def end(self) -> None:
-        """What the callers hold is held, and nothing else."""
+        """Stops the load, and asserts that the cluster holds exactly the locks that the callers kept."""
         self.load.stop()
         self.operator.check_quotas()
         check_holds(self.operator.cluster, self.load.held)
@@ -91,7 +95,7 @@ class Trial:
 
 @contextmanager
 def made(folder: Path, seed: int, a_second: float, released: Path) -> Iterator[Trial]:
-    """released: the code of operating.RELEASE."""
+    """Starts a cluster under load, and yields its trial. `released` is the folder with the code of `RELEASE`."""
     chance = Random(seed)
     operator = CarelessOperator(folder, chance, released)
     with operator.cluster as cluster:
@@ -101,20 +105,20 @@ def made(folder: Path, seed: int, a_second: float, released: Path) -> Iterator[T
             with LoadProcesses(steady, environments, interval_s=steady_interval_s(a_second)) as load:
                 yield Trial(operator, load, chance)
         finally:
-            cluster.nodes = operator.nodes  # all of them are ended, and their logs shown
+            cluster.nodes = operator.nodes  # Leaving the block must end every node, and show every log.
 
 
 @click.command()
-@click.option("--minutes", default=5.0, help="For how long. Default: 5.")
-@click.option("--seed", type=int, help="Which operations, in which order. Default: any.")
-@click.option("--rate", default=500.0, help="How many locks a second the callers are to take. Default: 500.")
+@click.option("--minutes", default=5.0, help="How long to run. Default: 5.")
+@click.option("--seed", type=int, help="Seed for the operations and their order. Default: random.")
+@click.option("--rate", default=500.0, help="Locks to take per second. Default: 500.")
 def main(minutes: float, seed: int | None, rate: float) -> None:
-    """Do to a cluster all that operators do, in random order, while callers take locks."""
+    """Run every operator's procedure and fault in random order on a cluster, while clients take locks."""
     if Clock.library() is None:
         raise click.ClickException("this needs libfaketime: apt-get install libfaketime")
     seed = Random().randrange(10_000) if seed is None else seed
-    os.environ["GRPC_VERBOSITY"] = "NONE"  # a node that was killed is no news here
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that no node goes on without us
+    os.environ["GRPC_VERBOSITY"] = "NONE"  # gRPC would log every node that is killed.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind the stack, so that no node is left running.
     folder = Path(tempfile.mkdtemp(prefix="lockd-trial-"))
     click.echo(f"seed {seed}, logs in {folder}")
     released = unpack_code(RELEASE, folder / RELEASE)
@@ -122,7 +126,7 @@ def main(minutes: float, seed: int | None, rate: float) -> None:
         trial.run(60 * minutes)
         trial.end()
         click.echo(trial.report())
-    shutil.rmtree(folder)  # what has failed can be looked at
+    shutil.rmtree(folder)  # After a failure the folder is kept for inspection.
 
 
 if __name__ == "__main__":

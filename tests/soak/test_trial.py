@@ -1,4 +1,4 @@
-"""A small part of `make trial`: each operation once or more."""
+"""Runs a short `make trial`, with each operation at least once."""
 
 from collections.abc import Callable
 from pathlib import Path

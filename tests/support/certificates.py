@@ -1,4 +1,4 @@
-"""Certificates for tests, in files."""
+"""Creates CA, node and client certificates as files for tests."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ from lockd.pki.x509 import Pair, make_ca, make_client, make_node
 
 
 def write(folder: Path, name: str, pair: Pair) -> tuple[Path, Path]:
-    """Where its certificate and its key are."""
+    """Writes a certificate and its key into the folder, and returns both paths."""
     cert, key = folder / f"{name}.crt", folder / f"{name}.key"
     cert.write_bytes(pair.cert)
     key.write_bytes(pair.key)
@@ -15,7 +15,7 @@ def write(folder: Path, name: str, pair: Pair) -> tuple[Path, Path]:
 
 
 class Authority:
-    """A certificate authority whose files are in a folder: ca.crt, node-N.crt, client-NAME.crt, and keys."""
+    """A new CA that writes ca.crt, node-ID.crt, client-NAME.crt and their keys into a folder."""
 
     def __init__(self, folder: Path, name: str = "tests") -> None:
         folder.mkdir(parents=True, exist_ok=True)

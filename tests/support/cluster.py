@@ -1,7 +1,7 @@
-"""Real nodes: processes of `lockd serve` on free ports of loopback, in a folder of their own.
+"""Runs a cluster of real `lockd serve` processes on free loopback ports, with all files in one folder.
 
-A node is stopped, killed, paused and started again by its number. Whatever happens, leaving the `with` ends every
-process, and an error that leaves it carries the end of every node's log.
+Tests stop, kill, pause and restart nodes by ID. Leaving the `with` block kills every process, and adds the end of each
+node's log to any exception.
 """
 
 import contextlib
@@ -29,7 +29,9 @@ from tests.support.eventually import eventually
 ROOT = Path(__file__).resolve().parents[2]
 
 PORTS = range(12_000, 22_000)
-"""Below what Linux gives to outgoing connections, which could otherwise take a node's port while it is down."""
+"""The ports that nodes may use. They lie below Linux's ephemeral range, so that no outgoing connection takes a node's
+port while the node is down.
+"""
 
 GO_PEER_PORT_OFFSET = 10_000
 
@@ -37,7 +39,7 @@ LEADER_WITHIN_S = 20.0
 EXIT_WITHIN_S = 60.0
 STATUS_WITHIN_S = 0.5
 LOG_LINES = 25
-TURNS_TO_LEAD = 20  # one of two is elected: a node that never is, in so many, does not stand
+ELECTIONS_MAX = 20  # A node has an even chance in each election. If it loses this many, it is not campaigning.
 
 
 def is_free(port: int) -> bool:
@@ -50,22 +52,22 @@ def is_free(port: int) -> bool:
     return True
 
 
-_given: set[int] = set()
+_reserved_ports: set[int] = set()
 
 
 def free_port(*, beside: int = 0) -> int:
-    """A port that nobody listens on, and the one `beside` it, so far above; this process gives each out once."""
+    """Returns a free port that this process has not returned before. The port `beside` above it is reserved too."""
     while True:
         port = random.choice(PORTS)
         both = {port, port + beside}
-        if not both & _given and all(map(is_free, both)):
-            _given.update(both)
+        if not both & _reserved_ports and all(map(is_free, both)):
+            _reserved_ports.update(both)
             return port
 
 
 @dataclass(eq=False)
 class Node:
-    """One member. process: the newest, running or not. options: of `lockd serve`, for this node alone."""
+    """The addresses, files and process of one cluster member."""
 
     id: int
     host: str
@@ -74,9 +76,12 @@ class Node:
     data: Path
     log: Path
     process: subprocess.Popen[bytes] | None = None
+    """The node's latest process, which may have ended."""
     paused: bool = False
     codes: list[int] = field(default_factory=list)
+    """The exit codes of the node's earlier processes."""
     options: list[str] = field(default_factory=list)
+    """Further options of `lockd serve` for this node alone."""
 
     @property
     def endpoint(self) -> str:
@@ -95,19 +100,19 @@ class Node:
         os.kill(self.pid, number)
 
     def log_lines(self) -> list[dict[str, Any]]:
-        """What the node logged in all its lives; lines that are no JSON are under `event`."""
+        """Returns the parsed log lines of all the node's runs. A line that is not JSON becomes `{"event": line}`."""
         lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
         return [json.loads(line) if line.startswith("{") and line.endswith("}") else {"event": line} for line in lines]
 
     def said(self, event: str) -> list[dict[str, Any]]:
-        """The log lines whose event begins so."""
+        """Returns the log lines whose event starts with this text."""
         return [line for line in self.log_lines() if str(line["event"]).startswith(event)]
 
 
 class Secured:
-    """Certificates and secrets of a cluster, in a folder: those that `lockd certs init` makes, under the same names.
+    """Creates a cluster's certificates and secrets in a folder, under the names that `lockd certs init` uses.
 
-    grants: the sections tokens and certificates of cluster.yml; a token without sha256 has a file here.
+    `grants` is the `auth` section of cluster.yml. Each token in it that has no `sha256` gets a secret in a file.
     """
 
     def __init__(self, folder: Path, ids: Sequence[int], client_certificates: str, grants: Mapping[str, Any]) -> None:
@@ -124,7 +129,7 @@ class Secured:
         return {**token, "file": f"pki/{token['name']}.token"}
 
     def write(self, name: str, text: str) -> Path:
-        """At once, as all who replace a file that is read should."""
+        """Replaces a file in the folder atomically, because a node or a client may be reading it."""
         replace(NewFile(self.folder / name, text.encode() + b"\n"))
         return self.folder / name
 
@@ -132,7 +137,7 @@ class Secured:
         return (self.folder / f"{token}.token").read_text().strip()
 
     def sections(self) -> dict[str, Any]:
-        """Of cluster.yml, which stands beside the folder."""
+        """Returns the security settings for a cluster.yml in the parent of the folder."""
         files = {"ca": "pki/ca.crt", "cert": "pki/node-{id}.crt", "key": "pki/node-{id}.key"}
         return {
             "peer_secret_file": "pki/peer.secret",
@@ -141,14 +146,16 @@ class Secured:
         }
 
     def credentials(self, token: str = "admin", certificate: str = "operator") -> dict[str, Any]:
-        """Arguments of a LockdClient; the certificate only where one is asked for."""
-        given: dict[str, Any] = {"cacert": self.authority.ca, "token_file": self.folder / f"{token}.token"}
+        """Returns the keyword arguments of LockdClient for a named token, with a client certificate if one is
+        required.
+        """
+        arguments: dict[str, Any] = {"cacert": self.authority.ca, "token_file": self.folder / f"{token}.token"}
         if self.client_certificates == "required":
             cert, key = self.folder / f"client-{certificate}.crt", self.folder / f"client-{certificate}.key"
             if not cert.exists():
                 self.authority.client(certificate)
-            given.update(cert=cert, key=key)
-        return given
+            arguments.update(cert=cert, key=key)
+        return arguments
 
 
 def new_secret() -> str:
@@ -156,7 +163,7 @@ def new_secret() -> str:
 
 
 DAYS = 90.0
-"""Of nodes' certificates: so long that no node warns of their end."""
+"""The validity of node certificates, which is long enough that no node warns of their expiry."""
 
 GRANTS: Mapping[str, Any] = {
     "tokens": (
@@ -168,11 +175,16 @@ GRANTS: Mapping[str, Any] = {
 
 
 class Cluster:
-    """size nodes, numbered from 1. form: "yaml", or "go" for the Go lockd's JSON. settings: fields of cluster.yml.
+    """Configures `size` nodes with IDs from 1, and controls their processes. No node runs until `start()` is called.
 
-    under: by its number, the command that a node is started under; it must become the node, as env and strace -D do.
-    tls: its client_certificates, "none" or "required"; such a cluster has TLS, and auth, which is GRANTS unless told
-    otherwise. options: of `lockd serve`, for all nodes.
+    `form` is "yaml" for cluster.yml, or "go" for the Go lockd's JSON file. `settings` are further fields of
+    cluster.yml, and `options` are passed to each `lockd serve`.
+
+    `under` returns the wrapper command for a node ID. The wrapper must turn into the node's process, as `env` and
+    `strace -D` do.
+
+    `tls` turns on TLS and the access tokens in `auth`. Its value is that of `client_certificates`: "none" or
+    "required".
     """
 
     def __init__(
@@ -203,12 +215,12 @@ class Cluster:
 
     @property
     def secured(self) -> Secured:
-        """Of a cluster with TLS."""
+        """The certificates and secrets of the cluster, which must have TLS."""
         assert self._secured is not None
         return self._secured
 
     def write_file(self, file: Path, form: str = "yaml") -> None:
-        """The cluster's file, with the present settings."""
+        """Writes a cluster file with the current nodes and settings."""
         file.write_text(self._go_form() if form == "go" else self._yaml_form(self.settings))
 
     def _go_form(self) -> str:
@@ -219,7 +231,7 @@ class Cluster:
             {"id": node.id, "host": node.host, "port": node.port, "peer_port": node.peer_port}
             for node in self.nodes.values()
         ]
-        return json.dumps({"nodes": nodes, **settings}, indent=2)  # YAML takes JSON
+        return json.dumps({"nodes": nodes, **settings}, indent=2)  # JSON is valid YAML.
 
     def __enter__(self) -> Self:
         return self
@@ -241,7 +253,9 @@ class Cluster:
         return [sys.executable, "-m", "lockd", *serve, *self._options, *node.options]
 
     def environment(self) -> dict[str, str]:
-        """Nothing of this user's: the secret that nodes on loopback share is made in the folder."""
+        """Returns an environment without the user's lockd settings, in which nodes keep their peer secret in the
+        cluster's folder.
+        """
         kept = {name: value for name, value in os.environ.items() if not name.startswith("LOCKD_")}
         return {**kept, "XDG_STATE_HOME": str(self.folder / "home"), "XDG_DATA_HOME": str(self.folder / "home")}
 
@@ -254,7 +268,7 @@ class Cluster:
         return [common | {"LOCKD_ENDPOINTS": each, "LOCKD_CONFIG": os.devnull} for each in rotated]
 
     def start(self, *ids: int) -> None:
-        """All of them unless told otherwise. Returns at once."""
+        """Starts these nodes, or all of them, and returns without waiting for them."""
         for id in ids or self.nodes:
             node = self.nodes[id]
             assert not node.is_running, f"node {id} runs already"
@@ -266,11 +280,11 @@ class Cluster:
                     stderr=log,
                     cwd=ROOT,
                     env=self.environment(),
-                    start_new_session=True,  # a terminal's Ctrl-C reaches the test alone
+                    start_new_session=True,  # Ctrl-C in the terminal must reach only the test.
                 )
 
     def run_to_its_end(self, id: int, *options: str) -> subprocess.CompletedProcess[str]:
-        """For a node that is not going to serve. Its output is not in its log."""
+        """Runs a node that is expected to refuse to start. Its output is returned instead of being added to its log."""
         return subprocess.run(
             [*self._under(id), *self.command(id), *options],
             stdin=subprocess.DEVNULL,
@@ -282,13 +296,13 @@ class Cluster:
         )
 
     def kill(self, *ids: int, with_signal: int = signal.SIGKILL) -> list[int]:
-        """Sends the signal to all of them, then waits for their ends. Returns the exit codes."""
+        """Sends a signal to these nodes, waits until they have ended, and returns their exit codes."""
         for id in ids:
             self.nodes[id].process.send_signal(with_signal)  # type: ignore[union-attr]  # it was started
         return [self.wait_for_exit(id) for id in ids]
 
     def stop(self, *ids: int) -> list[int]:
-        """As an operator does."""
+        """Stops these nodes gracefully with SIGTERM, and returns their exit codes."""
         return self.kill(*ids, with_signal=signal.SIGTERM)
 
     def wait_for_exit(self, id: int) -> int:
@@ -300,7 +314,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def paused(self, id: int) -> Iterator[None]:
-        """The node stands still, as in a long pause of its machine."""
+        """Suspends a node with SIGSTOP for the duration of the block, as if its machine had stalled."""
         node = self.nodes[id]
         os.kill(node.pid, signal.SIGSTOP)
         node.paused = True
@@ -311,10 +325,10 @@ class Cluster:
             node.paused = False
 
     def fill_disk(self, id: int, room: int) -> None:
-        """From now on the node cannot make a file longer than its store's log is now, and this much more."""
-        log = max((self.nodes[id].data / "store").glob("*.log"))  # for a moment there may be two
-        bound = log.stat().st_size + room
-        resource.prlimit(self.nodes[id].pid, resource.RLIMIT_FSIZE, (bound, resource.RLIM_INFINITY))
+        """Simulates a full disk: the node's writes fail once its store's log has grown by `room` bytes."""
+        log = max((self.nodes[id].data / "store").glob("*.log"))  # There are briefly two while LevelDB rotates its log.
+        limit = log.stat().st_size + room
+        resource.prlimit(self.nodes[id].pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
 
     def empty_data_directory(self, id: int) -> None:
         assert not self.nodes[id].is_running
@@ -327,19 +341,21 @@ class Cluster:
         if node.process is not None:
             node.process.wait()
 
-    # ---- what they say
+    # ---- status and logs
 
     def endpoints(self, *ids: int) -> list[str]:
-        """In the order that was asked for; all of them unless told otherwise."""
+        """Returns the client addresses of these nodes in the given order, or those of all nodes."""
         return [self.nodes[id].endpoint for id in ids or self.nodes]
 
     def client(self, *ids: int, timeout: float = 10.0, token: str = "admin") -> LockdClient:
-        """token: the name of a declared one, where the cluster asks for tokens."""
+        """Returns a new client of these nodes, or of all. On a cluster with TLS it uses the access token named
+        `token`.
+        """
         credentials = self._secured.credentials(token) if self._secured else {}
         return LockdClient(endpoints=self.endpoints(*ids), timeout=timeout, **credentials)
 
     def status(self, id: int) -> Status | None:
-        """None where the node does not answer."""
+        """Returns the node's status, or None if the node does not answer."""
         node = self.nodes[id]
         if not node.is_running or node.paused:
             return None
@@ -353,7 +369,7 @@ class Cluster:
         return {id: status for id, status in found.items() if status is not None}
 
     def leader(self, ids: Sequence[int] = ()) -> int | None:
-        """Who says of itself that it leads and has begun, in the highest term."""
+        """Returns the ID of the node that reports itself as the established leader in the highest term, if any."""
         leading = [
             (status.term, id)
             for id, status in self.statuses(ids).items()
@@ -362,13 +378,15 @@ class Cluster:
         return max(leading)[1] if leading else None
 
     def wait_for_leader(self, *ids: int, every_s: float = 0.02) -> int:
-        """Among these, or all; others are not asked. Returns who leads."""
+        """Waits until one of these nodes, or of all, is the leader, and returns its ID. Other nodes are not asked."""
         leader = eventually(lambda: self.leader(ids), LEADER_WITHIN_S, every_s=every_s)
         assert leader is not None
         return leader
 
     def wait_until_whole(self) -> int:
-        """Every node runs, is a full member, reaches the others, and knows the same leader. Returns who leads."""
+        """Waits until every node has joined, is connected to its peers and knows the same leader, and returns that
+        leader's ID.
+        """
 
         def leaders() -> int | None:
             ended = [id for id, node in self.nodes.items() if not node.is_running]
@@ -383,8 +401,8 @@ class Cluster:
         return leader
 
     def let_lead(self, id: int) -> None:
-        """Whoever else leads stands still until another does."""
-        for _ in range(TURNS_TO_LEAD):
+        """Makes a node the leader, by pausing each other leader in turn until the node wins an election."""
+        for _ in range(ELECTIONS_MAX):
             leader = self.wait_until_whole()
             if leader == id:
                 return
@@ -400,7 +418,9 @@ class Cluster:
         eventually(applied, LEADER_WITHIN_S)
 
     def wait_for_log(self, id: int, event: str, *, after: int = 0) -> dict[str, Any]:
-        """The first line beyond the first `after` ones whose event begins so."""
+        """Waits for a log line whose event starts with this text, and returns it. The first `after` matches are
+        skipped.
+        """
 
         def line() -> dict[str, Any] | None:
             return next((each for each in self.nodes[id].said(event)[after:]), None)
@@ -413,7 +433,7 @@ class Cluster:
         return [other for other in self.nodes if other != id]
 
     def logs(self) -> str:
-        """The end of every node's log."""
+        """Returns the last lines of every node's log, for a failure report."""
         parts = []
         for node in self.nodes.values():
             lines = node.log.read_text(errors="replace").splitlines() if node.log.exists() else ["(never started)"]
@@ -423,7 +443,7 @@ class Cluster:
 
 @contextlib.contextmanager
 def running(folder: Path, size: int = 3, **options: Any) -> Iterator[Cluster]:
-    """A cluster that has a leader known to every node."""
+    """Starts a cluster, and yields it once every node knows the leader. The options are those of `Cluster`."""
     with Cluster(folder, size, **options) as cluster:
         cluster.start()
         cluster.wait_until_whole()

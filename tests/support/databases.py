@@ -1,5 +1,6 @@
-"""Real servers of PostgreSQL and MariaDB, each in a folder of its own. It listens on a socket there, and nowhere else
-unless it is given a port.
+"""Runs temporary PostgreSQL and MariaDB servers.
+
+Each server has a folder of its own, and listens only on a Unix socket there unless it is given a port.
 """
 
 import contextlib
@@ -20,15 +21,15 @@ from sqlalchemy.pool import NullPool
 
 from tests.support.servers import serving
 
-POSTGRESQL = sorted(Path("/usr/lib/postgresql").glob("*/bin"))  # Debian's place, not in PATH
+POSTGRESQL = sorted(Path("/usr/lib/postgresql").glob("*/bin"))  # Debian installs it here, outside PATH.
 
 MARIADB_FAST = ("--debug-no-sync", "--innodb-flush-log-at-trx-commit=0")
-"""Options that save disk writes. The data need not survive a crash."""
+"""These options of MariaDB avoid disk syncs, since a test's data need not survive a crash."""
 
 
 @contextlib.contextmanager
 def postgresql() -> Iterator[str]:
-    """The URL of an empty database."""
+    """Runs a PostgreSQL server, and yields the SQLAlchemy URL of an empty database."""
     initdb = shutil.which("initdb", path=os.pathsep.join([os.environ["PATH"], *map(str, POSTGRESQL)]))
     assert initdb, "PostgreSQL is not installed (apt-get install postgresql)"
     with tempfile.TemporaryDirectory(prefix="postgresql-") as folder:
@@ -44,15 +45,17 @@ def postgresql() -> Iterator[str]:
 
 @contextlib.contextmanager
 def mariadb(port: int = 0, *options: str) -> Iterator[str]:
-    """The URL of an empty database. port: on loopback as well, where root has no password either. options: further ones
-    of the server.
+    """Runs a MariaDB server, and yields the SQLAlchemy URL of an empty database.
+
+    With a `port`, the server also listens on loopback, where root has no password either. `options` are passed to the
+    server.
     """
     install, server = shutil.which("mariadb-install-db"), shutil.which("mariadbd", path="/usr/sbin:/usr/bin")
     assert install, "MariaDB is not installed (apt-get install mariadb-server)"
     assert server, "MariaDB is not installed (apt-get install mariadb-server)"
     with tempfile.TemporaryDirectory(prefix="mariadb-") as folder:
         common = ["--no-defaults", f"--datadir={folder}/data", f"--user={pwd.getpwuid(os.getuid()).pw_name}"]
-        common.append(f"--tmpdir={folder}")  # a server that starts empties it, also of what is another's
+        common.append(f"--tmpdir={folder}")  # A starting server deletes all temporary tables in it, even another's.
         common += MARIADB_FAST
         _run([install, *common, "--auth-root-authentication-method=normal", "--skip-test-db"], folder)
         command = [server, *common, f"--socket={folder}/s", f"--pid-file={folder}/pid"]
@@ -60,12 +63,12 @@ def mariadb(port: int = 0, *options: str) -> Iterator[str]:
         # Unless TLS is disabled, PyMySQL loads the system's CA certificates for each connection, which takes 40 ms.
         url = f"mysql+pymysql://root@/?unix_socket={folder}/s&ssl_disabled=true"
         with _serving([*command, *options], folder, f"{folder}/s", url):
-            _execute(url, "CREATE DATABASE guarded")  # in the character set that comes with it
+            _execute(url, "CREATE DATABASE guarded")  # It gets the server's default character set.
             yield str(make_url(url).set(database="guarded"))
 
 
 def _not_root(folder: str) -> dict[str, Any]:
-    """PostgreSQL does not run as root: whose folder it is, as arguments of Popen."""
+    """Returns the Popen arguments that run PostgreSQL as `nobody` if the tests run as root, which it refuses to be."""
     if os.getuid() != 0:
         return {}
     nobody = pwd.getpwnam("nobody")
@@ -82,7 +85,7 @@ def _run(command: Sequence[str], folder: str, **options: Any) -> None:
 def _serving(command: Sequence[str], folder: str, address: str, url: str, **options: Any) -> Iterator[None]:
     def answers() -> bool:
         with contextlib.suppress(OSError, OperationalError):
-            _connect(address)  # first, since a driver that cannot leaves its socket to the garbage collector
+            _connect(address)  # A driver that fails to connect leaks its socket, which causes a ResourceWarning.
             _execute(url, "SELECT 1")
             return True
         return False

@@ -1,4 +1,7 @@
-"""Processes that are driven by JSON lines: {"do": ..., arguments} in, and for each an answer out."""
+"""Calls methods in a child process over its standard input and output.
+
+A request is one line of JSON, `{"do": method, ...arguments}`, and the reply is one line with the return value.
+"""
 
 import json
 import select
@@ -15,13 +18,15 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 class Driven:
-    """The other end of the pipes. Leaving the `with` kills the process."""
+    """A child process whose methods the test calls. Leaving the `with` block kills the process."""
 
     def __init__(
         self, command: Sequence[str], *, environment: Mapping[str, str] | None = None, within: float | None = None
     ) -> None:
-        """environment: this process's unless given. within: seconds for each answer, of which one at a time may be
-        awaited then; None: as long as it takes.
+        """Starts the command, by default in this process's environment.
+
+        `within` is the timeout for each reply, in seconds. With a timeout, only one request may be outstanding at a
+        time.
         """
         self._within = within
         self._process = subprocess.Popen(
@@ -31,7 +36,7 @@ class Driven:
             text=True,
             cwd=ROOT,
             env=environment,
-            start_new_session=True,  # a terminal's Ctrl-C reaches the test alone
+            start_new_session=True,  # Ctrl-C in the terminal must reach only the test.
         )
 
     @property
@@ -39,7 +44,7 @@ class Driven:
         return self._process.pid
 
     def ask(self, do: str, **arguments: object) -> None:
-        """The answer is taken later."""
+        """Sends a request without waiting for its reply, which `answer()` reads later."""
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps({"do": do, **arguments}) + "\n")
         self._process.stdin.flush()
@@ -77,12 +82,15 @@ class Driven:
         self.close()
 
 
-def done(call: Callable[[], Any]) -> Any:
+def call_directly(call: Callable[[], Any]) -> Any:
     return call()
 
 
-def serve(target: object, attempt: Callable[[Callable[[], Any]], Any] = done) -> None:
-    """In the process itself: calls of the target's methods. attempt: makes one, and returns the answer."""
+def serve(target: object, attempt: Callable[[Callable[[], Any]], Any] = call_directly) -> None:
+    """Serves requests in the child process by calling the methods of `target`.
+
+    `attempt` is given each call as a function, and returns the reply. It can be used to turn exceptions into replies.
+    """
     for line in sys.stdin:
         asked = json.loads(line)
         call = partial(getattr(target, asked.pop("do")), **asked)

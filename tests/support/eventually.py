@@ -1,6 +1,6 @@
-"""Waiting for a condition, with a deadline: the one place in the tests that sleeps.
+"""Waits for conditions. This is the only module of the tests that sleeps.
 
-A deadline is that of a machine with nothing else to do. A busy one has longer, in proportion to what runs on it.
+Timeouts are written for an idle machine, and are stretched in proportion to the load on a busy one.
 """
 
 import asyncio
@@ -15,19 +15,19 @@ from typing import TypeVar
 T = TypeVar("T")
 
 POLL_S = 0.02
-LONGEST = 8.0  # times the deadline; what takes longer than that has another reason
+STRETCH_MAX = 8.0  # If something takes longer than this many times its deadline, load is not the reason.
 
 
 def busyness() -> float:
-    """How many processes want each core: 1.0 where there is one for each, and never less."""
-    wanting = os.getloadavg()[0]  # over the last minute; the next line has those of this moment
+    """Returns the number of runnable processes per core, limited to the range from 1 to STRETCH_MAX."""
+    runnable = os.getloadavg()[0]  # This is the last minute's average. /proc/loadavg also has the current count.
     with contextlib.suppress(OSError):
-        wanting = max(wanting, float(Path("/proc/loadavg").read_text().split()[3].split("/")[0]))
-    return min(max(1.0, wanting / (os.cpu_count() or 1)), LONGEST)
+        runnable = max(runnable, float(Path("/proc/loadavg").read_text().split()[3].split("/")[0]))
+    return min(max(1.0, runnable / (os.cpu_count() or 1)), STRETCH_MAX)
 
 
 def stretched(seconds: float) -> float:
-    """A TTL or a time-out that must outlast what a test does meanwhile: longer where the machine is busy."""
+    """Scales a TTL or timeout that a test must not reach by the current load of the machine."""
     return seconds * busyness()
 
 
@@ -43,9 +43,9 @@ def is_over(waited_s: float, deadline_s: float) -> bool:
 
 
 def eventually(condition: Callable[[], T], deadline_s: float, *, every_s: float = POLL_S) -> T:
-    """The condition's first true value. It is asked at least once, and once more at the deadline.
+    """Polls `condition` every `every_s` seconds, and returns its first true value.
 
-    every_s: between two questions; less than usual where the moment itself is what is measured.
+    The condition is checked at least once, and once more at the deadline, before AssertionError is raised.
     """
     began = time.monotonic()
     while True:
@@ -60,7 +60,7 @@ def eventually(condition: Callable[[], T], deadline_s: float, *, every_s: float 
 async def async_eventually(
     condition: Callable[[], T | Awaitable[T]], deadline_s: float, *, every_s: float = POLL_S
 ) -> T:
-    """The same on an event loop; the condition may be a function or a coroutine function."""
+    """Does what `eventually` does without blocking the event loop. The condition may be a coroutine function."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     while True:

@@ -1,4 +1,4 @@
-"""The examples in docs/."""
+"""Extracts sections and Python examples from the pages in docs/, so that tests can run them."""
 
 import re
 from pathlib import Path

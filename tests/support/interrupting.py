@@ -1,4 +1,4 @@
-"""A signal (SIGUSR1) whose handler raises, as Ctrl-C's does, at whichever line of a package."""
+"""Interrupts a package's code at a chosen line, with a signal (SIGUSR1) whose handler raises as Ctrl-C's does."""
 
 import contextlib
 import signal
@@ -14,12 +14,12 @@ NUMBER = signal.SIGUSR1
 
 
 class Interrupted(BaseException):
-    """As KeyboardInterrupt."""
+    """Stands in for KeyboardInterrupt, which would stop pytest."""
 
 
 @contextlib.contextmanager
 def handling() -> Iterator[list[int]]:
-    """What came to a handler that raises."""
+    """Installs a handler that raises Interrupted, and yields the list of the signals that it has received."""
     came: list[int] = []
 
     def handler(number: int, frame: FrameType | None) -> None:
@@ -38,14 +38,14 @@ def interrupt() -> None:
 
 
 class Tracing:
-    """Interrupts this thread at the n-th line of a package's code that it comes to. where: that was in these functions,
-    the innermost first.
+    """Interrupts the current thread when it reaches its `line`-th line of code in the files under the folder
+    `package`.
     """
 
     def __init__(self, package: str, line: int) -> None:
-        """package: the folder that its files are in."""
         self._package, self._left = package, line
         self.where: list[str] = []
+        """The names of the functions on the stack at the time of the interrupt, innermost first."""
 
     def __enter__(self) -> "Tracing":
         sys.settrace(self._trace)
@@ -66,13 +66,16 @@ class Tracing:
 
     @property
     def was_before_the_release(self) -> bool:
-        """Python may run a handler before the first line of what ends a `with`, or before that has put signals off."""
+        """Whether the interrupt came at the start of `__exit__`, before that could defer signals.
+
+        Python may run a handler there, and no library can prevent it.
+        """
         inside = list(takewhile(lambda name: name != "__exit__", self.where))
         return len(inside) < len(self.where) and inside[1:] in ([], ["__enter__"])
 
 
 def interrupted_at(package: str, line: int, lock: AbstractContextManager[object]) -> Tracing:
-    """Takes the lock and lets it go."""
+    """Acquires and releases the lock with an interrupt at the given line, and returns where the interrupt came."""
     tracing = Tracing(package, line)
     with contextlib.suppress(Interrupted), tracing, lock:
         pass

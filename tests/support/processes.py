@@ -1,10 +1,10 @@
-"""Processes that tests look at from outside."""
+"""Inspects processes that are not children of the test."""
 
 import psutil
 
 
 def has_ended(process: psutil.Process) -> bool:
-    """Also if nobody has asked for its exit code yet: an orphan waits for the system's first process to do so."""
+    """Returns whether the process has ended. A zombie counts as ended, because init may be slow to reap an orphan."""
     try:
         return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:

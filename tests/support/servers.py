@@ -1,4 +1,4 @@
-"""Servers that are not ours, each a process that is ended by its process id."""
+"""Runs third-party servers, such as databases and brokers, as child processes of a test."""
 
 import contextlib
 import signal
@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.support.eventually import eventually
 
-READY_WITHIN_S = 60.0  # a Java machine, beside other tests
+READY_WITHIN_S = 60.0  # A JVM can take this long while other tests run.
 EXIT_WITHIN_S = 60.0
 
 
@@ -22,7 +22,11 @@ def serving(
     ended_by: signal.Signals = signal.SIGKILL,
     **options: Any,
 ) -> Iterator["subprocess.Popen[bytes]"]:
-    """In this folder, once it answers. ended_by: at once, since nothing is kept. options: Popen's."""
+    """Runs a server in `folder`, and yields its process once `answers` returns true.
+
+    At the end the server gets the signal `ended_by`, which should stop it at once, since its data is discarded.
+    `options` are passed to Popen.
+    """
     log = folder / "log"
     with log.open("wb") as output:
         process = subprocess.Popen(
@@ -31,7 +35,7 @@ def serving(
             stdout=output,
             stderr=output,
             cwd=folder,
-            start_new_session=True,  # a terminal's Ctrl-C reaches the test alone
+            start_new_session=True,  # Ctrl-C in the terminal must reach only the test.
             **options,
         )
 
