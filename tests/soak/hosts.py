@@ -42,24 +42,24 @@ class Clock:
         new.replace(self._file)
 
 
-class Detour:
+class ProxiedPorts:
     """Puts proxies on a stopped node's client and peer ports, so that its traffic can be delayed.
 
     The node must then be started with `options`, which make it listen behind the proxies.
     """
 
     def __init__(self, node: Node) -> None:
-        self._ways, self.options = list[Proxy](), list[str]()
+        self._proxies, self.options = list[Proxy](), list[str]()
         self._end = ExitStack()
         for option, port in (("--listen", node.port), ("--peer-listen", node.peer_port)):
             behind = free_port()
-            self._ways.append(self._end.enter_context(Proxy(behind, port=port)))
+            self._proxies.append(self._end.enter_context(Proxy(behind, port=port)))
             self.options += [option, f"{node.host}:{behind}"]
 
     def delay(self, seconds: float) -> None:
         """Delays the node's incoming connections by this long in each direction."""
-        for way in self._ways:
-            way.delay(seconds)
+        for proxy in self._proxies:
+            proxy.delay(seconds)
 
     def end(self) -> None:
         self._end.close()

@@ -14,7 +14,7 @@ from random import Random
 
 from lockd_client import LockdError, Status
 from tests.promises.data import wire_to
-from tests.soak.operating import MOST, WITHIN_S, Operator, nodes
+from tests.soak.operating import MEMBERS_MAX, WITHIN_S, Operator, nodes
 from tests.support.cluster import Cluster, Node, free_port
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
@@ -29,8 +29,8 @@ ONE_WAY_S = 3.0
 class CarelessOperator(Operator):
     """An operator who also starts nodes with the wrong files, and gets firewall rules wrong."""
 
-    def __init__(self, folder: Path, chance: Random, released: Path) -> None:
-        super().__init__(folder, chance, released)
+    def __init__(self, folder: Path, rng: Random, released: Path) -> None:
+        super().__init__(folder, rng, released)
         self.operations |= {
             "use a foreign data directory": self.use_foreign_directory,
             "use a stale data directory": self.use_stale_directory,
@@ -40,14 +40,14 @@ class CarelessOperator(Operator):
 
     def use_foreign_directory(self) -> str:
         """Start a node on a volume that is left over from another cluster with the same node IDs."""
-        id, folder = self._one(), self.cluster.folder / "foreign"
+        id, folder = self._pick_node(), self.cluster.folder / "foreign"
         node, our_id = self.nodes[id], cluster_id_of(self.cluster, id)
         their_id, volume = self._leftover_volume(folder, id)
         assert self.cluster.stop(id) == [0]
         own = node.data.rename(folder / "own")
         volume.rename(node.data)
         event = f"Node {id} does not belong here"
-        before = len(node.said(event))
+        before = len(node.renewals(event))
         self.cluster.start(id)
 
         message = self.cluster.wait_for_log(id, event, after=before)["event"]
@@ -59,27 +59,27 @@ class CarelessOperator(Operator):
 
         assert self.cluster.stop(id) == [0]
         self.cluster.empty_data_directory(id)
-        if has_own := self.chance.random() < 0.5:
+        if has_own := self.rng.random() < 0.5:
             own.rename(node.data)
         shutil.rmtree(folder)
-        self._start_again(id)
+        self._start_and_wait(id)
         assert cluster_id_of(self.cluster, id) == our_id
         return f"{nodes([id])}, repaired with {'its own' if has_own else 'an empty'} directory"
 
     def use_stale_directory(self) -> str:
         """Start a node on an earlier copy of its own directory, as after reverting a virtual machine."""
-        id = self._one()
+        id = self._pick_node()
         node, copy = self.nodes[id], self.cluster.folder / "copy"
         assert self.cluster.stop(id) == [0]
         shutil.copytree(node.data, copy)
-        self._start_again(id)
-        self._rest()
+        self._start_and_wait(id)
+        self._wait_a_while()
         self.cluster.wait_until_applied(id, self._status(self.cluster.wait_for_leader()).commit_index + 10)
         self.cluster.kill(id)
         self.cluster.empty_data_directory(id)
         copy.rename(node.data)
         event = f"the data directory of node {id} has gone back in time"
-        before = len(node.said(event))
+        before = len(node.renewals(event))
         self.cluster.start(id)
 
         moved_to = Path(self.cluster.wait_for_log(id, event, after=before)["moved_to"])
@@ -90,44 +90,44 @@ class CarelessOperator(Operator):
 
     def use_stale_file(self) -> str:
         """Restart a node with a cluster.yml that names only itself, like the default file of a package."""
-        id = self._one()
+        id = self._pick_node()
         stale = self._write_other_file({id: self.nodes[id]})
         assert self.cluster.stop(id) == [0]
         refused = self.cluster.run_to_its_end(id, "--cluster", str(stale))
         assert refused.returncode == EXIT_CONFIG, refused.stderr
         assert "lockd member remove" in refused.stderr, refused.stderr
         assert '"leading"' not in refused.stderr, refused.stderr
-        self._start_again(id)
+        self._start_and_wait(id)
         return nodes([id])
 
     def block_one_way(self) -> str:
         """Drop everything that the peers send to a node, or everything that it sends to them. It may be the leader."""
-        id = self.chance.choice([*self.cluster.nodes])
-        is_deaf, leads = self.chance.random() < 0.5, self.chance.random() < 0.5
+        id = self.rng.choice([*self.cluster.nodes])
+        inbound, leads = self.rng.random() < 0.5, self.rng.random() < 0.5
         others = self.cluster.others(id)
-        with self._detoured(id, inbound=is_deaf) as ways, ExitStack() as blocks:
+        with self._behind_proxies(id, inbound=inbound) as proxies, ExitStack() as blocks:
             if leads:
                 self._transfer(id)
             was_leader = self.cluster.wait_for_leader() == id
             with ThreadPoolExecutor(1) as pool, self.cluster.client(id, *others, timeout=WITHIN_S) as client:
                 events = client.watch(SHARED)
                 next(events)
-                for way in ways:
-                    blocks.enter_context(way.blocked())
+                for proxy in proxies:
+                    blocks.enter_context(proxy.blocked())
                 term = self._status(id).term
                 self.cluster.wait_for_leader(*others)
                 end = time.monotonic() + ONE_WAY_S
                 eventually(lambda: time.monotonic() >= end, ONE_WAY_S)
                 leader = self._status(self.cluster.wait_for_leader(*others))
                 # A node that receives nothing can raise its term only by campaigning, which would depose the leader.
-                assert self._status(id).term <= (term if is_deaf else leader.term)
+                assert self._status(id).term <= (term if inbound else leader.term)
                 pool.submit(next, (event for event in events if event.revision > leader.revision)).result(WITHIN_S)
         role = "the leader" if was_leader else "a follower"
-        return f"{nodes([id])}, {role}, cannot {'receive' if is_deaf else 'send'}"
+        return f"{nodes([id])}, {role}, cannot {'receive' if inbound else 'send'}"
 
     def _leftover_volume(self, folder: Path, id: int) -> tuple[str, Path]:
         """Run another cluster briefly. Return its ID and the data directory of its node with this ID."""
-        with Cluster(folder, MOST) as other:
+        with Cluster(folder, MEMBERS_MAX) as other:
             other.nodes = {each: other.nodes[each] for each in self.cluster.nodes}
             other.write_file(other.file)
             other.start()
@@ -142,24 +142,24 @@ class CarelessOperator(Operator):
             assert not client.try_lock(f"{KEPT}0", ttl=60).acquired
 
     @contextmanager
-    def _detoured(self, id: int, *, inbound: bool) -> Iterator[list[Proxy]]:
+    def _behind_proxies(self, id: int, *, inbound: bool) -> Iterator[list[Proxy]]:
         """Restart the node so that its peer connections in one direction go through proxies, and undo that later."""
         node = self.nodes[id]
         assert self.cluster.stop(id) == [0]
         with ExitStack() as stack:
             if inbound:
                 behind = free_port()
-                ways = [stack.enter_context(Proxy(behind, port=node.peer_port))]
+                proxies = [stack.enter_context(Proxy(behind, port=node.peer_port))]
                 options = ["--peer-listen", f"{node.host}:{behind}"]
             else:
                 to = {peer: stack.enter_context(Proxy(self.nodes[peer].peer_port)) for peer in self.cluster.others(id)}
-                peers = {peer: replace(self.nodes[peer], peer_port=way.port) for peer, way in to.items()}
-                ways, options = [*to.values()], ["--cluster", str(self._write_other_file({**peers, id: node}))]
-            self._start_again(id, options=options)
-            yield ways
+                peers = {peer: replace(self.nodes[peer], peer_port=proxy.port) for peer, proxy in to.items()}
+                proxies, options = [*to.values()], ["--cluster", str(self._write_other_file({**peers, id: node}))]
+            self._start_and_wait(id, options=options)
+            yield proxies
             self.lockd("status", "--wait", "120")  # It recovers without a restart.
             assert self.cluster.stop(id) == [0]
-        self._start_again(id)
+        self._start_and_wait(id)
 
     def _write_other_file(self, named: dict[int, Node]) -> Path:
         """Write a cluster file with these nodes beside the real one, and return its path."""

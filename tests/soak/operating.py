@@ -16,15 +16,15 @@ from tests.cli.command import run
 from tests.integration.checks import held_through, milliseconds
 from tests.promises.data import wire_to
 from tests.promises.released import as_released
-from tests.soak.hosts import Clock, Detour
+from tests.soak.hosts import Clock, ProxiedPorts
 from tests.support.cluster import Cluster, free_port
 from tests.support.eventually import eventually
 from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
 
-LEAST, MOST = 3, 5
+MEMBERS_MIN, MEMBERS_MAX = 3, 5
 """The smallest and the largest number of members that the cluster has during a trial."""
 
-SPARE_PLACES = 2
+SPARE_ADDRESSES = 2
 WITHIN_S = 60.0
 DOWN_MAX_S = 3.0
 EXIT_IO, EXIT_REMOVED = 74, 78
@@ -52,14 +52,14 @@ Operation = Callable[[], str]
 class Operator:
     """Runs procedures on a cluster, and injects faults into it, with random choices of nodes and timing."""
 
-    def __init__(self, folder: Path, chance: Random, released: Path) -> None:
+    def __init__(self, folder: Path, rng: Random, released: Path) -> None:
         """Configures the largest cluster without starting it. `released` is the folder with the code of `RELEASE`."""
         self._under = defaultdict[int, list[str]](list)
-        self.cluster = Cluster(folder, MOST, tls="none", under=self._under.__getitem__)
-        self.chance, self.nodes, self._released = chance, dict(self.cluster.nodes), released
+        self.cluster = Cluster(folder, MEMBERS_MAX, tls="none", under=self._under.__getitem__)
+        self.rng, self.nodes, self._released = rng, dict(self.cluster.nodes), released
         """`nodes` has every node that exists. `cluster.nodes` has only those that cluster.yml currently names."""
-        self._places = [(free_port(), free_port()) for _ in range(SPARE_PLACES)]
-        self.endpoints = self.cluster.endpoints() + [f"{self.nodes[1].host}:{port}" for port, _ in self._places]
+        self._spare_ports = [(free_port(), free_port()) for _ in range(SPARE_ADDRESSES)]
+        self.endpoints = self.cluster.endpoints() + [f"{self.nodes[1].host}:{port}" for port, _ in self._spare_ports]
         """The client addresses of all nodes, and the spare addresses that nodes may move to."""
         self._backups = 0
         self._has_changed_members = False
@@ -88,21 +88,21 @@ class Operator:
         }
 
     def begin(self) -> None:
-        self._name(*range(1, LEAST + 1))
+        self._configure(*range(1, MEMBERS_MIN + 1))
         self._under.update({id: as_released(self._released) for id in self.cluster.nodes})
         self.cluster.start()
         self.cluster.wait_until_whole()
 
     def can(self, name: str) -> bool:
         size = len(self.cluster.nodes)
-        return {"add": size < MOST, "remove": size > LEAST, UPGRADE: not self._is_upgraded}.get(name, True)
+        return {"add": size < MEMBERS_MAX, "remove": size > MEMBERS_MIN, UPGRADE: not self._is_upgraded}.get(name, True)
 
     # -- members
 
     def add(self) -> str:
         spare = [id for id in self.nodes if id not in self.cluster.nodes]
-        new = spare[: self.chance.randint(1, len(spare))]
-        self._name(*self.cluster.nodes, *new)
+        new = spare[: self.rng.randint(1, len(spare))]
+        self._configure(*self.cluster.nodes, *new)
         self._reload(but=new)
         self.cluster.start(*new)
         for id in new:
@@ -113,17 +113,17 @@ class Operator:
 
     def remove(self) -> str:
         """Removes a member, which may be the leader."""
-        gone = self._one()
+        gone = self._pick_node()
         self.lockd("member", "remove", str(gone))
         self._has_changed_members = True
         assert self.cluster.wait_for_exit(gone) == EXIT_REMOVED
         self.cluster.empty_data_directory(gone)
-        self._name(*self.cluster.others(gone))
+        self._configure(*self.cluster.others(gone))
         self._reload()
         return nodes([gone])
 
     def lose_disk(self) -> str:
-        lost = self._one()
+        lost = self._pick_node()
         self.cluster.kill(lost)
         self.cluster.empty_data_directory(lost)
         self.cluster.start(lost)
@@ -131,7 +131,7 @@ class Operator:
 
     def lose_host(self) -> str:
         """Replaces a node by an empty one with the same ID at another address."""
-        lost = self._one()
+        lost = self._pick_node()
         self.cluster.kill(lost)
         self.cluster.empty_data_directory(lost)
         self._move(lost)
@@ -139,22 +139,22 @@ class Operator:
 
     def move(self) -> str:
         """Moves a node to another address, together with its data."""
-        moved = self._one()
+        moved = self._pick_node()
         self.cluster.stop(moved)
         self._move(moved)
         return nodes([moved])
 
     def _move(self, id: int) -> None:
         node = self.nodes[id]
-        place, self._places = self._places[0], [*self._places[1:], (node.port, node.peer_port)]
-        node.port, node.peer_port = place
-        self._name(*self.cluster.nodes)
+        ports, self._spare_ports = self._spare_ports[0], [*self._spare_ports[1:], (node.port, node.peer_port)]
+        node.port, node.peer_port = ports
+        self._configure(*self.cluster.nodes)
         self._reload(but=[id])
         self.cluster.start(id)
 
     def _replaced(self, id: int) -> str:
         """Replaces a node that lost its disk, or leaves that to the cluster, and says which happened."""
-        if not self._has_changed_members or self.chance.random() < 0.5:
+        if not self._has_changed_members or self.rng.random() < 0.5:
             return "which comes back by itself"
         eventually(lambda: self.cluster.status(id), WITHIN_S)
         replaced = run(None, "member", "replace", str(id), "--cluster", str(self.cluster.file))
@@ -166,7 +166,7 @@ class Operator:
     # -- leadership, restarts and faults
 
     def transfer(self) -> str:
-        return self._transfer(self._one())
+        return self._transfer(self._pick_node())
 
     def _transfer(self, to: int) -> str:
         asked = run(None, "transfer", "--to", str(to), "--cluster", str(self.cluster.file))
@@ -182,7 +182,7 @@ class Operator:
 
     def upgrade(self) -> str:
         """Upgrade node by node from the release. One node goes back to it before the last one is upgraded."""
-        first, *others = self.chance.sample([*self.cluster.nodes], len(self.cluster.nodes))
+        first, *others = self.rng.sample([*self.cluster.nodes], len(self.cluster.nodes))
         self._restart(first)
         self._restart(first, as_released(self._released))
         for id in (first, *others):
@@ -201,9 +201,9 @@ class Operator:
         return ids
 
     def kill(self) -> str:
-        killed = self._one()
+        killed = self._pick_node()
         self.cluster.kill(killed)
-        self._rest()
+        self._wait_a_while()
         self.cluster.start(killed)
         return nodes([killed])
 
@@ -213,14 +213,14 @@ class Operator:
         return nodes(self.cluster.nodes)
 
     def pause(self) -> str:
-        paused = self._one()
+        paused = self._pick_node()
         with self.cluster.paused(paused):
-            self._rest()
+            self._wait_a_while()
         return nodes([paused])
 
     def fill_disk(self) -> str:
         """Fills a node's disk, waits until the node exits, and restarts it with space again."""
-        full = self._one()
+        full = self._pick_node()
         self.cluster.fill_disk(full, room=20_000)
         assert self.cluster.wait_for_exit(full) == EXIT_IO
         self.cluster.start(full)
@@ -228,12 +228,12 @@ class Operator:
 
     def let_clock_jump(self) -> str:
         """Makes the clock of one running node jump and return, and checks that `lockd doctor` notices both."""
-        id, ahead_s = self._one(), self.chance.choice([-CLOCK_BACK_S, self.chance.randint(60, CLOCK_AHEAD_S)])
+        id, ahead_s = self._pick_node(), self.rng.choice([-CLOCK_BACK_S, self.rng.randint(60, CLOCK_AHEAD_S)])
         clock = Clock(self.cluster.folder / f"clock{id}")
         self._restart(id, clock.under)
         clock.jump_to(ahead_s)
         eventually(lambda: "clocks" in [each["about"] for each in self._findings()], WITHIN_S)
-        self._rest()
+        self._wait_a_while()
         clock.jump_to(0)
         eventually(lambda: "clocks" not in [each["about"] for each in self._findings()], WITHIN_S)
         self._restart(id)
@@ -241,38 +241,38 @@ class Operator:
 
     def slow_network(self) -> str:
         """Delays all traffic for a while, both between the nodes and from the clients."""
-        delay_s, detours = self.chance.uniform(*SLOW_S), dict[int, Detour]()
+        delay_s, proxied = self.rng.uniform(*SLOW_S), dict[int, ProxiedPorts]()
         try:
             for id, node in self.cluster.nodes.items():
                 assert self.cluster.stop(id) == [0]
-                detours[id] = Detour(node)
-                self._start_again(id, options=detours[id].options)
-            for detour in detours.values():
-                detour.delay(delay_s)
-            self._rest()
-            for detour in detours.values():
-                detour.delay(0)
+                proxied[id] = ProxiedPorts(node)
+                self._start_and_wait(id, options=proxied[id].options)
+            for ports in proxied.values():
+                ports.delay(delay_s)
+            self._wait_a_while()
+            for ports in proxied.values():
+                ports.delay(0)
             for id in self.cluster.nodes:
                 assert self.cluster.stop(id) == [0]
-                detours[id].end()
-                self._start_again(id)
+                proxied[id].end()
+                self._start_and_wait(id)
         finally:
-            for detour in detours.values():
-                detour.end()
+            for ports in proxied.values():
+                ports.end()
         return f"by {milliseconds(delay_s)} each way"
 
     # -- quotas
 
     def set_quota(self) -> str:
         """Sets a tight quota on a prefix that the callers are using."""
-        prefix = self.chance.choice([*QUOTAS])
+        prefix = self.rng.choice([*QUOTAS])
         self.lockd("quota", "set", "--prefix", prefix, "--holds", str(QUOTAS[prefix]))
         return f"{prefix} may have {QUOTAS[prefix]} locks"
 
     def check_quotas(self) -> None:
         """Asserts that each quota counts exactly the locks that are held. The load must have stopped."""
         for quota in json.loads(self.lockd("quota", "list", "-o", "json"))["quotas"]:
-            assert quota["holds"]["used"] == len(held_through(self.cluster, self._one(), quota["prefix"])), quota
+            assert quota["holds"]["used"] == len(held_through(self.cluster, self._pick_node(), quota["prefix"])), quota
 
     # -- files
 
@@ -284,28 +284,28 @@ class Operator:
             file = folder / "lockd.backup"
             self.lockd("backup", str(file))
             there = ["--cluster", str(restored.file), "--id", "1", "--data-dir", str(restored.nodes[1].data)]
-            done("restore", "--check", str(file))
-            done("restore", str(file), *there, "--grace", "0")
+            run_ok("restore", "--check", str(file))
+            run_ok("restore", str(file), *there, "--grace", "0")
             restored.start()
             restored.wait_until_whole()
             found = held_through(restored, 1, KEPT)
-            assert found == held_through(self.cluster, self._one(), KEPT) != {}
+            assert found == held_through(self.cluster, self._pick_node(), KEPT) != {}
             assert restored.stop(1) == [0]
         size = file.stat().st_size
         shutil.rmtree(folder)
         return f"{size // 1024} KiB"
 
     def renew_certificates(self) -> str:
-        said = {id: len(node.said("certificates renewed")) for id, node in self.cluster.nodes.items()}
+        renewals = {id: len(node.renewals("certificates renewed")) for id, node in self.cluster.nodes.items()}
         for id in self.cluster.nodes:
             self.lockd("certs", "node", "--id", str(id), "--renew")
-        for id, before in said.items():
+        for id, before in renewals.items():
             self.cluster.wait_for_log(id, "certificates renewed", after=before)
         return nodes(self.cluster.nodes)
 
     # -- checks between operations
 
-    def look(self) -> None:
+    def check_health(self) -> None:
         """Waits until the cluster is healthy, and asserts that `lockd doctor` finds only what the trial itself
         causes.
         """
@@ -316,35 +316,35 @@ class Operator:
 
     def _findings(self) -> list[dict[str, str]]:
         """Returns the findings of `lockd doctor`."""
-        told = json.loads(run(None, "doctor", "--cluster", str(self.cluster.file), "-o", "json").stdout)
-        return [*told["findings"]]
+        report = json.loads(run(None, "doctor", "--cluster", str(self.cluster.file), "-o", "json").stdout)
+        return [*report["findings"]]
 
     def lockd(self, *arguments: str) -> str:
-        return done(*arguments, "--cluster", str(self.cluster.file))
+        return run_ok(*arguments, "--cluster", str(self.cluster.file))
 
     # -- steps
 
     def _restart(self, id: int, under: Sequence[str] = ()) -> None:
         assert self.cluster.stop(id) == [0]
-        self._start_again(id, under)
+        self._start_and_wait(id, under)
 
-    def _start_again(self, id: int, under: Sequence[str] = (), options: Sequence[str] = ()) -> None:
+    def _start_and_wait(self, id: int, under: Sequence[str] = (), options: Sequence[str] = ()) -> None:
         """Starts a node and waits until the cluster is healthy, as a rolling procedure does before its next step."""
         self._under[id], self.nodes[id].options = [*under], [*options]
         self.cluster.start(id)
         self.lockd("status", "--wait", "120")
 
-    def _one(self) -> int:
+    def _pick_node(self) -> int:
         """Picks a random member. The leader is as likely as all the others together."""
         leader = self.cluster.wait_for_leader()
-        return self.chance.choice([leader, self.chance.choice(self.cluster.others(leader))])
+        return self.rng.choice([leader, self.rng.choice(self.cluster.others(leader))])
 
-    def _rest(self) -> None:
+    def _wait_a_while(self) -> None:
         """Lets a random time of up to DOWN_MAX_S pass."""
-        end = time.monotonic() + self.chance.uniform(0, DOWN_MAX_S)
+        end = time.monotonic() + self.rng.uniform(0, DOWN_MAX_S)
         eventually(lambda: time.monotonic() >= end, DOWN_MAX_S)
 
-    def _name(self, *ids: int) -> None:
+    def _configure(self, *ids: int) -> None:
         """Rewrites cluster.yml so that it names exactly these nodes."""
         self.cluster.nodes = {id: self.nodes[id] for id in sorted(ids)}
         self.cluster.write_file(self.cluster.file)
@@ -355,7 +355,7 @@ class Operator:
                 node.send(signal.SIGHUP)
 
 
-def done(*arguments: str) -> str:
+def run_ok(*arguments: str) -> str:
     """Runs a `lockd` command that must succeed, and returns its output."""
     result = run(None, *arguments)
     assert result.exit_code == 0, f"lockd {' '.join(arguments)}: {result.output}"

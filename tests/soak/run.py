@@ -31,8 +31,8 @@ from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 class Trial:
     """Runs an operator's operations one after another, and checks the cluster and the load after each."""
 
-    def __init__(self, operator: Operator, load: LoadProcesses, chance: Random) -> None:
-        self.operator, self.load, self._chance = operator, load, chance
+    def __init__(self, operator: Operator, load: LoadProcesses, rng: Random) -> None:
+        self.operator, self.load, self._chance = operator, load, rng
         self.done: Counter[str] = Counter()
         """How often each operation has been run."""
         self.longest_gap_s, self.longest_at = 0.0, ""
@@ -63,7 +63,7 @@ class Trial:
         began = self.took_s
         click.echo(f"{began // 60:3.0f}:{began % 60:04.1f}  {name}: ", nl=False)
         what = self.operator.operations[name]()
-        self.operator.look()
+        self.operator.check_health()
         tally, gap_s = self.load.check()
         self.done[name] += 1
         if gap_s > self.longest_gap_s:
@@ -94,16 +94,16 @@ class Trial:
 
 
 @contextmanager
-def made(folder: Path, seed: int, a_second: float, released: Path) -> Iterator[Trial]:
+def started(folder: Path, seed: int, locks_per_second: float, released: Path) -> Iterator[Trial]:
     """Starts a cluster under load, and yields its trial. `released` is the folder with the code of `RELEASE`."""
-    chance = Random(seed)
-    operator = CarelessOperator(folder, chance, released)
+    rng = Random(seed)
+    operator = CarelessOperator(folder, rng, released)
     with operator.cluster as cluster:
         try:
             operator.begin()
             environments = cluster.client_environments(STEADY_PROCESSES, operator.endpoints)
-            with LoadProcesses(steady, environments, interval_s=steady_interval_s(a_second)) as load:
-                yield Trial(operator, load, chance)
+            with LoadProcesses(steady, environments, interval_s=steady_interval_s(locks_per_second)) as load:
+                yield Trial(operator, load, rng)
         finally:
             cluster.nodes = operator.nodes  # Leaving the block must end every node, and show every log.
 
@@ -122,7 +122,7 @@ def main(minutes: float, seed: int | None, rate: float) -> None:
     folder = Path(tempfile.mkdtemp(prefix="lockd-trial-"))
     click.echo(f"seed {seed}, logs in {folder}")
     released = unpack_code(RELEASE, folder / RELEASE)
-    with made(folder / "cluster", seed, rate, released) as trial:
+    with started(folder / "cluster", seed, rate, released) as trial:
         trial.run(60 * minutes)
         trial.end()
         click.echo(trial.report())

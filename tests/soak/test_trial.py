@@ -7,13 +7,13 @@ import pytest
 
 from tests.soak.hosts import Clock
 from tests.soak.operating import RELEASE
-from tests.soak.run import made
+from tests.soak.run import started
 
 
 def test_no_lock_is_lost_whatever_operators_do(tmp_path: Path, code_of: Callable[[str], Path]) -> None:
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")
-    with made(tmp_path, seed=1, a_second=100, released=code_of(RELEASE)) as trial:
+    with started(tmp_path, seed=1, locks_per_second=100, released=code_of(RELEASE)) as trial:
         trial.run()
         trial.end()
     assert trial.load.ledger.grants
