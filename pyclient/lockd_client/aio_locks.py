@@ -5,6 +5,7 @@ import math
 import os
 import weakref
 from collections.abc import Callable
+from datetime import timedelta
 from functools import cached_property
 from itertools import count
 from types import TracebackType
@@ -13,10 +14,12 @@ from typing import Self
 from lockd_client._async.transport import AioTransport
 from lockd_client._core.lock_base import _Lock, _Session
 from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.session_state import SessionHold
-from lockd_client._rpc.calls import AGENT_BYTES, Flow, seconds
+from lockd_client._rpc.arguments import acquire_timeout, time_limit
+from lockd_client._rpc.calls import AGENT_BYTES, Flow
 from lockd_client.clock import now
-from lockd_client.errors import DeadlockError, InvalidArgument, LockdError, LockTimeout, NotOwned
+from lockd_client.errors import DeadlockError, LockdError, NotOwned
 from lockd_client.values import CycleLink
 
 
@@ -87,13 +90,13 @@ class AsyncLock(_Lock):
         wants: Wants,
         *,
         agent: Callable[[], str],
-        wait: float | None,
+        wait: float | timedelta | None,
         auto_renew: bool,
         session: Callable[[], Flow[SessionHold]] | None,
         progress_within: float = math.inf,
     ) -> None:
         self._loss = _Loss()
-        self._wait = math.inf if wait is None else seconds(wait, "wait")
+        self._wait = time_limit(wait, "wait")
         self._transport = transport
         self._agent = agent
         self._reentrant = wants.reentrant
@@ -121,7 +124,7 @@ class AsyncLock(_Lock):
 
     # ---- taking and giving back
 
-    async def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+    async def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         """Acquire the lock, and return whether it was acquired.
 
         After `OutcomeUnknown` or cancellation, the client cancels the request in the background, so nothing stays held.
@@ -136,9 +139,9 @@ class AsyncLock(_Lock):
             LockLost: This task held the lock re-entrantly and has lost it.
             SessionLost: The lock's session has ended.
         """
-        if not blocking and timeout != -1:
-            raise InvalidArgument("a timeout needs blocking=True")
-        wait = (math.inf if timeout == -1 else seconds(timeout, "timeout")) if blocking else 0.0
+        return await self._acquire(acquire_timeout(blocking, timeout))
+
+    async def _acquire(self, wait: float, *, must_succeed: bool = False) -> bool:
         agent = self._agent()
         end = math.inf if wait == math.inf else now() + wait
         if self._turn is None and not self._taken_by:
@@ -149,7 +152,7 @@ class AsyncLock(_Lock):
         try:
             if not again:
                 self._loss.clear()
-            acquired = await self._transport.run(self._holding.acquire(agent, end))
+            acquired = await self._transport.run(self._holding.acquire(agent, end, must_succeed=must_succeed))
         except BaseException:
             self._end_turn(again)
             raise
@@ -176,9 +179,8 @@ class AsyncLock(_Lock):
 
     async def __aenter__(self) -> Self:
         """Raises LockTimeout if the lock was not acquired within `wait`, and what acquire() raises."""
-        wait = self._wait
-        if not await (self.acquire() if math.isinf(wait) else self.acquire(timeout=wait)):
-            raise LockTimeout(f"{self!r} after {wait} s")
+        if not await self._acquire(self._wait, must_succeed=True):
+            raise lock_timeout(self.names, None, "this lock object is already in use")
         return self
 
     async def __aexit__(
@@ -234,7 +236,7 @@ class AsyncSession(_Session):
     as a context manager, or call `close()`.
     """
 
-    def __init__(self, transport: AioTransport, ttl: float, owner: str | None) -> None:
+    def __init__(self, transport: AioTransport, ttl: float | timedelta, owner: str | None) -> None:
         loss = _Loss()
         self.lost = loss.event()
         """An `asyncio.Event` that is set when the session is lost."""

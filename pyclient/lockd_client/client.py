@@ -6,6 +6,7 @@ import math
 import os
 import random
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
@@ -14,7 +15,7 @@ from typing import ParamSpec, Self, TypeVar, Unpack
 from lockd_client import history, locks
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
-from lockd_client._config.settings import Given, checked_timeout, resolve
+from lockd_client._config.settings import Given, resolve
 from lockd_client._core.elections import VALUE, leader_in
 from lockd_client._core.lock_state import Wants, checked_progress, taken_at_once
 from lockd_client._core.operation import cancel
@@ -24,6 +25,7 @@ from lockd_client._core.session_state import OwnSessions
 from lockd_client._core.watch_cursor import Watching
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc import explain as explaining
+from lockd_client._rpc.arguments import check_type, lock_names, seconds
 from lockd_client._sync import watch as feeds
 from lockd_client._sync.admin import _Administration
 from lockd_client._sync.transport import Transport
@@ -63,6 +65,8 @@ class LockdClient(_Administration):
     Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. Create a new
     client after a fork: the parent keeps its locks, and the child sees them as lost.
 
+    Every duration argument takes a number of seconds or a `datetime.timedelta`.
+
     Omitted arguments are read from the environment (`LOCKD_ENDPOINTS`, `LOCKD_TOKEN` and so on), and then from
     ``~/.config/lockd/client.toml``. Token and certificate files are reloaded when they change.
 
@@ -76,7 +80,7 @@ class LockdClient(_Administration):
         port: int | None = None,
         *,
         endpoints: Sequence[str] | None = None,
-        timeout: float = 10.0,
+        timeout: float | timedelta = 10.0,
         token: str | None = None,
         token_file: str | Path | None = None,
         cacert: str | Path | None = None,
@@ -103,7 +107,7 @@ class LockdClient(_Administration):
         Raises:
             InvalidArgument: An argument or a setting is invalid.
         """
-        self._timeout = checked_timeout(timeout)
+        self._timeout = seconds(timeout, "timeout", allow_zero=False)
         given = Given(
             host=host,
             port=port,
@@ -118,7 +122,7 @@ class LockdClient(_Administration):
         settings = resolve(given, os.environ)
         self._endpoints = settings.endpoints
         self._credentials = Credentials(settings)
-        self._transport = Transport(self._endpoints, self._credentials, timeout)
+        self._transport = Transport(self._endpoints, self._credentials, self._timeout)
         self._agents = locks.ThreadAgents()
         self._sessions = OwnSessions(self._transport)
 
@@ -169,17 +173,17 @@ class LockdClient(_Administration):
     def lock(
         self,
         name: str,
-        ttl: float = 30,
+        ttl: float | timedelta = 30,
         *,
         shared: bool = False,
-        wait: float | None = None,
+        wait: float | timedelta | None = None,
         auto_renew: bool = True,
         owner: str | None = None,
         reason: str = "",
         metadata: Mapping[str, str] | None = None,
-        lock_delay: float = 0,
+        lock_delay: float | timedelta = 0,
         reentrant: bool = False,
-        progress_within: float | None = None,
+        progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
     ) -> locks.Lock:
         """Create a lock object. Acquire it with `with`, or by calling its `acquire()` method.
@@ -219,15 +223,15 @@ class LockdClient(_Administration):
     def lock_all(
         self,
         names: Iterable[str | tuple[str, bool]],
-        ttl: float = 30,
+        ttl: float | timedelta = 30,
         *,
-        wait: float | None = None,
+        wait: float | timedelta | None = None,
         auto_renew: bool = True,
         owner: str | None = None,
         reason: str = "",
         metadata: Mapping[str, str] | None = None,
-        lock_delay: float = 0,
-        progress_within: float | None = None,
+        lock_delay: float | timedelta = 0,
+        progress_within: float | timedelta | None = None,
         session: locks.Session | None = None,
     ) -> locks.Lock:
         """Create a lock object for a set of locks that are granted together, with one fencing token.
@@ -250,7 +254,7 @@ class LockdClient(_Administration):
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
         """
         wants = Wants(
-            names=calls.names_of(names),
+            names=lock_names(names),
             ttl=ttl,
             owner=owner,
             reason=reason,
@@ -260,7 +264,7 @@ class LockdClient(_Administration):
         return self._lock(wants, wait, auto_renew, progress_within, session)
 
     def synchronized(
-        self, name: str | Callable[..., str], ttl: float = 30, **options: Unpack[LockOptions]
+        self, name: str | Callable[..., str], ttl: float | timedelta = 30, **options: Unpack[LockOptions]
     ) -> Callable[[Callable[P, T]], Callable[P, T]]:
         """Return a decorator that holds a lock during each call of a function.
 
@@ -276,7 +280,7 @@ class LockdClient(_Administration):
             InvalidArgument: An argument is invalid, or the function would run after the lock is released, as a
                 generator does.
         """
-        if isinstance(name, str):
+        if not callable(name):
             self.lock(name, ttl, **options)
 
         def decorate(function: Callable[P, T]) -> Callable[P, T]:
@@ -293,7 +297,9 @@ class LockdClient(_Administration):
 
     # ---- elections
 
-    def elect(self, name: str, value: str = "", ttl: float = 30, **options: Unpack[ElectionOptions]) -> locks.Lock:
+    def elect(
+        self, name: str, value: str = "", ttl: float | timedelta = 30, **options: Unpack[ElectionOptions]
+    ) -> locks.Lock:
         """Create a lock object for a leader election. Whoever holds it is the leader, and other candidates queue.
 
         A leader that was paused can act after it has been replaced. Use the lock's fencing token to reject its writes.
@@ -304,7 +310,10 @@ class LockdClient(_Administration):
             ttl: How many seconds the leadership lasts without renewal.
             **options: `wait`, `auto_renew`, `owner`, `reason`, `lock_delay` or `progress_within`, as for `lock()`.
         """
-        return self.lock(name, ttl, metadata={VALUE: value}, **options)
+        check_type(value, str, "value")
+        lock = self.lock(name, ttl, metadata={VALUE: value}, **options)
+        lock._holding.wants.aliases["metadata"] = "value (stored as metadata)"
+        return lock
 
     def leader(self, name: str) -> Leader | None:
         """Return the current leader of an election, or None if there is none.
@@ -324,7 +333,7 @@ class LockdClient(_Administration):
         """
         return feeds.observe(self, name)
 
-    def open_session(self, ttl: float = 30, owner: str | None = None) -> locks.Session:
+    def open_session(self, ttl: float | timedelta = 30, owner: str | None = None) -> locks.Session:
         """Open a session, which is a lease that many locks can share.
 
         The session is renewed in the background until it is closed or lost.
@@ -343,12 +352,12 @@ class LockdClient(_Administration):
         self,
         name: str,
         *,
-        ttl: float,
+        ttl: float | timedelta,
         shared: bool = False,
         owner: str | None = None,
         reason: str = "",
         metadata: Mapping[str, str] | None = None,
-        lock_delay: float = 0,
+        lock_delay: float | timedelta = 0,
         request: RequestId | None = None,
     ) -> LockAnswer:
         """Try once to acquire a lock, and return an answer that is true if it was acquired.
@@ -399,7 +408,7 @@ class LockdClient(_Administration):
         label = calls.default_owner() if owner is None else owner
         return self._transport.ask(calls.unlock(token, force=True, reason=reason, owner=label))
 
-    def renew(self, token: int, ttl: float) -> RenewAnswer:
+    def renew(self, token: int, ttl: float | timedelta) -> RenewAnswer:
         """Extend a lease, and return an answer that is true if it was renewed.
 
         It is safe to call this again after `OutcomeUnknown`.
@@ -540,9 +549,8 @@ class LockdClient(_Administration):
         Raises:
             Compacted: The node no longer has the events from that revision.
         """
-        with calls.arguments():
-            watching = Watching(prefix, from_revision, Route(self._endpoints, random.random), self._timeout, now())
-            watching.request()
+        watching = Watching(prefix, from_revision, Route(self._endpoints, random.random), self._timeout, now())
+        watching.request()
         return feeds.watch(self._transport, watching)
 
     # ---- the end
@@ -572,11 +580,12 @@ class LockdClient(_Administration):
     def _lock(
         self,
         wants: Wants,
-        wait: float | None,
+        wait: float | timedelta | None,
         auto_renew: bool,
-        progress_within: float | None,
+        progress_within: float | timedelta | None,
         session: locks.Session | None,
     ) -> locks.Lock:
+        check_type(session, locks.Session, "session")
         held_in = None
         if session is not None:
             held_in = session.hold.get

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import ClassVar
 
-from lockd_client.values import CycleLink, RequestId
+from lockd_client.values import CycleLink, Holder, RequestId
 
 
 class LockdError(Exception):
@@ -38,6 +38,10 @@ class InvalidArgument(LockdError, ValueError):
     """The call was refused and changed nothing: an argument is out of its bounds."""
 
     default_reason = "INVALID_ARGUMENT"
+    _message = ""
+
+    def __str__(self) -> str:
+        return (type(self) is InvalidArgument and (self._message or self.last_error)) or super().__str__()
 
 
 class LimitReached(LockdError):
@@ -147,9 +151,38 @@ class ClientClosed(LockdError):
 
 
 class LockTimeout(LockdError):
-    """The lock was not acquired within its wait, and nothing is held. Wait longer, or see who holds it (get)."""
+    """The lock was not acquired in time.
+
+    Nothing is held. The message names the holder, as in ``Lock 'x' is held by ada@host1 (backup) for 2m05s; 12
+    waiting.``
+
+    Attributes:
+        holders: Up to 32 holders of the lock when the wait ended. It is empty if nobody held the lock, as during a lock
+            delay, or if the wait was for another thread or task that uses the same lock object.
+        waiters: The number of requests that were waiting for the lock.
+    """
 
     default_reason = "TIMED_OUT"
+
+    def __init__(
+        self,
+        last_error: str = "",
+        *,
+        reason: str = "",
+        endpoints: Sequence[str] = (),
+        holders: Sequence[Holder] = (),
+        waiters: int = 0,
+    ) -> None:
+        super().__init__(last_error, reason=reason, endpoints=endpoints)
+        self.holders, self.waiters = tuple(holders), waiters
+
+    @property
+    def holder(self) -> Holder | None:
+        """The holder that the message names, or None."""
+        return self.holders[0] if self.holders else None
+
+    def __str__(self) -> str:
+        return self.last_error or super().__str__()
 
 
 class LockLost(LockdError):

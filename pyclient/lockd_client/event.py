@@ -14,6 +14,7 @@ import logging
 import os
 import uuid
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any, Literal
 
 from lockd_client._ensembl.http import TIMEOUT_S, Access, Conflict, NoAnswer, NotFound, NotTaken, Service, ServiceError
@@ -34,7 +35,7 @@ class EventClient:
         self,
         uri: str = ADDRESS,
         *,
-        timeout: float = TIMEOUT_S,
+        timeout: float | timedelta = TIMEOUT_S,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
         cacert: str | os.PathLike[str] | None = None,

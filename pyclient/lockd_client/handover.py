@@ -18,6 +18,7 @@ import os
 import re
 import uuid
 from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -44,7 +45,7 @@ class HandoverClient:
         self,
         uri: str = ADDRESS,
         *,
-        timeout: float = TIMEOUT_S,
+        timeout: float | timedelta = TIMEOUT_S,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
         cacert: str | os.PathLike[str] | None = None,
@@ -79,7 +80,7 @@ class HandoverClient:
             hint = f"It may have been submitted all the same: see retrieve_handover({body['token']!r})."
             raise NoAnswer(f"{error.last_error}. {hint}", status=error.status) from None
 
-    def dry_run_handover(self, spec: Mapping[str, Any], *, timeout: float = DRY_RUN_S) -> dict[str, Any]:
+    def dry_run_handover(self, spec: Mapping[str, Any], *, timeout: float | timedelta = DRY_RUN_S) -> dict[str, Any]:
         """Runs all checks of a handover, datachecks included, without changing or recording anything.
 
         Returns `src_uri`, `tgt_uri` and the lists `creates`, `replaces`, `drops`, `problems` and `notes`. The handover

@@ -4,10 +4,12 @@ import math
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import SupportsFloat
 
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.calls import PAGE, Call, Flow, arguments
+from lockd_client._rpc.arguments import build, wrong_type
+from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import EventKind, Mode
@@ -75,6 +77,8 @@ class History:
 
 def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow[History]:
     """Raises InvalidArgument."""
+    if not isinstance(limit, SupportsFloat):
+        raise wrong_type("limit", "an int", limit)
     if limit < 1:
         raise InvalidArgument(f"limit is {limit}; it is 1 or more")
     if name and prefix:
@@ -82,15 +86,15 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
     entries: tuple[HistoryEntry, ...] = ()
     after = ""
     while True:
-        with arguments():
-            message = lockd_pb2.HistoryRequest(
-                name=name,
-                prefix=prefix,
-                after=after,
-                limit=min(PAGE, limit - len(entries)),
-                from_unix_ms=_milliseconds(since),
-                until_unix_ms=_milliseconds(until),
-            )
+        message = build(
+            lockd_pb2.HistoryRequest,
+            name=name,
+            prefix=prefix,
+            after=after,
+            limit=min(PAGE, limit - len(entries)),
+            from_unix_ms=_milliseconds(since, "since"),
+            until_unix_ms=_milliseconds(until, "until"),
+        )
         answer: lockd_pb2.HistoryResponse = yield Call(
             method=methods.HISTORY, message=message, decode=lambda answer, _: answer, repeat=Repeat.READ
         )
@@ -105,9 +109,12 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
             )
 
 
-def _milliseconds(moment: float) -> int:
+def _milliseconds(moment: float, name: str) -> int:
     """0: no bound."""
-    return 0 if math.isinf(moment) else int(1000 * moment)
+    try:
+        return 0 if math.isinf(moment) else int(1000 * moment)
+    except (TypeError, ValueError):
+        raise InvalidArgument(f"{name} must be a Unix time in seconds, not {moment!r}") from None
 
 
 def _lasted(each: lockd_pb2.HistoryEntry, clock_ms: int) -> float:

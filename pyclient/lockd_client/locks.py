@@ -7,18 +7,21 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable
+from datetime import timedelta
 from types import TracebackType
 from typing import Self
 
 from lockd_client._core.lock_base import _Lock, _Session
 from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.session_state import SessionHold
-from lockd_client._rpc.calls import AGENT_BYTES, Flow, seconds
+from lockd_client._rpc.arguments import acquire_timeout, time_limit
+from lockd_client._rpc.calls import AGENT_BYTES, Flow
 from lockd_client._runtime import greenlets
 from lockd_client._runtime.signals import LOOK_UP_S, put_off, refuse_inside
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
-from lockd_client.errors import DeadlockError, InvalidArgument, LockdError, LockTimeout, NotOwned
+from lockd_client.errors import DeadlockError, LockdError, NotOwned
 from lockd_client.values import CycleLink
 
 
@@ -82,14 +85,14 @@ class Lock(_Lock):
         wants: Wants,
         *,
         agent: Callable[[], str],
-        wait: float | None,
+        wait: float | timedelta | None,
         auto_renew: bool,
         session: Callable[[], Flow[SessionHold]] | None,
         progress_within: float = math.inf,
     ) -> None:
         self.lost = _LostEvent()
         """A `threading.Event` that is set when the lock is lost, and cleared when it is acquired again."""
-        self._wait = seconds(wait, "wait")
+        self._wait = time_limit(wait, "wait")
         self._transport = transport
         self._agent = agent
         self._reentrant = wants.reentrant
@@ -109,7 +112,7 @@ class Lock(_Lock):
 
     # ---- taking and giving back
 
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+    def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         """Acquire the lock, and return whether it was acquired.
 
         After `OutcomeUnknown` or Ctrl-C, the client cancels the request in the background, so nothing stays held.
@@ -124,9 +127,7 @@ class Lock(_Lock):
             LockLost: This thread held the lock re-entrantly and has lost it.
             SessionLost: The lock's session has ended.
         """
-        if not blocking and timeout != -1:
-            raise InvalidArgument("a timeout needs blocking=True")
-        wait = (math.inf if timeout == -1 else seconds(timeout, "timeout")) if blocking else 0.0
+        wait = acquire_timeout(blocking, timeout)
         before: list[tuple[int, int]] = []
         try:
             with put_off:
@@ -161,9 +162,9 @@ class Lock(_Lock):
         before: list[tuple[int, int]] = []
         try:
             with put_off:
-                if self._acquire(self._wait, before):
+                if self._acquire(self._wait, before, must_succeed=True):
                     return self
-                raise LockTimeout(f"{self!r} after {self._wait} s")
+                raise lock_timeout(self.names, None, "this lock object is already in use")
         except BaseException:
             self._give_back(before)
             raise
@@ -185,7 +186,7 @@ class Lock(_Lock):
 
     # ---- inside
 
-    def _acquire(self, wait: float, before: list[tuple[int, int]]) -> bool:
+    def _acquire(self, wait: float, before: list[tuple[int, int]], *, must_succeed: bool = False) -> bool:
         """before: gets the count before it and the token, once it has acquired."""
         agent, holding = self._agent(), self._holding
         end = math.inf if wait == math.inf else now() + wait
@@ -199,7 +200,7 @@ class Lock(_Lock):
             count = holding.count
             if not count:
                 self.lost.clear()
-            acquired = self._transport.run(holding.acquire(agent, end))
+            acquired = self._transport.run(holding.acquire(agent, end, must_succeed=must_succeed))
         finally:
             if not acquired:
                 self._turns.end()
@@ -233,7 +234,7 @@ class Session(_Session):
     as a context manager, or call `close()`.
     """
 
-    def __init__(self, transport: Transport, ttl: float, owner: str | None) -> None:
+    def __init__(self, transport: Transport, ttl: float | timedelta, owner: str | None) -> None:
         self.lost = _LostEvent()
         """A `threading.Event` that is set when the session is lost."""
         self._transport = transport

@@ -12,11 +12,11 @@ LockdClient())`. AsyncLock is redis.asyncio.lock.Lock over an AsyncLockdClient. 
 """
 
 import logging
-import math
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from types import SimpleNamespace, TracebackType
 from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 from urllib.parse import quote
@@ -25,6 +25,7 @@ from lockd_client import AsyncLockdClient, LockdClient
 from lockd_client._config.extras import install
 from lockd_client._core.lock_state import Holding, Wants
 from lockd_client._rpc import calls
+from lockd_client._rpc.arguments import seconds, time_left
 from lockd_client._rpc.calls import Flow, Gone
 from lockd_client._runtime.signals import put_off
 from lockd_client.clock import now
@@ -116,10 +117,10 @@ class _Shape(Generic[ClientT]):
         self,
         client: ClientT,
         name: str | bytes | memoryview,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
         sleep: float = 0.1,
         blocking: bool = True,
-        blocking_timeout: float | None = None,
+        blocking_timeout: float | timedelta | None = None,
         thread_local: bool = True,
         raise_on_release_error: bool = True,
     ) -> None:
@@ -189,11 +190,13 @@ class _Shape(Generic[ClientT]):
         if getattr(self.local, "held", None) is held:
             self.local.held = None
 
-    def _wait(self, blocking: bool | None, blocking_timeout: float | None) -> float:
+    def _wait(self, blocking: bool | None, blocking_timeout: float | timedelta | None) -> float:
         if not (self.blocking if blocking is None else blocking):
             return 0.0
-        bound = self.blocking_timeout if blocking_timeout is None else blocking_timeout
-        return math.inf if bound is None else max(0.0, bound)
+        with _translated(self.name):
+            return time_left(
+                self.blocking_timeout if blocking_timeout is None else blocking_timeout, "blocking_timeout"
+            )
 
     def _not_acquired(self) -> exceptions.LockError:
         return _named(exceptions.LockError("the lock was not acquired in the time that it was given"), self.name)
@@ -215,8 +218,10 @@ class _Shape(Generic[ClientT]):
     def _acquisition(self, wait: float, given: bytes | str | None, taken: list[_Held]) -> Flow[bool]:
         """taken: gets what was acquired."""
         metadata = {} if given is None else {_TOKEN: quote(_bytes(given), safe="")}
-        wants = Wants(names=((self._key, False),), ttl=self.timeout or self.renewed_ttl, metadata=metadata)
+        ttl = seconds(self.timeout or self.renewed_ttl, "timeout")
+        wants = Wants(names=((self._key, False),), ttl=ttl, metadata=metadata)
         driver = self.client._transport
+        wants.aliases = {"ttl": "timeout", "wait": "blocking_timeout", "metadata": "token (stored as metadata)"}
         holding = Holding(driver, wants, auto_renew=not self.timeout, signal=_nothing)
         if not (yield from holding.acquire("", now() + wait)):
             return False
@@ -256,11 +261,12 @@ class _Shape(Generic[ClientT]):
             return False
         return (yield from self._holder(token)) is not None
 
-    def _extending(self, token: bytes, seconds: float, *, add: bool) -> Flow[bool]:
+    def _extending(self, token: bytes, duration: float | timedelta, *, add: bool) -> Flow[bool]:
         holder = yield from self._holder(token)
         if holder is None:
             raise self._not_owned()
-        ttl = seconds + holder.lease_remaining if add else seconds
+        ttl = duration.total_seconds() if isinstance(duration, timedelta) else duration
+        ttl += holder.lease_remaining if add else 0.0
         if not (yield calls.renew(holder.token, max(ttl, TTL_MIN_S))):
             raise self._not_owned()
         return True
@@ -301,7 +307,7 @@ class Lock(_Shape[LockdClient]):
         self,
         sleep: float | None = None,
         blocking: bool | None = None,
-        blocking_timeout: float | None = None,
+        blocking_timeout: float | timedelta | None = None,
         token: bytes | str | None = None,
     ) -> bool:
         """True where it was acquired. Interrupted, as by Ctrl-C, it leaves no waiter and no hold behind.
@@ -333,7 +339,7 @@ class Lock(_Shape[LockdClient]):
                 raise
             self._forget(token)
 
-    def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+    def extend(self, additional_time: float | timedelta, replace_ttl: bool = False) -> bool:
         """Lets it live so many seconds longer, or with replace_ttl at least so many from now. It never lives shorter
         than it would have. True.
 
@@ -379,7 +385,7 @@ class Lock(_Shape[LockdClient]):
         self,
         taken: list[_Held],
         blocking: bool | None = None,
-        blocking_timeout: float | None = None,
+        blocking_timeout: float | timedelta | None = None,
         token: bytes | str | None = None,
     ) -> bool:
         return self._run(self._acquisition(self._wait(blocking, blocking_timeout), token, taken))
@@ -409,7 +415,7 @@ class AsyncLock(_Shape[AsyncLockdClient]):
     async def acquire(
         self,
         blocking: bool | None = None,
-        blocking_timeout: float | None = None,
+        blocking_timeout: float | timedelta | None = None,
         token: bytes | str | None = None,
         *,
         sleep: float | None = None,
@@ -427,7 +433,7 @@ class AsyncLock(_Shape[AsyncLockdClient]):
             raise
         self._forget(token)
 
-    async def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+    async def extend(self, additional_time: float | timedelta, replace_ttl: bool = False) -> bool:
         """As Lock.extend()."""
         return await self._run(self._extending(self._timed("extended"), additional_time, add=not replace_ttl))
 

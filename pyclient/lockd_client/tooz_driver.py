@@ -22,6 +22,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from lockd_client import DeadlockError, Lock, LockdClient, LockdError, LockLost, NotOwned, OutcomeUnknown, Unavailable
 from lockd_client._config.extras import install
+from lockd_client._rpc.arguments import rename
 
 try:
     import tooz
@@ -61,6 +62,7 @@ def _translated() -> Iterator[None]:
     try:
         yield
     except LockdError as error:
+        rename(error, ttl="lock_timeout")
         kind = next(theirs for ours, theirs in _ERRORS if isinstance(error, ours))
         raise kind(str(error), cause=error) from error
 

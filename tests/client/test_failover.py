@@ -278,8 +278,8 @@ def test_refusals(
     nodes: list[FakeNode], client: LockdClient, code: grpc.StatusCode, reason: str, kind: type[LockdError]
 ) -> None:
     client.is_locked("a")
-    nodes[0].before.extend([Fail(code, reason, "ttl_ms is 5; the least is 2000")] * 5)  # it makes calls of its own
-    with pytest.raises(kind, match="ttl_ms is 5; the least is 2000") as raised:
+    nodes[0].before.extend([Fail(code, reason, "as the test asked")] * 5)  # it makes calls of its own
+    with pytest.raises(kind, match="as the test asked") as raised:
         client.try_lock("a", ttl=0)
     assert raised.value.reason == (reason or code.name)
     assert isinstance(raised.value, ValueError) is (kind is InvalidArgument)

@@ -347,7 +347,7 @@ def test_what_is_no_name(backend: Backend, name: Any) -> None:
 
 @pytest.mark.parametrize("timeout", [-0.5, -2, float("nan")])
 def test_timeouts_that_are_none(backend: Backend, timeout: float) -> None:
-    with pytest.raises(InvalidArgument, match="timeout is "):
+    with pytest.raises(InvalidArgument, match="timeout must be at least 0 seconds"):
         get_lock(backend.name("timeout")).acquire(timeout=timeout)
 
 

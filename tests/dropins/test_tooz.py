@@ -386,7 +386,7 @@ def test_what_the_client_refuses_is_an_error_of_tooz() -> None:
 
 def test_what_the_node_refuses_is_an_error_of_tooz(url: str) -> None:
     with started(url, lock_timeout=0.5) as coordinator:
-        with pytest.raises(tooz.ToozError, match="it takes 0 .* or 2000 to") as caught:
+        with pytest.raises(tooz.ToozError, match="^lock_timeout .* 2 s to") as caught:
             coordinator.get_lock(b"a").acquire()
         assert caught.value.cause is caught.value.__cause__
 

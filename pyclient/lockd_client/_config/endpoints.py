@@ -5,7 +5,9 @@ import re
 import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from typing import SupportsIndex
 
+from lockd_client._rpc.arguments import check_type, wrong_type
 from lockd_client.errors import InvalidArgument
 
 DEFAULT_HOST = "127.0.0.1"
@@ -18,6 +20,9 @@ _HOST = re.compile(r"[A-Za-z0-9._:%-]+")  # names and addresses; what gRPC would
 
 def endpoint_of(host: str, port: int) -> str:
     """Raises InvalidArgument."""
+    check_type(host, str, "host")
+    if not isinstance(port, SupportsIndex):
+        raise wrong_type("port", "an int", port)
     if not _HOST.fullmatch(host):
         raise InvalidArgument(f"{host!r} is not a host name or an address")
     if not 1 <= port <= _PORT_MAX:
@@ -35,6 +40,8 @@ def _short(address: str) -> str:
 
 def parse_endpoint(text: str) -> str:
     """Raises InvalidArgument."""
+    if not isinstance(text, str):
+        raise wrong_type("an endpoint", "a str", text)
     text = text.strip()
     if text.startswith("["):
         host, _, rest = text[1:].partition("]")

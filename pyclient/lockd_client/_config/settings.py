@@ -6,7 +6,6 @@ hides both of the levels below, a cert or a key both of theirs.
 """
 
 import difflib
-import math
 import os
 import stat
 import tomllib
@@ -65,13 +64,6 @@ class _Level:
 
     values: Mapping[str, Any] = field(repr=False)
     names: Mapping[str, str]
-
-
-def checked_timeout(timeout: float) -> float:
-    """Raises InvalidArgument."""
-    if not (math.isfinite(timeout) and timeout > 0):
-        raise InvalidArgument(f"timeout is {timeout}; it is a number of seconds, more than 0")
-    return timeout
 
 
 def checked_token(token: object, name: str) -> str:

@@ -5,16 +5,19 @@ answer. Pure but for the clock. Blocking and asyncio objects (locks.py, aio_lock
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from itertools import count
 from typing import Any
 
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
+from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.retry import WITHDRAWN, Repeat
 from lockd_client._core.session_state import Driver, SessionHold, Watched, lengthened
 from lockd_client._rpc import calls, methods, translate
-from lockd_client._rpc.calls import Call, Gone, arguments, default_owner
+from lockd_client._rpc.arguments import build, check_type, milliseconds, rename, seconds, wrong_type
+from lockd_client._rpc.calls import Call, Gone, default_owner
 from lockd_client._rpc.calls import Flow as Flow
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
@@ -33,6 +36,7 @@ from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, Reques
 
 TRIES_MAX = 3  # of an acquisition whose time is over and that was lost, or withdrawn, on its way
 FOREVER_MS = -1  # of a wait
+WAIT_MS_MAX = 2**63 - 1
 
 _SAFE, _CANCEL = Repeat.SAFE, Gone.CANCEL  # Python 3.11 is slow to find a member in its Enum
 
@@ -44,62 +48,49 @@ class Wants:
         self,
         *,
         names: tuple[tuple[str, bool], ...],
-        ttl: float,
+        ttl: float | timedelta,
         owner: str | None = None,
         reason: str = "",
         metadata: Mapping[str, str] | None = None,
-        lock_delay: float = 0.0,
+        lock_delay: float | timedelta = 0.0,
         reentrant: bool = False,
     ) -> None:
         """Raises InvalidArgument."""
-        self.names, self.ttl, self.reentrant = names, ttl, reentrant
+        self.names, self.ttl, self.reentrant = names, seconds(ttl, "ttl"), reentrant
+        self.aliases: dict[str, str] = {}
+        """The names by which errors call arguments that the user passed under another name."""
         self._owner, self._metadata = owner, metadata
-        self._same: lockd_pb2.LockRequest | None = None
-        """What all its messages have, unless that is one name."""
-        if type(ttl) is int and 0 <= ttl < 2**32 and owner is None and len(names) == 1 and not (metadata or reentrant):
-            name, shared = names[0]
-            if type(name) is str and name.isascii() and not shared and reason == "" and lock_delay == 0:
-                self._ttl_ms = 1000 * ttl
-                return  # as most are: a message can hold all of it
-        with arguments():
-            self._ttl_ms = translate.milliseconds(ttl)
-            same = self._same = lockd_pb2.LockRequest(
-                ttl_ms=self._ttl_ms,
-                owner=owner or "",
-                reason=reason,
-                reentrant=reentrant,
-                lock_delay_ms=translate.milliseconds(lock_delay, "lock_delay") if lock_delay != 0 else 0,
-            )
-            if len(names) == 1:
-                same.name, shared = names[0]
-                if shared:
-                    same.mode = lockd_pb2.SHARED
-            else:
-                for name, shared in names:
-                    same.wants.add(name=name, mode=translate.mode_message(shared))
-            same.ClearField("ttl_ms")  # it fits; a session's lock goes without it
+        name, shared = names[0] if len(names) == 1 else ("", False)
+        if name is None:
+            raise wrong_type("name", "a str", name)
+        self._same = build(
+            lockd_pb2.LockRequest,
+            name=name,
+            mode=translate.mode_message(shared),
+            ttl_ms=milliseconds(self.ttl),
+            owner=owner or "",
+            reason=reason,
+            reentrant=reentrant,
+            lock_delay_ms=milliseconds(seconds(lock_delay, "lock_delay")) if lock_delay != 0 else 0,
+        )
+        if len(names) > 1:
+            self._same.wants.extend(build(lockd_pb2.Want, name=n, mode=translate.mode_message(s)) for n, s in names)
         if metadata:
             self.message()  # whoever makes a lock is told at once what cannot be sent
 
     def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
         """Raises InvalidArgument."""
         message = lockd_pb2.LockRequest()
-        if self._same is None:
-            message.name = self.names[0][0]
-        else:
-            message.CopyFrom(self._same)
+        message.CopyFrom(self._same)
         if self._owner is None:
             message.owner = default_owner()
         if self._metadata:
-            with arguments():
-                message.metadata.update(self._metadata)
+            message.MergeFrom(build(lockd_pb2.LockRequest, metadata=self._metadata))
         if session_id:
-            message.session_id = session_id
-        else:
-            message.ttl_ms = self._ttl_ms
+            message.session_id, message.ttl_ms = session_id, 0
         message.agent = agent
         if wait:
-            message.wait_ms = FOREVER_MS if wait == math.inf else translate.milliseconds(wait, "wait")
+            message.wait_ms = FOREVER_MS if wait == math.inf else min(milliseconds(wait), WAIT_MS_MAX)
         return message
 
 
@@ -113,6 +104,7 @@ def lock(
     timeout: float | None = None,
     gone: Gone = Gone.DROP,
 ) -> Call[LockAnswer]:
+    check_type(request, RequestId, "request")
     message = wants.message(session_id=session_id, agent=agent, wait=wait)
     return Call(
         method=methods.LOCK,
@@ -183,15 +175,13 @@ def taken_at_once(wants: Wants, agent: str, request: RequestId | None) -> Flow[L
         tries += 1
 
 
-def checked_progress(within: float | None, *, renews: bool) -> float:
+def checked_progress(within: float | timedelta | None, *, renews: bool) -> float:
     """renews: whether the lock has a lease of its own that is renewed. Raises InvalidArgument."""
     if within is None:
         return math.inf
-    if not within > 0:
-        raise InvalidArgument(f"progress_within is {within}; it is a number of seconds, more than 0")
     if not renews:
         raise InvalidArgument("progress_within is for locks that are renewed, and on their own: with a ttl, no session")
-    return within
+    return seconds(within, "progress_within", allow_zero=False, allow_infinity=True)
 
 
 class Holding(Watched):
@@ -254,12 +244,15 @@ class Holding(Watched):
             if lease in engine.leases:
                 engine.leases.keep(lease)
 
-    def acquire(self, agent: str, end: float) -> Flow[bool]:
+    def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
         """end: the moment until which it may wait; infinite for as long as it takes. Raises LockLost where it holds it
         already, and lost it.
+
+        `must_succeed` is for `with` blocks, and raises LockTimeout instead of returning False.
         """
         if self.lease is not None:
             self._present()
+        refusal = None
         for tries in count(1):
             session = None if self._session is None else (yield from self._session())
             session_id = 0 if session is None else session.id
@@ -268,15 +261,19 @@ class Holding(Watched):
                 answer = yield take(self.wants, session_id, agent, left)
             except LockdError as error:
                 if error.reason != WITHDRAWN:
+                    rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
                     raise
             else:
                 if isinstance(answer, Grant):
                     if (yield from self._take(answer, session)):
                         return True
                 elif not _ended_meanwhile(answer):
-                    return False
+                    refusal = answer
+                    break
             if tries >= TRIES_MAX and now() >= end:
                 break
+        if must_succeed:
+            raise lock_timeout(self.wants.names, refusal)
         return False
 
     def release(self) -> Flow[None]:

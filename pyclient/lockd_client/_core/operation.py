@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from lockd_client._core.retry import ATTEMPT_MIN_S, ATTEMPT_S, Doubt, Failure, Repeat
-from lockd_client._rpc.calls import Call, Gone, arguments
+from lockd_client._rpc.calls import Call, Gone
 from lockd_client._rpc.methods import CANCEL, KEEPING, LOCK
-from lockd_client.errors import LockdError
+from lockd_client.errors import InvalidArgument, LockdError
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
@@ -57,8 +57,10 @@ def write_id(
 def cancel(request: RequestId | OwnId, timeout: float | None = None) -> Call[None]:
     """The call that undoes the request of this id."""
     message = lockd_pb2.CancelRequest()
-    with arguments():
+    try:
         write_id(message, request)
+    except (AttributeError, TypeError, ValueError) as error:
+        raise InvalidArgument(f"request must be a valid RequestId, not {request!r}") from error
     return Call(
         method=CANCEL,
         message=message,

@@ -1,6 +1,7 @@
 """The options of a lock, for calls that make locks themselves: synchronized() and elect()."""
 
 from collections.abc import Callable
+from datetime import timedelta
 from inspect import isasyncgen, isasyncgenfunction, isawaitable, iscoroutinefunction, isgenerator, isgeneratorfunction
 from typing import Any, TypedDict, TypeVar
 
@@ -12,12 +13,12 @@ T = TypeVar("T")
 class ElectionOptions(TypedDict, total=False):
     """As in lock()."""
 
-    wait: float | None
+    wait: float | timedelta | None
     auto_renew: bool
     owner: str | None
     reason: str
-    lock_delay: float
-    progress_within: float | None
+    lock_delay: float | timedelta
+    progress_within: float | timedelta | None
 
 
 class LockOptions(ElectionOptions, total=False):
@@ -30,7 +31,7 @@ class LockOptions(ElectionOptions, total=False):
 
 def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
     """The name of the lock for a call of a function with these arguments."""
-    return name if isinstance(name, str) else name(*arguments, **keywords)
+    return name(*arguments, **keywords) if callable(name) else name
 
 
 def check_decorated(function: Callable[..., object], *, is_async: bool) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from lockd_client._config.endpoints import parse_endpoint
+from lockd_client._rpc.arguments import restate
 from lockd_client.errors import (
     CallFailed,
     InvalidArgument,
@@ -204,7 +205,10 @@ class Doubt:
         return OutcomeUnknown(self._last_error(), endpoints=self._tried, request=self.request)
 
     def _error(self, kind: type[LockdError], failure: Failure) -> LockdError:
-        return kind(str(failure), reason=failure.reason or failure.code, endpoints=self._tried)
+        error = kind(str(failure), reason=failure.reason or failure.code, endpoints=self._tried)
+        if isinstance(error, InvalidArgument):
+            restate(error, failure.details)
+        return error
 
     def _last_error(self) -> str:
         return str(self._last) if self._last else "the timeout ran out before the first attempt"

@@ -3,6 +3,7 @@
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from functools import partial
 from typing import Any, Protocol
 
@@ -75,7 +76,7 @@ class SessionHold(Watched):
     def __init__(
         self,
         driver: Driver,
-        ttl: float,
+        ttl: float | timedelta,
         owner: str | None,
         signal: Callable[[bool], object],
         *,

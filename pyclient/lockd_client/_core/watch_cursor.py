@@ -4,6 +4,7 @@ import math
 from dataclasses import replace
 
 from lockd_client._core.retry import RECONNECT, Doubt, Failure, Repeat, Route
+from lockd_client._rpc.arguments import build
 from lockd_client._rpc.translate import event_of
 from lockd_client.errors import Compacted, LockdError
 from lockd_client.proto import lockd_pb2
@@ -38,7 +39,7 @@ class Watching:
 
     def request(self) -> lockd_pb2.WatchRequest:
         """Raises ValueError for text that is not UTF-8."""
-        return lockd_pb2.WatchRequest(prefix=self._prefix, from_revision=self._next, progress=True)
+        return build(lockd_pb2.WatchRequest, prefix=self._prefix, from_revision=self._next, progress=True)
 
     def silence_limit(self) -> float:
         """Return the seconds to wait for the next message. Nodes before 0.5 send only the first one promptly."""

@@ -14,6 +14,7 @@ import urllib.request
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from dataclasses import replace as changed
+from datetime import timedelta
 from random import random
 from typing import Any, ClassVar
 from urllib.parse import quote, urlencode, urlsplit
@@ -22,6 +23,7 @@ from lockd_client._config import files
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import Given, resolve
+from lockd_client._rpc.arguments import seconds
 from lockd_client.errors import InvalidArgument, LimitReached, LockdError, PermissionDenied, Unauthenticated
 
 TIMEOUT_S = 30.0
@@ -85,13 +87,13 @@ class Access:
 class Service:
     """Thread-safe; keeps no connections."""
 
-    def __init__(self, uri: str, timeout: float, access: Access, *, attempts: int = TRIES) -> None:
+    def __init__(self, uri: str, timeout: float | timedelta, access: Access, *, attempts: int = TRIES) -> None:
         """At least `attempts` attempts fit into the timeout. Raises InvalidArgument."""
         self._attempts = attempts
         self.uri = _checked_uri(uri)
-        if not 0 < timeout <= 86_400:
-            raise InvalidArgument(f"timeout is {timeout!r}; it is a number of seconds, more than 0 and at most a day")
-        self._timeout = timeout
+        self._timeout = seconds(timeout, "timeout", allow_zero=False)
+        if self._timeout > 86_400:
+            raise InvalidArgument(f"timeout must be at most 86400 seconds, not {self._timeout:g}")
         parts = urlsplit(self.uri)
         paths: dict[str, Any] = {name: _path(getattr(access, name)) for name in ("token_file", "cacert", "cert", "key")}
         given = Given(host="localhost", token=access.token, insecure=access.insecure, **paths)

@@ -4,8 +4,9 @@ import getpass
 import math
 import os
 import socket
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import Enum, auto
 from functools import cache
 from typing import Any, Generic, TypeVar
@@ -14,6 +15,7 @@ from google.protobuf.message import Message
 
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
+from lockd_client._rpc.arguments import build, check_type, milliseconds, seconds
 from lockd_client._rpc.methods import Method
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockapi_pb2, lockd_pb2
@@ -84,17 +86,6 @@ def alone(call: Call[T]) -> Flow[T]:
     return answer
 
 
-class arguments:  # noqa: N801  # it is used as a function
-    """What a message cannot hold (text that is not UTF-8, numbers out of range) is the caller's mistake."""
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if error is not None and isinstance(error, ValueError | TypeError) and not isinstance(error, InvalidArgument):
-            raise InvalidArgument(str(error)) from error
-
-
 @cache
 def default_owner() -> str:
     """user@host:pid, of this process."""
@@ -124,8 +115,8 @@ def unlock(
     owner: str = "",
     gone: Gone = Gone.DROP,
 ) -> Call[UnlockAnswer]:
-    with arguments():
-        message = lockd_pb2.UnlockRequest(token=token, name=name, force=force, reason=reason, owner=owner)
+    check_type(request, RequestId, "request")
+    message = build(lockd_pb2.UnlockRequest, token=token, name=name, force=force, reason=reason, owner=owner)
     return Call(
         method=methods.UNLOCK,
         message=message,
@@ -151,20 +142,20 @@ def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAns
     )
 
 
-def renew(token: int, ttl: float, timeout: float | None = None) -> Call[RenewAnswer]:
-    with arguments():
-        message = lockd_pb2.RenewRequest(token=token, ttl_ms=translate.milliseconds(ttl))
+def renew(token: int, ttl: float | timedelta, timeout: float | None = None) -> Call[RenewAnswer]:
+    message = build(lockd_pb2.RenewRequest, token=token, ttl_ms=milliseconds(seconds(ttl, "ttl")))
     return Call(
         method=methods.RENEW, message=message, decode=translate.renew_answer, repeat=Repeat.SAFE, timeout=timeout
     )
 
 
-def open_session(ttl: float, owner: str | None) -> Call[translate.Opened]:
+def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Opened]:
     """A session that nobody waits for any more ends with its ttl."""
-    with arguments():
-        message = lockd_pb2.OpenSessionRequest(
-            ttl_ms=translate.milliseconds(ttl), owner=default_owner() if owner is None else owner
-        )
+    message = build(
+        lockd_pb2.OpenSessionRequest,
+        ttl_ms=milliseconds(seconds(ttl, "ttl")),
+        owner=default_owner() if owner is None else owner,
+    )
     return Call(
         method=methods.OPEN_SESSION,
         message=message,
@@ -196,8 +187,7 @@ def close_session(session_id: int, timeout: float | None = None) -> Call[None]:
 
 
 def holders(name: str) -> Call[tuple[Holder, ...]]:
-    with arguments():
-        message = lockd_pb2.IsLockedRequest(name=name)
+    message = build(lockd_pb2.IsLockedRequest, name=name)
     return Call(
         method=methods.IS_LOCKED,
         message=message,
@@ -207,8 +197,7 @@ def holders(name: str) -> Call[tuple[Holder, ...]]:
 
 
 def is_locked(name: str) -> Call[bool]:
-    with arguments():
-        message = lockd_pb2.IsLockedRequest(name=name)
+    message = build(lockd_pb2.IsLockedRequest, name=name)
     return Call(
         method=methods.IS_LOCKED,
         message=message,
@@ -218,8 +207,7 @@ def is_locked(name: str) -> Call[bool]:
 
 
 def get(name: str, limit: int) -> Call[LockInfo]:
-    with arguments():
-        message = lockd_pb2.GetRequest(name=name, limit=limit)
+    message = build(lockd_pb2.GetRequest, name=name, limit=limit)
     return Call(
         method=methods.GET,
         message=message,
@@ -236,18 +224,24 @@ _FILTERS = {
 
 
 def page(prefix: str, after: str, *, owner: str, mode: Mode | None, waiters: bool) -> Call[translate.Page]:
-    with arguments():
-        message = lockd_pb2.ListRequest(
-            prefix=prefix, after=after, limit=PAGE, owner=owner, mode=_FILTERS[mode], with_waiters=waiters
-        )
+    if mode not in (None, *Mode):
+        raise InvalidArgument(f"mode must be Mode.EXCLUSIVE, Mode.SHARED or None, not {mode!r}")
+    message = build(
+        lockd_pb2.ListRequest,
+        prefix=prefix,
+        after=after,
+        limit=PAGE,
+        owner=owner,
+        mode=_FILTERS[mode],
+        with_waiters=waiters,
+    )
     return Call(
         method=methods.LIST, message=message, decode=lambda answer, _: translate.page_of(answer), repeat=Repeat.READ
     )
 
 
 def check_token(name: str, token: int) -> Call[TokenCheck]:
-    with arguments():
-        message = lockd_pb2.CheckTokenRequest(name=name, token=token)
+    message = build(lockd_pb2.CheckTokenRequest, name=name, token=token)
     return Call(
         method=methods.CHECK_TOKEN,
         message=message,
@@ -268,36 +262,15 @@ def status(endpoint: str = "") -> Call[Status]:
 
 def by_name(method: Method[lockapi_pb2.LockName, lockapi_pb2.LockResult], name: str) -> Call[bool]:
     """A call of the Go lockd's protocol. It carries no request id."""
-    with arguments():
-        message = lockapi_pb2.LockName(name=name)
+    message = build(lockapi_pb2.LockName, name=name)
     return Call(method=method, message=message, decode=lambda answer, _: bool(answer.success), repeat=Repeat.ONCE)
 
 
 def is_locked_by_name(name: str) -> Call[bool]:
-    with arguments():
-        message = lockapi_pb2.LockName(name=name)
+    message = build(lockapi_pb2.LockName, name=name)
     return Call(
         method=methods.IS_LOCKED_BY_NAME,
         message=message,
         decode=lambda answer, _: bool(answer.is_locked),
         repeat=Repeat.READ,
     )
-
-
-def names_of(names: Iterable[str | tuple[str, bool]]) -> tuple[tuple[str, bool], ...]:
-    """Raises InvalidArgument."""
-    if isinstance(names, str):
-        raise InvalidArgument(f"names is a list, as in lock_all([{names!r}])")
-    found = tuple((each, False) if isinstance(each, str) else (each[0], bool(each[1])) for each in names)
-    if not found:
-        raise InvalidArgument("names is empty")
-    return found
-
-
-def seconds(value: float | None, what: str) -> float:
-    """A number of seconds as callers give it; None becomes infinity. Raises InvalidArgument."""
-    if value is None:
-        return math.inf
-    if math.isnan(value) or value < 0:
-        raise InvalidArgument(f"{what} is {value}; it is a number of seconds, 0 or more, or None for ever")
-    return float(value)

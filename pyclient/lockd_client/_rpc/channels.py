@@ -53,6 +53,10 @@ _HANDSHAKES = (
 )
 # A node that asks for TLS, or for a certificate that it does not get, closes the connection and says no more.
 _CLOSED = ("Socket closed", "Connection reset by peer")
+_HTTP = ("Failed parsing HTTP/2", "Trying to connect an http1.x server", "missing selected ALPN property")
+"""Fragments of gRPC's errors for a server that speaks only HTTP/1.1, without and with TLS."""
+
+HTTP_PORT = "That is an HTTP port. Clients use the gRPC port (2080 by default)."
 
 
 # What grpc.aio says of a stream that ended while it was written to, in place of the word by which it ended.
@@ -87,7 +91,9 @@ def failure_of(endpoint: str, error: Any, pem: Pem | None) -> Failure:
 def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
     patience = float("inf")
     remedy = next((remedy for word, remedy in _HANDSHAKES if word in details), "") if pem is not None else ""
-    if remedy:
+    if any(word in details for word in _HTTP):
+        patience, details = SHUT_S, HTTP_PORT
+    elif remedy:
         patience, details = 0.0, f"TLS handshake failed: {remedy} ({details.rpartition('last error: ')[2]})"
     elif any(word in details for word in _CLOSED):
         patience = SHUT_S

@@ -2,17 +2,17 @@
 
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.calls import Call, arguments
+from lockd_client._rpc.arguments import build
+from lockd_client._rpc.calls import Call
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Quota
 
 
 def set_bounds(prefix: str, identity: str, holds: int | None, waiters: int | None, sessions: int | None) -> Call[Quota]:
     """Raises InvalidArgument."""
-    with arguments():
-        message = lockd_pb2.SetQuotaRequest(
-            prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions
-        )
+    message = build(
+        lockd_pb2.SetQuotaRequest, prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions
+    )
     return Call(
         method=methods.SET_QUOTA,
         message=message,
@@ -33,8 +33,7 @@ def all_quotas() -> Call[tuple[Quota, ...]]:
 
 def remove(prefix: str, identity: str) -> Call[bool]:
     """Raises InvalidArgument."""
-    with arguments():
-        message = lockd_pb2.RemoveQuotaRequest(prefix=prefix, identity=identity)
+    message = build(lockd_pb2.RemoveQuotaRequest, prefix=prefix, identity=identity)
     return Call(
         method=methods.REMOVE_QUOTA,
         message=message,

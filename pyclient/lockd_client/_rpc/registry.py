@@ -5,7 +5,8 @@ from enum import StrEnum
 
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.calls import PAGE, Call, arguments
+from lockd_client._rpc.arguments import build
+from lockd_client._rpc.calls import PAGE, Call
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Holder
@@ -33,15 +34,13 @@ _KINDS = {Kind.CLIENT: lockd_pb2.CLIENT, Kind.RESOURCE: lockd_pb2.RESOURCE}
 
 def register(kind: Kind, name: str) -> Call[int]:
     """The id that the name has, or gets. Raises InvalidArgument."""
-    with arguments():
-        message = lockd_pb2.RegisterRequest(kind=_KINDS[kind], name=name)
+    message = build(lockd_pb2.RegisterRequest, kind=_KINDS[kind], name=name)
     return Call(method=methods.REGISTER, message=message, decode=lambda answer, _: int(answer.id), repeat=Repeat.SAFE)
 
 
 def unregister(kind: Kind, id: int) -> Call[Removal]:
     """One that is repeated, since its answer was lost, may find that the entry is gone. Raises InvalidArgument."""
-    with arguments():
-        message = lockd_pb2.UnregisterRequest(kind=_KINDS[kind], id=id)
+    message = build(lockd_pb2.UnregisterRequest, kind=_KINDS[kind], id=id)
     return Call(
         method=methods.UNREGISTER, message=message, decode=lambda answer, _: _removal(answer), repeat=Repeat.SAFE
     )
@@ -57,8 +56,7 @@ def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:
     """By one of the two. Raises InvalidArgument."""
     if not name and not id:
         raise InvalidArgument("an entry is found by its name or by its id, and both are empty")
-    with arguments():
-        message = lockd_pb2.ListRegisteredRequest(kind=_KINDS[kind], limit=1, name=name, id=id)
+    message = build(lockd_pb2.ListRegisteredRequest, kind=_KINDS[kind], limit=1, name=name, id=id)
     return Call(
         method=methods.LIST_REGISTERED,
         message=message,
@@ -88,8 +86,7 @@ def hold(token: int) -> Call[tuple[Holder, ...]]:
     """
     if token <= 0:
         raise InvalidArgument(f"token is {token}; it is more than 0")
-    with arguments():
-        message = lockd_pb2.ListRequest(token=token)
+    message = build(lockd_pb2.ListRequest, token=token)
     return Call(
         method=methods.LIST,
         message=message,

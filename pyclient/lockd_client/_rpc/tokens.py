@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from lockd_client._config.settings import checked_token
 from lockd_client._core.retry import Repeat
 from lockd_client._rpc import methods, translate
-from lockd_client._rpc.calls import Call, arguments
+from lockd_client._rpc.arguments import build, check_type, wrong_type
+from lockd_client._rpc.calls import Call
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import AccessToken, NewToken, RequestId, Role
@@ -27,15 +28,18 @@ def create(
     """Raises InvalidArgument."""
     if isinstance(prefixes, str):
         raise InvalidArgument(f"prefixes is a list, as in prefixes=[{prefixes!r}]")
+    if not isinstance(prefixes, Iterable):
+        raise wrong_type("prefixes", "a list", prefixes)
+    check_type(request, RequestId, "request")
     chosen = SECRET_PREFIX + secrets.token_urlsafe(SECRET_BYTES) if secret is None else checked_token(secret, "secret")
     spread = tuple(prefixes)
-    with arguments():
-        message = lockd_pb2.CreateTokenRequest(
-            name=name,
-            role=translate.role_message(role),
-            prefixes=spread,
-            secret_sha256=hashlib.sha256(chosen.encode()).digest(),
-        )
+    message = build(
+        lockd_pb2.CreateTokenRequest,
+        name=name,
+        role=translate.role_message(role),
+        prefixes=spread,
+        secret_sha256=hashlib.sha256(chosen.encode()).digest(),
+    )
     return Call(
         method=methods.CREATE_TOKEN,
         message=message,
@@ -60,8 +64,7 @@ def page(after: int) -> Call[tuple[list[AccessToken], int]]:
 
 def revoke(id: int) -> Call[bool]:
     """Raises InvalidArgument."""
-    with arguments():
-        message = lockd_pb2.RevokeTokenRequest(token_id=id)
+    message = build(lockd_pb2.RevokeTokenRequest, token_id=id)
     return Call(
         method=methods.REVOKE_TOKEN,
         message=message,

@@ -1,6 +1,5 @@
 """Between values and lockd.v1's messages: milliseconds and protobuf end here. Pure."""
 
-import math
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
@@ -29,13 +28,6 @@ from lockd_client.values import (
     TokenCheck,
     Waiter,
 )
-
-
-def milliseconds(seconds: float, what: str = "ttl") -> int:
-    """Rounded up, so that nothing becomes 0, which means another thing. Raises InvalidArgument."""
-    if not (math.isfinite(seconds) and seconds >= 0):
-        raise InvalidArgument(f"{what} is {seconds}; it is a number of seconds, 0 or more")
-    return math.ceil(round(seconds * 1000, 6))
 
 
 def mode_message(shared: bool) -> lockd_pb2.Mode:

@@ -15,15 +15,16 @@ import time
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
 import fasteners  # type: ignore[import-untyped]  # fasteners ships no types
 
+from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import put_off
 from lockd_client.distributed_lock.servers import Hold
-from lockd_client.distributed_lock.waiting import seconds_to_wait
 from lockd_client.errors import LockLost, NotOwned
 
 FIELDS: frozenset[str] = frozenset()
@@ -170,12 +171,12 @@ class InterProcessLockNoWritePermission:
         self.path, self.shared = os.fspath(path), shared
         self._held: list[Callable[[], None]] = []  # what gives each back
 
-    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+    def acquire(self, blocking: bool = True, timeout: float | timedelta | None = None) -> bool:
         """True where it was acquired, or needs not be. timeout: seconds; None or -1: as long as it takes.
 
         Raises InvalidArgument, and OSError where the lock file cannot be made or opened: nothing is locked then.
         """
-        wait = seconds_to_wait(blocking, timeout)
+        wait = acquire_timeout(blocking, timeout)
         taken: list[Callable[[], None]] = []
         try:
             return self._take(wait, taken)

@@ -4,14 +4,15 @@ import math
 import os
 import threading
 import time
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Self
 
+from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import put_off
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import Hold
-from lockd_client.distributed_lock.waiting import seconds_to_wait
 from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwned
 from lockd_client.locks import Turns
 from lockd_client.values import CycleLink
@@ -47,14 +48,14 @@ class DistributedLock:
         self._hold: Hold | None = None
         self._trying: Hold | None = None  # the newest that was asked for, by whoever has the turn
 
-    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+    def acquire(self, blocking: bool = True, timeout: float | timedelta | None = None) -> bool:
         """True where the lock was acquired. blocking: False answers at once. timeout: seconds; None or -1: as long as
         it takes.
 
         Raises NoLockingServer, DeadlockError where this thread holds it already by this object, and what the server's
         library raises; then nothing is held.
         """
-        wait = seconds_to_wait(blocking, timeout)
+        wait = acquire_timeout(blocking, timeout)
         had_turn = self._has_turn
         try:
             with put_off:

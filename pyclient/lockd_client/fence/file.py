@@ -19,8 +19,10 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 from pathlib import Path
 
+from lockd_client._rpc.arguments import time_left
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence.errors import FenceBusy
 from lockd_client.fence.mark_file import MarkFile
@@ -50,7 +52,7 @@ class FileFence:
         self._lock = self.path.with_name(self.path.name + ".fence-lock")
 
     @contextmanager
-    def write(self, token: int, *, wait: float | None = None) -> Iterator[Path]:
+    def write(self, token: int, *, wait: float | timedelta | None = None) -> Iterator[Path]:
         """For the holder of an exclusive lock: it writes inside of the `with`, alone. token: the lock's. wait: seconds
         for those who are inside, None: as long as it takes.
 
@@ -65,7 +67,7 @@ class FileFence:
             yield self.path
 
     @contextmanager
-    def read(self, token: int, *, wait: float | None = None) -> Iterator[Path]:
+    def read(self, token: int, *, wait: float | timedelta | None = None) -> Iterator[Path]:
         """For the holder of a shared lock: it reads inside of the `with`, beside other readers. Its token leaves no
         mark. The rest as write().
         """
@@ -74,13 +76,13 @@ class FileFence:
             refuse_below(self._mark.highest(), self._name, token)
             yield self.path
 
-    def check(self, token: int, *, shared: bool = False, wait: float | None = None) -> None:
+    def check(self, token: int, *, shared: bool = False, wait: float | timedelta | None = None) -> None:
         """As write(), or read(), with nothing inside: what is done after it is not covered."""
         with self.read(token, wait=wait) if shared else self.write(token, wait=wait):
             return
 
     @contextmanager
-    def _locked(self, mode: int, wait: float | None) -> Iterator[None]:
+    def _locked(self, mode: int, wait: float | timedelta | None) -> Iterator[None]:
         access = os.O_RDWR if mode == fcntl.LOCK_EX else os.O_RDONLY  # NFS wants a descriptor that may write
         descriptor = os.open(self._lock, access | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666)
         process = os.getpid()
@@ -92,10 +94,11 @@ class FileFence:
                 fcntl.flock(descriptor, fcntl.LOCK_UN)  # and as long as it lives, closing alone would not
             os.close(descriptor)
 
-    def _flock(self, descriptor: int, mode: int, wait: float | None) -> None:
+    def _flock(self, descriptor: int, mode: int, wait: float | timedelta | None) -> None:
         if wait is None:
             fcntl.flock(descriptor, mode)
             return
+        wait = time_left(wait, "wait")
         end = time.monotonic() + wait
         while True:
             try:

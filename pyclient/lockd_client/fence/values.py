@@ -3,6 +3,7 @@
 import re
 from dataclasses import dataclass
 
+from lockd_client._rpc.arguments import wrong_type
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence.errors import StaleToken
 
@@ -28,6 +29,8 @@ class Fence:
 
 def checked_name(name: str) -> str:
     """Raises InvalidArgument."""
+    if not isinstance(name, str):
+        raise wrong_type("name", "a str", name)
     try:
         size = len(name.encode())
     except UnicodeEncodeError as error:

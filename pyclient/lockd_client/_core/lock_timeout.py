@@ -1,0 +1,36 @@
+"""Builds the LockTimeout error that says who holds a lock.
+
+The node's response to the failed request already lists the holders, so this needs no further call.
+"""
+
+from collections.abc import Sequence
+
+from lockd_client.errors import LockTimeout
+from lockd_client.values import LockAnswer
+
+
+def lock_timeout(names: Sequence[tuple[str, bool]], answer: LockAnswer | None, cause: str = "") -> LockTimeout:
+    """Returns the error for a lock that was not acquired. Without a node's `answer`, `cause` may say why."""
+    subject = f"Lock{'s' if len(names) > 1 else ''} {', '.join(repr(name) for name, _ in names)}"
+    state = f"could not be acquired in time{cause and f': {cause}'}"
+    if answer is None:
+        return LockTimeout(f"{subject} {state}.")
+    if answer.holders:
+        first = answer.holders[0]
+        subject = f"Lock {first.name!r}"
+        reason = f" ({first.reason})" if first.reason else ""
+        state = f"is held by {first.owner or 'an unnamed owner'}{reason} for {_duration(first.age)}"
+        if any(holder.name == first.name for holder in answer.holders[1:]):
+            state += ", and shared with others"
+    elif answer.delayed_until_ms > answer.clock_ms:
+        state += f": a lock delay ends in {_duration((answer.delayed_until_ms - answer.clock_ms) / 1000)}"
+    waiting = f"; {answer.waiters} waiting" if answer.waiters else ""
+    return LockTimeout(f"{subject} {state}{waiting}.", holders=answer.holders, waiters=answer.waiters)
+
+
+def _duration(seconds: float) -> str:
+    """Formats a duration with its two largest units, as in `45s`, `2m05s` or `3h20m`."""
+    minutes, rest = divmod(round(seconds), 60)
+    if minutes < 60:
+        return f"{minutes}m{rest:02}s" if minutes else f"{rest}s"
+    return f"{minutes // 60}h{minutes % 60:02}m"

@@ -1,0 +1,18 @@
+"""Checks the error for an endpoint that names a node's HTTP port instead of its gRPC port."""
+
+import asyncio
+
+import pytest
+
+from lockd_client import AsyncLockdClient, Unavailable
+from tests.support.node import running
+
+
+def test_an_http_port_is_recognized() -> None:
+    async def main() -> None:
+        async with running(http=True) as node, AsyncLockdClient(port=node.daemon.http_port) as client:
+            await client.is_locked("a")
+
+    with pytest.raises(Unavailable) as raised:
+        asyncio.run(main())
+    assert str(raised.value).endswith("That is an HTTP port. Clients use the gRPC port (2080 by default).")
