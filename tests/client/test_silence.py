@@ -12,7 +12,7 @@ from lockd_client._rpc import channels
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import async_eventually, eventually
-from tests.support.proxy import Way
+from tests.support.proxy import Proxy
 
 WITHIN_S = 30.0
 
@@ -35,14 +35,14 @@ def node(request: pytest.FixtureRequest) -> Iterator[FakeNode]:
 
 
 @pytest.fixture
-def way(node: FakeNode) -> Iterator[Way]:
-    with Way(node.port) as way:
-        yield way
+def proxy(node: FakeNode) -> Iterator[Proxy]:
+    with Proxy(node.port) as proxy:
+        yield proxy
 
 
 @pytest.fixture
-def client(way: Way) -> Iterator[LockdClient]:
-    with LockdClient(port=way.port, timeout=WITHIN_S) as client:
+def client(proxy: Proxy) -> Iterator[LockdClient]:
+    with LockdClient(port=proxy.port, timeout=WITHIN_S) as client:
         yield client
 
 
@@ -52,40 +52,40 @@ def grant(node: FakeNode, name: str) -> None:
     node.state.events.append(lockd_pb2.Event(revision=number, kind=lockd_pb2.EVENT_GRANTED, wants=wants))
 
 
-def test_a_call_is_answered_by_another_connection(way: Way, client: LockdClient) -> None:
+def test_a_call_is_answered_by_another_connection(proxy: Proxy, client: LockdClient) -> None:
     client.is_locked("a")
-    before = way.connections
-    way.silence()
+    before = proxy.connections
+    proxy.silence()
     assert not client.is_locked("a")
-    assert way.connections > before
+    assert proxy.connections > before
 
 
-def test_a_lock_that_is_asked_for_meanwhile_is_granted_once(node: FakeNode, way: Way, client: LockdClient) -> None:
+def test_a_lock_that_is_asked_for_meanwhile_is_granted_once(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     client.is_locked("a")
-    way.silence()
+    proxy.silence()
     answer = client.try_lock("a", ttl=30)
     assert answer.acquired
     assert node.state.last_token == answer.token == 1
 
 
-def test_a_release_that_is_asked_for_meanwhile_is_done(node: FakeNode, way: Way, client: LockdClient) -> None:
+def test_a_release_that_is_asked_for_meanwhile_is_done(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30)
     lock.acquire()
-    way.silence()
+    proxy.silence()
     lock.release()
     assert not node.holds
 
 
-def test_a_held_lock_is_renewed_by_another_connection(node: FakeNode, way: Way, client: LockdClient) -> None:
+def test_a_held_lock_is_renewed_by_another_connection(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     lock = client.lock("a", ttl=6)
     lock.acquire()
-    way.silence()
+    proxy.silence()
     renewals = len(node.calls(lockd_pb2.RenewRequest))
     eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > renewals + 2, WITHIN_S)
     assert lock.owned
 
 
-def test_who_waits_in_a_queue_is_granted_its_lock(node: FakeNode, way: Way, client: LockdClient) -> None:
+def test_who_waits_in_a_queue_is_granted_its_lock(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     token = client.try_lock("a", ttl=0).token
     granted = threading.Event()
 
@@ -96,7 +96,7 @@ def test_who_waits_in_a_queue_is_granted_its_lock(node: FakeNode, way: Way, clie
     thread = threading.Thread(target=wait, daemon=True)
     thread.start()
     eventually(lambda: node.state.waiters, WITHIN_S)
-    way.silence()
+    proxy.silence()
     node.lose(token)
     assert granted.wait(WITHIN_S)
     thread.join(WITHIN_S)
@@ -111,51 +111,51 @@ def is_answered(ask: Callable[[], object]) -> bool:
     return True
 
 
-def test_calls_with_a_short_timeout_leave_the_connection_too(way: Way) -> None:
-    with LockdClient(port=way.port, timeout=0.3) as client:
+def test_calls_with_a_short_timeout_leave_the_connection_too(proxy: Proxy) -> None:
+    with LockdClient(port=proxy.port, timeout=0.3) as client:
         eventually(lambda: is_answered(lambda: client.is_locked("a")), WITHIN_S)
-        way.silence()
+        proxy.silence()
         eventually(lambda: is_answered(lambda: client.is_locked("a")), WITHIN_S)
 
 
-def test_a_call_that_cannot_be_repeated_says_so_and_the_next_is_answered(way: Way) -> None:
-    with LockdClient(port=way.port, timeout=1) as client:
+def test_a_call_that_cannot_be_repeated_says_so_and_the_next_is_answered(proxy: Proxy) -> None:
+    with LockdClient(port=proxy.port, timeout=1) as client:
         assert client.Lock("a")
-        way.silence()
+        proxy.silence()
         with pytest.raises(OutcomeUnknown):
             client.Lock("b")
         eventually(lambda: is_answered(lambda: client.IsLocked("a")), WITHIN_S)
         assert client.IsLocked("a")
 
 
-def test_one_nodes_status_is_answered_after_a_failure(way: Way) -> None:
-    with LockdClient(port=way.port, timeout=1) as client:
-        endpoint = f"127.0.0.1:{way.port}"
+def test_one_nodes_status_is_answered_after_a_failure(proxy: Proxy) -> None:
+    with LockdClient(port=proxy.port, timeout=1) as client:
+        endpoint = f"127.0.0.1:{proxy.port}"
         assert client.status(endpoint).node_id == 1
-        way.silence()
+        proxy.silence()
         with pytest.raises(LockdError):
             client.status(endpoint)
         eventually(lambda: is_answered(lambda: client.status(endpoint)), WITHIN_S)
 
 
-def test_a_watch_hears_what_happens(node: FakeNode, way: Way, client: LockdClient) -> None:
+def test_a_watch_hears_what_happens(node: FakeNode, proxy: Proxy, client: LockdClient) -> None:
     events = client.watch(from_revision=1)
     grant(node, "a")
     assert next(events).wants == (("a", Mode.EXCLUSIVE),)
-    way.silence()
+    proxy.silence()
     grant(node, "b")
     assert next(events).wants == (("b", Mode.EXCLUSIVE),)
 
 
-def test_the_asyncio_client_does_the_same(node: FakeNode, way: Way) -> None:
+def test_the_asyncio_client_does_the_same(node: FakeNode, proxy: Proxy) -> None:
     async def main() -> None:
-        async with AsyncLockdClient(port=way.port, timeout=WITHIN_S) as client, asyncio.timeout(2 * WITHIN_S):
+        async with AsyncLockdClient(port=proxy.port, timeout=WITHIN_S) as client, asyncio.timeout(2 * WITHIN_S):
             lock = client.lock("a", ttl=6)
             await lock.acquire()
             events = client.watch()
             heard = asyncio.ensure_future(anext(events))
             await async_eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
-            way.silence()
+            proxy.silence()
             assert (await client.try_lock("b", ttl=30)).acquired
             assert await client.is_locked("a")
             grant(node, "c")

@@ -8,9 +8,9 @@ import redis
 
 from lockd_client.distributed_lock import get_lock, get_locking_client, update_config
 from lockd_client.distributed_lock.choice import CHOICE
-from tests.dropins.lossy import Way, lossy_way
 from tests.dropins.peers import Peer, redis_server, zookeeper_server
 from tests.support.eventually import eventually, stretched
+from tests.support.proxy import Proxy
 
 WITHIN_S = 30.0
 TTL_S = 60  # longer than any test waits: what is free before was given back
@@ -29,17 +29,17 @@ def one_redis() -> Iterator[Peer]:
 
 
 @pytest.fixture
-def to_redis(one_redis: Peer) -> Iterator[Way]:
-    with lossy_way(one_redis.port) as way:
-        update_config([{"type": "redis", "config": {"host": one_redis.host, "port": way.port, "ttl": TTL_S}}])
-        yield way
+def to_redis(one_redis: Peer) -> Iterator[Proxy]:
+    with Proxy(one_redis.port) as proxy:
+        update_config([{"type": "redis", "config": {"host": one_redis.host, "port": proxy.port, "ttl": TTL_S}}])
+        yield proxy
 
 
 @pytest.fixture
-def to_zookeeper() -> Iterator[Way]:
-    with zookeeper_server() as peer, lossy_way(peer.port) as way:
-        update_config([{"type": "zookeeper", "config": {"hosts": peer.host, "port": way.port}}])
-        yield way
+def to_zookeeper() -> Iterator[Proxy]:
+    with zookeeper_server() as peer, Proxy(peer.port) as proxy:
+        update_config([{"type": "zookeeper", "config": {"hosts": peer.host, "port": proxy.port}}])
+        yield proxy
 
 
 def sets_a_key(request: bytes) -> bool:
@@ -50,24 +50,26 @@ def runs_a_script(request: bytes) -> bool:
     return b"EVALSHA" in request
 
 
-def test_a_lock_in_redis_is_acquired_though_its_answer_was_lost(to_redis: Way, tmp_path: Path) -> None:
+def test_a_lock_in_redis_is_acquired_though_its_answer_was_lost(to_redis: Proxy, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
-    to_redis.loses = sets_a_key
+    to_redis.lose_reply(sets_a_key)
     assert lock.acquire(blocking=False) is True
-    assert to_redis.lost == 1
+    assert to_redis.lost_replies == 1
     assert get_lock(tmp_path / "x").acquire(blocking=False) is False
     lock.release()
     assert get_locking_client().get(lock.name) is None
 
 
-def test_a_lock_in_redis_is_released_though_its_answer_was_lost(to_redis: Way, tmp_path: Path) -> None:
+def test_a_lock_in_redis_is_released_though_its_answer_was_lost(to_redis: Proxy, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
     for scripts_before in (0, 1):  # release() looks whether it is still held, and deletes the key
         assert lock.acquire(blocking=False) is True
         left = iter(range(scripts_before + 1))
-        to_redis.loses = lambda request, left=left, last=scripts_before: runs_a_script(request) and next(left) == last
+        to_redis.lose_reply(
+            lambda request, left=left, last=scripts_before: runs_a_script(request) and next(left) == last
+        )
         lock.release()
-        assert to_redis.lost == scripts_before + 1
+        assert to_redis.lost_replies == scripts_before + 1
         assert get_locking_client().get(lock.name) is None
 
 
@@ -84,14 +86,14 @@ def test_what_cannot_be_released_in_redis_now_is_released_once_it_answers(one_re
         eventually(lambda: client.get(lock.name) is None, WITHIN_S)
 
 
-def test_so_it_is_in_zookeeper(to_zookeeper: Way, tmp_path: Path) -> None:
+def test_so_it_is_in_zookeeper(to_zookeeper: Proxy, tmp_path: Path) -> None:
     lock, another = get_lock(tmp_path / "x"), get_lock(tmp_path / "x")
     creates, deletes = b"\x00\x00\x00\x01", b"\x00\x00\x00\x02"  # kinds of requests; a request begins with two numbers
-    to_zookeeper.loses = lambda request: request[8:12] == creates and b"__lock__" in request
+    to_zookeeper.lose_reply(lambda request: request[8:12] == creates and b"__lock__" in request)
     assert lock.acquire(timeout=WITHIN_S) is True
     assert another.acquire(blocking=False) is False
-    to_zookeeper.loses = lambda request: request[8:12] == deletes
+    to_zookeeper.lose_reply(lambda request: request[8:12] == deletes)
     lock.release()
-    assert to_zookeeper.lost == 2
+    assert to_zookeeper.lost_replies == 2
     assert another.acquire(timeout=WITHIN_S) is True
     another.release()

@@ -163,7 +163,7 @@ def test_a_child_looks_for_its_own_server(file: Path, one_redis: Peer) -> None:
 
 def test_the_examples_of_the_documentation_are_configurations() -> None:
     """The second one is the default."""
-    text = (ROOT / "docs" / "distributed_lock.md").read_text()
+    text = (ROOT / "docs" / "adapters.md").read_text()
     first, second = (yaml.safe_load(part.split("```")[0]) for part in text.split("```yaml\n")[1:])
     assert [entry.given["type"] for entry in entries_of(first, "it")] == ["lockd", "redis", "zookeeper", "file"]
     assert second == list(DEFAULT_CONFIG)

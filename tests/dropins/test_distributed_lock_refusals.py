@@ -10,10 +10,10 @@ import pytest
 
 from lockd_client.distributed_lock import BadLockingConfig, NoLockingServer, get_lock, get_locking_server, update_config
 from lockd_client.distributed_lock.choice import CHOICE
-from tests.dropins.lossy import lossy_way
 from tests.dropins.peers import HOST, redis_server, zookeeper_server
 from tests.support.certificates import Authority
 from tests.support.cluster import free_port, running
+from tests.support.proxy import Proxy
 
 FILE = {"type": "file"}
 
@@ -71,8 +71,8 @@ def test_a_zookeeper_that_refuses_is_not_passed_over() -> None:
 
 def test_what_closes_each_connection_at_once_does_not_answer() -> None:
     """As what passes connections on to a server that is not there."""
-    with lossy_way(free_port()) as way:
-        at = {"host": HOST, "port": way.port}
+    with Proxy(free_port()) as proxy:
+        at = {"host": HOST, "port": proxy.port}
         servers = [("lockd", at), ("redis", at), ("redis", {**at, "ssl": True})]
         update_config([{"type": kind, "config": config} for kind, config in servers])
         with pytest.raises(NoLockingServer):

@@ -42,7 +42,7 @@ def test_calls_of_redis_py_get_locks_of_lockd(client: LockdClient, one_redis: Pe
 def test_locks_on_whichever_server_is_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "locking.yml").write_text("[{type: file}]")
     monkeypatch.setenv("ISF_DISTRIBUTED_LOCK_CONFIG", str(tmp_path / "locking.yml"))
-    (example,) = examples("distributed_lock.md")
+    (example,) = examples("adapters.md", "distributed_lock")
     exec(example.replace("/data/", f"{tmp_path}/"), {})
     assert (tmp_path / ".results.lock").exists()
     CHOICE.forget()

@@ -40,7 +40,7 @@ def seconds(value: float | timedelta, name: str, *, allow_zero: bool = True, all
     True is accepted as one second, because earlier releases accepted it. It causes a warning, since a caller who
     writes `wait=True` probably wants to wait indefinitely.
     """
-    if value is True:
+    if isinstance(value, bool) and value:
         hint = " To wait indefinitely, omit the argument." if allow_infinity else ""
         _warn(f"{name}=True means 1 second. Pass a number of seconds or a timedelta.{hint}")
     number = value.total_seconds() if isinstance(value, timedelta) else value
