@@ -191,7 +191,7 @@ class AsyncLock(_Lock):
         except LockdError as failure:
             if error is None:
                 raise
-            error.add_note(f"while the lock was released: {type(failure).__name__}: {failure}")
+            error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
 
     async def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
@@ -205,7 +205,7 @@ class AsyncLock(_Lock):
                 return True
             if wait:
                 own = CycleLink(owner="", session_id=0, agent=agent, name=self._holding.wants.names[0][0])
-                raise DeadlockError("this task holds it already, by the same object", cycle=[own])
+                raise DeadlockError("This task already holds the lock through the same object.", cycle=[own])
         if self._turn is None:
             self._turn = asyncio.Lock()
             await self._turn.acquire()  # at once, for the task whose turn it is
@@ -263,4 +263,4 @@ class AsyncSession(_Session):
         except LockdError as failure:
             if error is None:
                 raise
-            error.add_note(f"while the session was closed: {type(failure).__name__}: {failure}")
+            error.add_note(f"closing the session also failed: {type(failure).__name__}: {failure}")

@@ -203,7 +203,7 @@ def options_of(url: str, source: str) -> dict[str, Any]:
     hosts = hosts.removesuffix("/")
     if "/" in hosts or "@" in hosts or "#" in url:
         form = f"{SCHEME}://HOST:PORT[,HOST:PORT…][?OPTION=VALUE[&…]]"
-        raise ValueError(f"{source} has the form {form}; a token is given in a file, by token_file")
+        raise ValueError(f"{source} must have the form {form}; pass an access token with the token_file option")
     options: dict[str, Any] = _options(query, source)
     if hosts:
         options["endpoints"] = hosts.split(",")
@@ -213,10 +213,10 @@ def options_of(url: str, source: str) -> dict[str, Any]:
 def _not_lockd(scheme: str, source: str) -> str:
     """Nothing else of the URL, which may have a password in it."""
     database = scheme.partition("+")[0].lower()
-    what = "names a database" if database in _DATABASES else "is of another kind"
+    what = "names a database" if database in _DATABASES else "is not a lockd URL"
     return (
         f"{source} begins with {scheme}:// and {what}: resource locks are kept by lockd. Start a node (`lockd serve`), "
-        f"set {source} to {SCHEME}://HOST:PORT, and take the locks that are still held anew: docs/resource-locker.md"
+        f"set {source} to {SCHEME}://HOST:PORT, and acquire any held locks again: docs/resource-locker.md"
     )
 
 
@@ -224,9 +224,9 @@ def _options(query: str, source: str) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in parse_qsl(query, keep_blank_values=True):
         if name not in (*_PATHS, "timeout"):
-            raise ValueError(f"{source}: {name} is no option; there are {', '.join(_PATHS)} and timeout")
+            raise ValueError(f"{source}: {name} is not an option; the options are {', '.join(_PATHS)} and timeout")
         if name in found or not value:
-            raise ValueError(f"{source}: {name} is {'there twice' if name in found else 'empty'}")
+            raise ValueError(f"{source}: {name} is {'repeated' if name in found else 'empty'}")
         found[name] = _seconds(value, source) if name == "timeout" else value
     return found
 
@@ -235,10 +235,10 @@ def _seconds(value: str, source: str) -> float:
     try:
         return float(value)
     except ValueError:
-        raise ValueError(f"{source}: timeout is {value!r}; it is a number of seconds") from None
+        raise ValueError(f"{source}: timeout must be a number of seconds, not {value!r}") from None
 
 
 def _number(what: str, value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
-        raise ValueError(f"{what} is {value!r}; it is an id, a whole number")
+        raise ValueError(f"{what} must be an integer id, not {value!r}")
     return value

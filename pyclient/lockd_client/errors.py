@@ -9,8 +9,13 @@ from lockd_client.values import CycleLink, Holder, RequestId
 class LockdError(Exception):
     """A call to lockd failed.
 
-    `reason` is a word for programs: what the node sent as `lockd-reason`, else the gRPC code's name.
-    `endpoints` are those that were tried, `last_error` is what the last of them said.
+    This is the base class of all errors that the client raises.
+
+    Attributes:
+        reason: A stable code for programs, such as `NO_LEADER`. It is the node's `lockd-reason`, or else the name of
+            the gRPC status code.
+        endpoints: The endpoints that the client tried.
+        last_error: The details of the last failure.
     """
 
     default_reason: ClassVar[str] = "FAILED"
@@ -35,7 +40,10 @@ class LockdError(Exception):
 
 
 class InvalidArgument(LockdError, ValueError):
-    """The call was refused and changed nothing: an argument is out of its bounds."""
+    """An argument is invalid, and nothing was changed.
+
+    The message names the argument and what it must be.
+    """
 
     default_reason = "INVALID_ARGUMENT"
     _message = ""
@@ -45,41 +53,44 @@ class InvalidArgument(LockdError, ValueError):
 
 
 class LimitReached(LockdError):
-    """The call was refused and changed nothing: a limit is reached. Try later, or raise that limit in cluster.yml.
+    """A limit was reached, and nothing was changed. Try again later, or raise the limit in cluster.yml.
 
-    `reason` is QUOTA_REACHED where it is a quota of the cluster: `lockd quota list` shows them.
+    For a quota, `reason` is `QUOTA_REACHED`. The command `lockd quota list` shows the quotas.
     """
 
     default_reason = "RESOURCE_EXHAUSTED"
 
     def _opening(self) -> str:
         if self.reason == "QUOTA_REACHED":
-            return "The call was refused and changed nothing: a quota is reached."
+            return "A quota was reached, and nothing was changed."
         return super()._opening()
 
 
 class PermissionDenied(LockdError):
-    """The call was refused and changed nothing: this caller may not do it. Use the token (token= or LOCKD_TOKEN)
-    of one that may, or have one made for this: `lockd token create`.
+    """Permission denied, and nothing was changed. Use an access token (token= or LOCKD_TOKEN) with the required role
+    and prefixes, or create one with `lockd token create`.
     """
 
     default_reason = "PERMISSION_DENIED"
 
 
 class Unauthenticated(LockdError):
-    """The call was refused and changed nothing: the node does not know this caller. Check its token (token=,
-    token_file=, LOCKD_TOKEN, LOCKD_TOKEN_FILE or client.toml) or its certificate (cert= and key=).
+    """Authentication failed, and nothing was changed. Check the access token (token=, token_file=, LOCKD_TOKEN,
+    LOCKD_TOKEN_FILE or client.toml) or the client certificate (cert= and key=).
     """
 
     default_reason = "UNAUTHENTICATED"
 
 
 class Unavailable(LockdError):
-    """No node answered in time, and nothing was changed. Check that lockd runs (`lockd status`) and that endpoints=
-    or LOCKD_ENDPOINTS name its nodes.
+    """No node responded in time, and nothing was changed. Check that lockd is running (`lockd status`), and that
+    endpoints= or LOCKD_ENDPOINTS lists its nodes.
 
-    `reason` is NO_LEADER where a node answered that the cluster has no leader. `members` is then how many nodes the
-    cluster has, and `reachable` how many of them that node reaches, itself included; 0 where it did not say.
+    If a node reported that the cluster has no leader, `reason` is `NO_LEADER`.
+
+    Attributes:
+        members: The number of nodes in the leaderless cluster, or 0 if unknown.
+        reachable: How many of them the responding node can reach, including itself, or 0 if unknown.
     """
 
     default_reason = "UNAVAILABLE"
@@ -90,8 +101,8 @@ class Unavailable(LockdError):
         if self.reason != "NO_LEADER":
             return super()._opening()
         return (
-            "The cluster has no leader, and nothing was changed. More than half of its nodes have to run and to reach "
-            "each other: see `lockd status` on each."
+            "The cluster has no leader, and nothing was changed. A quorum (more than half of the nodes) must be "
+            "running and connected. Check each node with `lockd status`."
         )
 
 
@@ -106,12 +117,13 @@ class ClusterMismatch(Unavailable):
 
 
 class OutcomeUnknown(LockdError):
-    """The call may have been carried out, or not: its answer did not arrive. Where the error carries a request, make
-    the same call again with request= to learn what became of it; where it carries none, look (is_locked, holders)
-    before calling again.
+    """No response arrived, so the call may or may not have taken effect. If error.request is set, repeat the call with
+    request=error.request to find out. Otherwise check the lock with holders() before you retry.
 
-    `request` is the id under which the call went out, None for calls that carry no id. `members` and `reachable` are
-    those of Unavailable, where a node answered that the cluster has no leader.
+    Attributes:
+        request: The id of the request, or None if the call has no id.
+        members: The size of the cluster if it has no leader, as in `Unavailable`.
+        reachable: The number of reachable nodes if the cluster has no leader, as in `Unavailable`.
     """
 
     default_reason = "OUTCOME_UNKNOWN"
@@ -131,21 +143,21 @@ class OutcomeUnknown(LockdError):
 
 
 class RequestTooOld(LockdError):
-    """The cluster no longer answers this request id: its not_after_ms has passed and there is no record of it. Look at
-    the lock (is_locked, holders), then make the call without request=.
+    """The request id has expired, and the cluster no longer knows its outcome. Check the lock with holders(), and then
+    repeat the call without request=.
     """
 
     default_reason = "TOO_OLD"
 
 
 class CallFailed(LockdError):
-    """The node failed the call, and another attempt would fail in the same way. Where the last error does not say what
-    to do, look into that node's log, and compare the versions of client and node (`lockd status -o json`).
+    """The call failed on the node, and a retry would fail too. If the error does not explain why, check the node's log,
+    and compare the versions of the client and the node (`lockd status -o json`).
     """
 
 
 class ClientClosed(LockdError):
-    """This client was closed. Make a new LockdClient."""
+    """This client is closed. Create a new one."""
 
     default_reason = "CLIENT_CLOSED"
 
@@ -186,30 +198,31 @@ class LockTimeout(LockdError):
 
 
 class LockLost(LockdError):
-    """The lock was lost: its lease ended, or it was broken, before it was released. What it protected may have been
-    touched by another holder since.
+    """The lock was lost: its lease ended or an admin broke it. Another holder may have changed the protected resource
+    since then.
     """
 
     default_reason = "LOST"
 
 
 class SessionLost(LockdError):
-    """The session has ended, and with it all that was held and waited for in it. Open another."""
+    """The session has ended, so its locks are released and its waits are cancelled. Open a new session."""
 
     default_reason = "SESSION_ENDED"
 
 
 class NotOwned(LockdError):
-    """The lock is not held by this object. Acquire it before it is released."""
+    """This object does not hold the lock. Acquire it first."""
 
     default_reason = "NOT_HELD"
 
 
 class DeadlockError(LockdError):
-    """The wait was refused: it would have closed a ring of holders that wait for each other. Release what is held,
-    then try again; taking several locks with lock_all avoids this.
+    """Waiting for this lock would cause a deadlock. Release the locks that you hold and try again, or acquire them
+    together with lock_all().
 
-    `cycle` names the ring, the refused wait first.
+    Attributes:
+        cycle: The waits that form the cycle, starting with the rejected one.
     """
 
     default_reason = "DEADLOCK"
@@ -227,14 +240,16 @@ class DeadlockError(LockdError):
 
 
 class UpgradeRefused(LockdError):
-    """The wait was refused: this agent holds the lock shared, and two that wait to have theirs exclusive would wait for
-    each other. Release it, then acquire it exclusively.
+    """A shared lock cannot be upgraded to an exclusive one, because two holders that upgrade would deadlock. Release
+    it, and then acquire it exclusively.
     """
 
     default_reason = "UPGRADE_REFUSED"
 
 
 class Compacted(LockdError):
-    """The events from that revision on are no longer kept. Read the present state (list), then watch from now on."""
+    """The node no longer has the events from that revision. Read the current locks with list(), and then start a new
+    watch.
+    """
 
     default_reason = "COMPACTED"

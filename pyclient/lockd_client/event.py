@@ -68,14 +68,14 @@ class EventClient:
         """
         for field in ("type", "genome"):
             if not event.get(field):
-                raise InvalidArgument(f"{field} is missing in the event")
+                raise InvalidArgument(f"{field} is missing from the event")
         id = id or str(uuid.uuid4())
         _log.info("Submitting event %s of %s", event["type"], event["genome"])
         wish = None if if_running == "wait" else if_running
         try:
             found: dict[str, Any] = self._service.post(_JOBS, body=event, id=id, if_running=wish)
         except NoAnswer as error:
-            hint = f"It may have been submitted all the same: submit it again with id={id!r}."
+            hint = f"It may have been submitted anyway: submit it again with id={id!r}."
             raise NoAnswer(f"{error.last_error}. {hint}", status=error.status) from None
         return found
 

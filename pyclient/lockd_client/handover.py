@@ -77,7 +77,7 @@ class HandoverClient:
         try:
             return str(self._service.post(_HANDOVERS, body=body))
         except NoAnswer as error:
-            hint = f"It may have been submitted all the same: see retrieve_handover({body['token']!r})."
+            hint = f"It may have been submitted anyway: see retrieve_handover({body['token']!r})."
             raise NoAnswer(f"{error.last_error}. {hint}", status=error.status) from None
 
     def dry_run_handover(self, spec: Mapping[str, Any], *, timeout: float | timedelta = DRY_RUN_S) -> dict[str, Any]:
@@ -168,9 +168,9 @@ def _check(spec: Mapping[str, Any]) -> None:
         uri = (spec.get(field) or "").strip()
         if uri and not _DATABASE.fullmatch(uri) and not (field == "tgt_uri" and _SERVER.fullmatch(uri)):
             form = "mysql://USER:PASSWORD@HOST:PORT/DATABASE or sqlite:////PATH/OF/FILE"
-            raise InvalidArgument(f"{field} names no database; it has the form {form}")
+            raise InvalidArgument(f"{field} names no database; it must have the form {form}")
     if not _MAIL.fullmatch(spec["contact"].strip()):
-        raise InvalidArgument(f"contact is {spec['contact']!r}; it is a mail address")
+        raise InvalidArgument(f"contact is {spec['contact']!r}; it must be an email address")
 
 
 def _without_password(uri: str) -> str:

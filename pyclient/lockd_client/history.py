@@ -80,9 +80,9 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
     if not isinstance(limit, SupportsFloat):
         raise wrong_type("limit", "an int", limit)
     if limit < 1:
-        raise InvalidArgument(f"limit is {limit}; it is 1 or more")
+        raise InvalidArgument(f"limit must be at least 1, not {limit}")
     if name and prefix:
-        raise InvalidArgument("name and prefix: one of them only")
+        raise InvalidArgument("pass either name or prefix, not both")
     entries: tuple[HistoryEntry, ...] = ()
     after = ""
     while True:

@@ -178,7 +178,7 @@ class Lock(_Lock):
             except LockdError as failure:
                 if error is None:
                     raise
-                error.add_note(f"while the lock was released: {type(failure).__name__}: {failure}")
+                error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
 
     def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
@@ -223,7 +223,7 @@ class Lock(_Lock):
             if wait:
                 name = self._holding.wants.names[0][0]
                 own = CycleLink(owner="", session_id=0, agent=agent, name=name)
-                raise DeadlockError("this thread holds it already, by the same object", cycle=[own])
+                raise DeadlockError("This thread already holds the lock through the same object.", cycle=[own])
         return self._turns.take(agent, wait)
 
 
@@ -260,7 +260,7 @@ class Session(_Session):
         except LockdError as failure:
             if error is None:
                 raise
-            error.add_note(f"while the session was closed: {type(failure).__name__}: {failure}")
+            error.add_note(f"closing the session also failed: {type(failure).__name__}: {failure}")
 
 
 # ---- the turns of threads that share a lock object

@@ -89,7 +89,7 @@ def _text(name: str | bytes | memoryview) -> str:
     try:
         return str(name, "utf-8") if isinstance(name, bytes | memoryview) else name
     except UnicodeDecodeError as error:
-        raise exceptions.DataError(f"{name!r} is not UTF-8, as names of locks are") from error
+        raise exceptions.DataError(f"{name!r} is not UTF-8, which lock names must be") from error
 
 
 def _bytes(token: bytes | str) -> bytes:
@@ -199,15 +199,15 @@ class _Shape(Generic[ClientT]):
             )
 
     def _not_acquired(self) -> exceptions.LockError:
-        return _named(exceptions.LockError("the lock was not acquired in the time that it was given"), self.name)
+        return _named(exceptions.LockError("the lock was not acquired within blocking_timeout"), self.name)
 
     def _not_owned(self) -> exceptions.LockError:
-        return _named(exceptions.LockNotOwnedError("the lock is not held any more under this token"), self.name)
+        return _named(exceptions.LockNotOwnedError("the lock is no longer held with this token"), self.name)
 
     def _at_exit(self, failure: exceptions.RedisError, error: BaseException | None) -> None:
         """A release failed at the end of a `with` whose body raised `error`."""
         if error is not None:
-            error.add_note(f"while the lock was released: {type(failure).__name__}: {failure}")
+            error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
         elif self.raise_on_release_error or not isinstance(failure, exceptions.LockError):
             raise failure
         else:

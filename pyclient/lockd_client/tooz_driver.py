@@ -83,7 +83,7 @@ class _Settings:
 def _settings(netloc: str, options: Mapping[str, Any]) -> _Settings:
     """options: as tooz gives them, collapsed but for `hosts`. Raises ToozError."""
     if unknown := sorted(options.keys() - _OPTIONS - _WITHOUT_MEANING):
-        raise tooz.ToozError(f"lockd has no option {', '.join(unknown)}; known are {', '.join(sorted(_OPTIONS))}")
+        raise tooz.ToozError(f"lockd has no option {', '.join(unknown)}; the options are {', '.join(sorted(_OPTIONS))}")
     if "@" in netloc:
         raise tooz.ToozError("lockd:// takes no user and password; use the option token_file, or token")
     endpoints = [each for part in (netloc, *options.get("hosts", ())) for each in part.split(",") if each]
@@ -105,7 +105,7 @@ def _seconds(options: Mapping[str, Any], name: str, default: float) -> float:
     except (TypeError, ValueError):
         seconds = 0.0
     if not seconds > 0:
-        raise tooz.ToozError(f"{name} is {value!r}; it is a number of seconds, more than 0")
+        raise tooz.ToozError(f"{name} must be a positive number of seconds, not {value!r}")
     return seconds
 
 
@@ -322,7 +322,11 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
                 while lock in self.acquired_locks:
                     lock.release()
         except tooz.ToozError as error:
-            LOG.warning("what this coordinator holds ends with its lease, within %s s: %s", self.lock_timeout, error)
+            LOG.warning(
+                "could not release this coordinator's locks, which will expire within %s s: %s",
+                self.lock_timeout,
+                error,
+            )
         self.acquired_locks.clear()
         self._leaders.clear()
         self.client.close()

@@ -176,7 +176,7 @@ def test_a_closed_client_says_so(client: LockdClient) -> None:
     client.try_lock("a", ttl=0)
     client.close()
     client.close()
-    with pytest.raises(lockd_client.ClientClosed, match="Make a new LockdClient"):
+    with pytest.raises(lockd_client.ClientClosed, match="Create a new one"):
         client.try_lock("b", ttl=0)
 
 

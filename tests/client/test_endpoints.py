@@ -58,11 +58,11 @@ def test_arguments_over_environment_over_default(
     ("arguments", "text"),
     [
         ({"host": "a", "endpoints": ["b"]}, "either host and port, or endpoints"),
-        ({"endpoints": []}, "endpoints is empty"),
-        ({"endpoints": "a:1"}, "endpoints is a list"),
-        ({"port": 0}, "port 0"),
-        ({"timeout": 0}, "timeout is 0"),
-        ({"timeout": float("nan")}, "timeout is nan"),
+        ({"endpoints": []}, "endpoints must not be empty"),
+        ({"endpoints": "a:1"}, "endpoints must be a list"),
+        ({"port": 0}, "port of .* not 0"),
+        ({"timeout": 0}, "timeout must .* not 0"),
+        ({"timeout": float("nan")}, "timeout must .* not nan"),
     ],
 )
 def test_arguments_that_contradict_or_are_out_of_range(arguments: dict[str, object], text: str) -> None:

@@ -104,7 +104,7 @@ def test_a_finalizer_that_calls_the_client_inside_its_bookkeeping_is_refused() -
         assert lock.acquire()
         uses: list[Callable[[], object]] = [lock.release, client.lock("b").acquire, lambda: client.is_locked("a")]
         for use in [*uses, lambda: next(client.watch())]:
-            with client._transport.inside(), pytest.raises(RuntimeError, match="while it was at work"):
+            with client._transport.inside(), pytest.raises(RuntimeError, match="while it was updating its state"):
                 use()
         assert lock.owned
         lock.release()

@@ -35,7 +35,7 @@ def endpoints(request: pytest.FixtureRequest, node: FakeNode) -> Iterator[list[s
 def check(error: LockdError, node: FakeNode) -> None:
     assert isinstance(error, Unavailable)
     assert (error.reason, error.reachable, error.members) == ("NO_LEADER", 1, 3)
-    assert error.last_error == f"no majority: 1 of 3 nodes, as {node.endpoint} says"
+    assert error.last_error == f"no quorum: {node.endpoint} reaches 1 of 3 nodes"
     assert str(error).startswith("The cluster has no leader, and nothing was changed.")
     copied = pickle.loads(pickle.dumps(error))
     assert (str(copied), copied.members) == (str(error), 3)
@@ -75,7 +75,10 @@ def test_a_call_whose_outcome_is_not_known_says_why_as_well(node: FakeNode) -> N
 
 def test_an_election_is_no_lack_of_nodes(node: FakeNode) -> None:
     node.peers = [lockd_pb2.Peer(node_id=number, connected=True) for number in (2, 3)]
-    with LockdClient(port=node.port, timeout=1) as client, pytest.raises(Unavailable, match="no leader yet: 3 of 3"):
+    with (
+        LockdClient(port=node.port, timeout=1) as client,
+        pytest.raises(Unavailable, match="no leader yet: .* reaches 3 of 3"),
+    ):
         client.is_locked("a")
 
 

@@ -49,7 +49,7 @@ def test_parts_that_are_used_again() -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a: s3cret\nb:\n\t- 1", "line 3, column 1: .*indent with blanks, not with tabs"),
+        ("a: s3cret\nb:\n\t- 1", "line 3, column 1: .*indent with spaces, not tabs"),
         ("a: 's3cret", "line 1, column 11: "),
         ("a: *s3cret", "line 1, column 4: .*text that begins with .* needs quotes"),
         ("a: !s3cret x", "line 1, column 4: .*text that begins with .* needs quotes"),
@@ -58,7 +58,7 @@ def test_parts_that_are_used_again() -> None:
         ("a:\u00a0s3cret\nb: 1", "there is a no-break space"),
         ("\x07", "it has control characters"),
         ("[" * 5000, "nested too deeply|line 1"),
-        ("a: 1\nb: {c: 1, c: 2}", "line 2: c stands there twice"),
+        ("a: 1\nb: {c: 1, c: 2}", "line 2: c appears twice"),
     ],
 )
 def test_the_cause_is_named_and_nothing_is_quoted(text: str, message: str) -> None:

@@ -62,14 +62,14 @@ def test_a_certificate_hides_those_of_the_levels_below(tmp_path: Path) -> None:
         (Given(cacert="ca", key="k"), "key is given without cert"),
         (Given(cert="c", key="k"), "cert is given without cacert"),
         (Given(token=TOKEN, token_file="t"), "token and token_file are both given"),
-        (Given(token="short" * 6), "token has 30 characters; a token has 32 to 512"),
+        (Given(token="short" * 6), "token has 30 characters; an access token must have 32 to 512"),
         (Given(token=""), "token has 0 characters"),
         (Given(token="x" * 5000), "token has 5000 characters"),
-        (Given(token="in two words" + "x" * 40), "token has characters that are not printable ASCII, or blanks"),
-        (Given(token="ü" * 40), "token has characters"),
-        (Given(token=b"x" * 40), "token is not text"),  # type: ignore[arg-type]
+        (Given(token="in two words" + "x" * 40), "token must be printable ASCII without spaces"),
+        (Given(token="ü" * 40), "token must be printable ASCII"),
+        (Given(token=b"x" * 40), "token must be a string"),  # type: ignore[arg-type]
         (Given(cacert=""), "cacert is empty"),
-        (Given(cacert=7), "cacert is 7; it is a path"),  # type: ignore[arg-type]
+        (Given(cacert=7), "cacert must be a path, not 7"),  # type: ignore[arg-type]
     ],
 )
 def test_what_does_not_fit_together(given: Given, message: str) -> None:
@@ -81,11 +81,11 @@ def test_what_does_not_fit_together(given: Given, message: str) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ('tokenfile = "x"', "client.toml: tokenfile is not known; did you mean token_file?"),
-        ('zzz = "x"', "client.toml: zzz is not known; known are endpoints, token,"),
-        ("cacert = 7", "client.toml: cacert is 7; it is a path"),
-        ('endpoints = "a:1"', "client.toml: endpoints is a list"),
-        ("endpoints = []", "endpoints is empty"),
+        ('tokenfile = "x"', "client.toml: unknown setting tokenfile; did you mean token_file?"),
+        ('zzz = "x"', "client.toml: unknown setting zzz; the settings are endpoints, token,"),
+        ("cacert = 7", "client.toml: cacert must be a path, not 7"),
+        ('endpoints = "a:1"', "client.toml: endpoints must be a list"),
+        ("endpoints = []", "endpoints must not be empty"),
         (f"token = {TOKEN}", r"client.toml: is not TOML \(line 1, column 9\)"),
         (f"token = “{TOKEN}”", r"is not TOML \(line 1, column 9\); there are typographic quotes"),
         ("endpoints\u00a0= []", r"is not TOML \(line 1, column 10\); there is a no-break space"),
@@ -148,7 +148,7 @@ def test_a_default_file_that_may_not_be_opened(tmp_path: Path, monkeypatch: pyte
     path.touch()
     assert resolve(Given(host="db1"), home).endpoints == ("db1:2080",)
     assert resolve(Given(), home | {"LOCKD_ENDPOINTS": "db2"}).endpoints == ("db2:2080",)
-    with pytest.raises(InvalidArgument, match="client.toml: Permission denied; LOCKD_CONFIG names another file"):
+    with pytest.raises(InvalidArgument, match="client.toml: Permission denied; set LOCKD_CONFIG to use another file"):
         resolve(Given(), home)
     with pytest.raises(InvalidArgument, match="client.toml: Permission denied"):
         resolve(Given(host="db1"), {"LOCKD_CONFIG": str(path)})
@@ -201,9 +201,9 @@ def test_files_that_cannot_be_used(tmp_path: Path) -> None:
     for given, message in (
         ({"token_file": nothing}, "token_file: .*nothing: No such file"),
         ({"token_file": tmp_path}, "token_file: .*: Is a directory"),
-        ({"token_file": text}, "token_file: .*text has characters"),
+        ({"token_file": text}, "token_file: .*text must be printable ASCII"),
         ({"cacert": nothing}, "cacert: .*nothing: No such file"),
-        ({"cacert": text}, "cacert: .*text has no certificates in PEM"),
+        ({"cacert": text}, "cacert: .*text contains no PEM certificates"),
         ({"cacert": authority.ca, "cert": nothing, "key": key}, "cert: .*nothing: No such file"),
         ({"cacert": authority.ca, "cert": cert, "key": nothing}, "key: .*nothing: No such file"),
         ({"cacert": authority.ca, "cert": cert, "key": text}, "key: .*is not PEM, or the key has a password"),
@@ -261,18 +261,18 @@ def test_what_changes_is_taken_once_it_fits_together(tmp_path: Path) -> None:
 
 def test_a_token_goes_in_clear_to_loopback_alone() -> None:
     for endpoint in ("db1:2080", "10.0.0.1", "[2001:db8::1]:7", "localhost.example.org"):
-        with pytest.raises(InvalidArgument, match=r"token would travel to .* in clear: give cacert"):
+        with pytest.raises(InvalidArgument, match=r"token would be sent to .* in clear text: set cacert"):
             LockdClient(endpoints=["127.0.0.1", endpoint], token=TOKEN)
         LockdClient(endpoints=[endpoint], token=TOKEN, insecure=True).close()
         LockdClient(endpoints=[endpoint]).close()
     LockdClient(endpoints=["127.0.0.1", "localhost", "[::1]:7", "127.8.8.8:1"], token=TOKEN).close()
-    with LockdClient(token=TOKEN) as client, pytest.raises(InvalidArgument, match="token would travel to db1:2080"):
+    with LockdClient(token=TOKEN) as client, pytest.raises(InvalidArgument, match="token would be sent to db1:2080"):
         client.status("db1")
 
 
 def test_insecure_by_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCKD_TOKEN", TOKEN)
-    with pytest.raises(InvalidArgument, match="LOCKD_TOKEN would travel"):
+    with pytest.raises(InvalidArgument, match="LOCKD_TOKEN would be sent"):
         LockdClient("db1")
     monkeypatch.setenv("LOCKD_INSECURE", "1")
     LockdClient("db1").close()

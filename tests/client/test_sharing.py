@@ -354,7 +354,7 @@ def test_what_a_handler_has_released_and_another_thread_has_by_now_is_not_given_
 def test_a_finalizer_inside_a_turn_is_refused_before_anything_is_done(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30)
     for use in (lock.acquire, lock.release):
-        with lock._turns._mutex, pytest.raises(RuntimeError, match="while it was at work"):
+        with lock._turns._mutex, pytest.raises(RuntimeError, match="while it was updating its state"):
             use()
     with lock:
         assert lock.owned

@@ -130,11 +130,11 @@ def test_progress_within_nothing_is_refused(client: LockdClient, within: float) 
 
 
 def test_progress_is_for_leases_that_are_renewed(client: LockdClient) -> None:
-    with pytest.raises(InvalidArgument, match="for locks that are renewed"):
+    with pytest.raises(InvalidArgument, match="progress_within requires auto_renew"):
         client.lock("a", progress_within=5, auto_renew=False)
-    with pytest.raises(InvalidArgument, match="for locks that are renewed"):
+    with pytest.raises(InvalidArgument, match="progress_within requires auto_renew"):
         client.lock("a", ttl=0, progress_within=5)
-    with client.open_session() as session, pytest.raises(InvalidArgument, match="for locks that are renewed"):
+    with client.open_session() as session, pytest.raises(InvalidArgument, match="progress_within requires auto_renew"):
         client.lock("a", session=session, progress_within=5)
 
 

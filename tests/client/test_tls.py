@@ -122,7 +122,7 @@ def failing(node: FakeNode, **credentials: Any) -> list[Unavailable]:
 
 def test_a_node_of_another_authority(node: FakeNode, tmp_path: Path) -> None:
     for error in failing(node, cacert=Authority(tmp_path / "other").ca):
-        assert "TLS handshake failed: its certificate was not issued by an authority in cacert" in str(error)
+        assert "TLS handshake failed: its certificate was not issued by a trusted CA" in str(error)
         assert "nothing was changed" in str(error)
 
 
@@ -142,19 +142,19 @@ def test_a_certificate_for_another_host(authority: Authority) -> None:
 def test_a_node_without_tls(authority: Authority) -> None:
     with FakeNode() as node:
         for error in failing(node, cacert=authority.ca):
-            assert "TLS handshake failed: the node does not speak TLS there: leave out cacert" in str(error)
+            assert "TLS handshake failed: the node does not use TLS on this port: omit cacert" in str(error)
 
 
 def test_a_client_without_tls(node: FakeNode) -> None:
     for error in failing(node):
-        assert "the node closed the connection at once: if it asks for TLS, give cacert" in str(error)
+        assert "the node closed the connection immediately: if it requires TLS, set cacert" in str(error)
 
 
 def test_a_client_without_the_certificate_that_is_asked_for(authority: Authority, tmp_path: Path) -> None:
     cert, key = Authority(tmp_path / "other").client("eve")
     with FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node:
         for error in failing(node, cacert=authority.ca):
-            assert "TLS handshake failed: if the node asks for a client's certificate, give cert and key" in str(error)
+            assert "TLS handshake failed: if the node requires a client certificate, set cert and key" in str(error)
         for error in failing(node, cacert=authority.ca, cert=cert, key=key):
             assert "TLS handshake failed: the node may not accept this client's certificate" in str(error)
 
@@ -179,7 +179,7 @@ def test_an_unknown_token_fails_at_once(node: FakeNode, authority: Authority) ->
             lambda: next(client.watch()),
             lambda: client.lock("a").acquire(),
         ):
-            with pytest.raises(Unauthenticated, match="Check its token .*LOCKD_TOKEN") as refused:
+            with pytest.raises(Unauthenticated, match="Check the access token .*LOCKD_TOKEN") as refused:
                 call()
             assert refused.value.reason == "UNAUTHENTICATED"
             assert OTHER not in "".join(traceback.format_exception(refused.value)) + repr(refused.value)

@@ -101,9 +101,9 @@ def test_the_same_with_asyncio(node: FakeNode) -> None:
 
 
 def test_arguments_that_are_none(node: FakeNode, client: LockdClient) -> None:
-    with pytest.raises(InvalidArgument, match="role is 'owner'; it is one of read, lock, admin"):
+    with pytest.raises(InvalidArgument, match="role must be one of read, lock, admin, not 'owner'"):
         client.create_token("ci", "owner")
-    with pytest.raises(InvalidArgument, match=r"prefixes is a list, as in prefixes=\['ci/'\]"):
+    with pytest.raises(InvalidArgument, match=r"prefixes must be a list, as in prefixes=\['ci/'\]"):
         client.create_token("ci", "lock", "ci/")
     with pytest.raises(InvalidArgument, match="secret has 5 characters"):
         client.create_token("ci", "lock", secret="short")
@@ -116,7 +116,7 @@ def test_arguments_that_are_none(node: FakeNode, client: LockdClient) -> None:
 
 def test_whoever_may_not(node: FakeNode, client: LockdClient) -> None:
     node.guard.access.before.append(Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", "needs admin"))
-    with pytest.raises(PermissionDenied, match="Use the token .* of one that may.*needs admin"):
+    with pytest.raises(PermissionDenied, match="Use an access token .* with the required role.*needs admin"):
         client.create_token("ci", "lock")
 
 

@@ -241,11 +241,11 @@ def test_those_that_do_not_answer_cost_some_seconds_and_leave_no_word_and_no_thr
 
 
 def test_what_is_not_chosen_is_closed(tmp_path: Path, one_redis: Peer) -> None:
-    """Nothing stays open to a Redis that refuses this client."""
+    """Nothing stays open to a Redis that rejects this client."""
     admin = redis.Redis(port=one_redis.port)
     before = len(admin.client_list())
     update_config([redis_at(one_redis.port, password="wrong", username="nobody"), FILE])
-    with pytest.raises(BadLockingConfig, match="refuses this client"):
+    with pytest.raises(BadLockingConfig, match="rejects this client"):
         get_locking_server()
     eventually(lambda: len(admin.client_list()) == before, 10.0)
     admin.close()
@@ -309,30 +309,39 @@ FORGOTTEN_DASH = """
         ("", " is not a list of entries, each with a type and a config"),
         ("[]", " has no entries"),
         ("[{type: file}, redis]", ", entry 2 is not a mapping with a type and a config"),
-        ("[{config: {}}]", ", entry 1: there is no type; it is one of lockd, redis, zookeeper, file"),
-        ("[{type: memcached}]", ", entry 1: the type is 'memcached'; it is one of lockd, redis, zookeeper, file"),
-        ("[{type: [file]}]", ", entry 1: the type is ['file']; it is one of lockd, redis, zookeeper, file"),
-        ("[{type: file, conf: {}}]", ", entry 1: 'conf' is not one of its fields; is it meant to be config?"),
+        ("[{config: {}}]", ", entry 1: there is no type; it must be one of lockd, redis, zookeeper, file"),
+        ("[{type: memcached}]", ", entry 1: the type is 'memcached'; it must be one of lockd, redis, zookeeper, file"),
+        ("[{type: [file]}]", ", entry 1: the type is ['file']; it must be one of lockd, redis, zookeeper, file"),
+        ("[{type: file, conf: {}}]", ", entry 1: 'conf' is not one of its fields; did you mean config?"),
         ("[{type: redis, config: [6379]}]", ", entry 1 (redis): config is not a mapping"),
         (
             "[{type: redis, config: {prot: 1}}]",
-            ", entry 1 (redis): 'prot' is not one of its fields; is it meant to be port?",
+            ", entry 1 (redis): 'prot' is not one of its fields; did you mean port?",
         ),
         ("[{type: redis, config: {retry: 1}}]", ", entry 1 (redis): 'retry' is not one of its fields"),
         ("[{type: file, config: {port: 1}}]", ", entry 1 (file): 'port' is not one of its fields"),
         ("[{type: zookeeper, config: {handler: x}}]", ", entry 1 (zookeeper): 'handler' is not one of its fields"),
         ("[{type: lockd, config: {1: 2}}]", ", entry 1 (lockd): 1 is not one of its fields"),
-        ("[{type: lockd, config: {port: 02080}}]", ", entry 1 (lockd): port is '02080'; it is a whole number"),
-        ("[{type: lockd, config: {insecure: 'nope'}}]", ", entry 1 (lockd): insecure is 'nope'; it is true or false"),
-        ("[{type: redis, config: {ttl: 0}}]", ", entry 1 (redis): ttl is 0; it is a number of seconds above 0"),
-        ("[{type: redis, config: {ttl: .nan}}]", ", entry 1 (redis): ttl is '.nan'; it is a number of seconds above 0"),
-        ("[{type: redis, config: {host: 1}}]", ", entry 1 (redis): host is 1; it is a text"),
-        ("[{type: lockd, config: {endpoints: a}}]", ", entry 1 (lockd): endpoints is 'a'; it is a list of texts"),
+        ("[{type: lockd, config: {port: 02080}}]", ", entry 1 (lockd): port is '02080'; it must be an integer"),
+        (
+            "[{type: lockd, config: {insecure: 'nope'}}]",
+            ", entry 1 (lockd): insecure is 'nope'; it must be true or false",
+        ),
+        ("[{type: redis, config: {ttl: 0}}]", ", entry 1 (redis): ttl is 0; it must be a positive number of seconds"),
+        (
+            "[{type: redis, config: {ttl: .nan}}]",
+            ", entry 1 (redis): ttl is '.nan'; it must be a positive number of seconds",
+        ),
+        ("[{type: redis, config: {host: 1}}]", ", entry 1 (redis): host is 1; it must be a string"),
+        (
+            "[{type: lockd, config: {endpoints: a}}]",
+            ", entry 1 (lockd): endpoints is 'a'; it must be a list of strings",
+        ),
         (
             "[{type: lockd, config: {timeout: yes}}]",
-            ", entry 1 (lockd): timeout is True; it is a number of seconds above 0",
+            ", entry 1 (lockd): timeout is True; it must be a positive number of seconds",
         ),
-        (FORGOTTEN_DASH, ": line 4: type stands there twice; is a dash missing before it?"),
+        (FORGOTTEN_DASH, ": line 4: type appears twice; is a dash missing before it?"),
         ("- type: file\n\tconfig:", " is not YAML: line 2, column 1: "),
         ("[{type: file}", " is not YAML: "),
         ("[!!python/object/apply:os.getcwd []]", " is not YAML: "),
@@ -351,8 +360,8 @@ def test_what_is_wrong_is_named_with_its_file_entry_and_field(file: Path, text: 
 @pytest.mark.parametrize(
     ("config", "what"),
     [
-        ({"host": "a", "endpoints": ["b"]}, "give either host and port, or endpoints"),
-        ({"port": 70000}, "port 70000 of 127.0.0.1 is not in 1 to 65535"),
+        ({"host": "a", "endpoints": ["b"]}, "pass either host and port, or endpoints"),
+        ({"port": 70000}, "the port of 127.0.0.1 must be 1 to 65535, not 70000"),
         ({"host": "example.org", "token": "x" * 32}, "example.org:2080"),
         ({"cacert": "/nowhere/ca.crt"}, "/nowhere/ca.crt"),
     ],
@@ -425,7 +434,7 @@ def test_values_are_what_the_fields_take(file: Path) -> None:
         file, "- {type: zookeeper, config: {hosts: z, read_only: yes, use_ssl: 1, keyfile_password: 1_0}}"
     )
     assert found == {"hosts": "z", "read_only": True, "use_ssl": True, "keyfile_password": "1_0"}
-    with pytest.raises(BadLockingConfig, match="insecure is 'maybe'; it is true or false"):
+    with pytest.raises(BadLockingConfig, match="insecure is 'maybe'; it must be true or false"):
         update_config([{"type": "lockd", "config": {"insecure": "maybe"}}])
 
 
@@ -444,7 +453,9 @@ def test_a_server_that_refuses_is_not_passed_over(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setitem(KINDS, "redis", replace(KINDS["redis"], open=refuse))
     update_config([redis_at(1), FILE])
     for _ in range(2):
-        with pytest.raises(BadLockingConfig, match=r"entry 1 \(redis\): the server answers and refuses .*was revoked"):
+        with pytest.raises(
+            BadLockingConfig, match=r"entry 1 \(redis\): the server is running but rejects .*was revoked"
+        ):
             get_lock("/x")
 
 

@@ -341,7 +341,7 @@ def test_a_path_object_is_a_name(backend: Backend) -> None:
 
 @pytest.mark.parametrize("name", ["", b"/bytes"])
 def test_what_is_no_name(backend: Backend, name: Any) -> None:
-    with pytest.raises(InvalidArgument, match="a lock's name is a path, and not"):
+    with pytest.raises(InvalidArgument, match="name must be a non-empty path, not"):
         get_lock(name)
 
 

@@ -137,7 +137,7 @@ def test_the_exception_of_the_body_is_not_masked_by_the_loss(
             expire(get_locking_client(), peer)
         _ = 1 / 0
     (note,) = raised.value.__notes__
-    assert note.startswith("while the lock was released: LockLost: ")
+    assert note.startswith("releasing the lock also failed: LockLost: ")
 
 
 def test_a_session_of_zookeeper_that_expired_is_a_lost_lock(zookeeper: Peer, tmp_path: Path) -> None:

@@ -30,7 +30,7 @@ def refused(kind: str, **config: Any) -> str:
     with pytest.raises(BadLockingConfig) as error:
         get_lock("/x")
     text = str(error.value)
-    assert "the server answers and refuses this client" in text
+    assert "the server is running but rejects this client" in text
     return text
 
 
@@ -39,7 +39,7 @@ def test_a_node_that_refuses_is_not_passed_over(tmp_path: Path) -> None:
         cacert, endpoints = str(cluster.secured.authority.ca), cluster.endpoints()
         assert "not known" in refused("lockd", endpoints=endpoints, cacert=cacert, token="t" * 40)
         assert "the call has no token" in refused("lockd", endpoints=endpoints, cacert=cacert)
-        assert "speaks TLS, and the entry has no cacert" in refused("lockd", endpoints=endpoints)
+        assert "requires TLS, but the entry has no cacert" in refused("lockd", endpoints=endpoints)
         another = str(Authority(tmp_path / "another").ca)
         assert "TLS handshake failed" in refused("lockd", endpoints=endpoints, cacert=another)
 

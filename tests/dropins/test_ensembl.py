@@ -82,7 +82,7 @@ def test_a_write_is_alone_and_nobody_waits(locker: ResourceLocker, first: str, s
     with pytest.raises(LockException) as conflict:
         locker.lock(who, DB, second)
     assert str(conflict.value) == (
-        f"cannot lock {DB} for {'reading' if second == 'read' else 'writing'}; in the way: "
+        f"cannot lock {DB} for {'reading' if second == 'read' else 'writing'}; blocked by: "
         f"{first} lock {lock.resource_lock_id} of {ANN}"
     )
     assert locker.get_locks() == [lock]
@@ -117,7 +117,7 @@ def test_unlocking_what_is_not_locked_is_a_value_error_and_changes_nothing(locke
         if isinstance(gone, int):
             assert locker.get_lock(gone) is None
     for odd in (None, "1", 1.0, True):
-        with pytest.raises(ValueError, match="it is an id, a whole number"):
+        with pytest.raises(ValueError, match="must be an integer id"):
             locker.unlock(odd)  # type: ignore[arg-type]  # what it is about
     assert locker.get_locks() == [other, again]
 
@@ -172,17 +172,17 @@ def test_many_locks_get_their_ids_from_pages_of_the_registry(
 @pytest.mark.parametrize(
     ("client_name", "resource_uri", "lock_type", "said"),
     [
-        (ANN, DB, "exclusive", "Unsupported lock_type: 'exclusive'; it is 'read' or 'write'"),
+        (ANN, DB, "exclusive", "Unsupported lock_type: 'exclusive'; it must be 'read' or 'write'"),
         (ANN, DB, "READ", "Unsupported lock_type"),
         (ANN, DB, None, "Unsupported lock_type"),
         (ANN, DB, ["read"], "Unsupported lock_type"),
-        ("", DB, "read", "client_name has 0 characters; it takes 1 to 64"),
+        ("", DB, "read", "client_name has 0 characters; it must have 1 to 64"),
         ("x" * 65, DB, "read", "client_name has 65 characters"),
-        (None, DB, "read", "client_name is None; it is text of 1 to 64 characters"),
+        (None, DB, "read", "client_name must be a string of 1 to 64 characters, not None"),
         ("a\nb", DB, "read", "owner has the control character U[+]000A"),
-        (ANN, "", "read", "resource_uri has 0 bytes; it takes 1 to 512"),
+        (ANN, "", "read", "resource_uri has 0 bytes; it must have 1 to 512"),
         (ANN, "ä" * 257, "read", "resource_uri has 514 bytes"),
-        (ANN, 5, "read", "resource_uri is 5; it is text of 1 to 512 bytes"),
+        (ANN, 5, "read", "resource_uri must be a string of 1 to 512 bytes, not 5"),
         (ANN, "a\0", "read", "name has the control character U[+]0000"),
         (ANN, "\ud800", "read", "surrogates not allowed"),
     ],
@@ -252,7 +252,7 @@ def test_readers_stand_behind_a_writer_that_waits(locker: ResourceLocker, client
     thread = threading.Thread(target=writer.acquire)
     thread.start()
     eventually(lambda: client.get(DB).waiters_count == 1, WITHIN_S)
-    with pytest.raises(LockException, match=f"read lock {lock.resource_lock_id} of {ANN}, 1 that wait for it$"):
+    with pytest.raises(LockException, match=f"read lock {lock.resource_lock_id} of {ANN}, 1 waiting$"):
         locker.lock(ANN, DB, "read")
     locker.unlock(lock)
     thread.join(WITHIN_S)

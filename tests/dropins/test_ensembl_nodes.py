@@ -53,7 +53,10 @@ def test_a_url_names_nodes_and_options(url: str, options: dict[str, Any]) -> Non
         ("lockd://ann:secret@db1", "url has the form lockd://HOST:PORT.*a token is given in a file"),
         ("lockd://db1/locks", "url has the form"),
         ("lockd://db1#a", "url has the form"),
-        ("lockd://db1?token=secret", "url: token is no option; there are token_file, cacert, cert, key and timeout"),
+        (
+            "lockd://db1?token=secret",
+            "url: token is not an option; the options are token_file, cacert, cert, key and timeout",
+        ),
         ("lockd://db1?timeout=soon", "url: timeout is 'soon'; it is a number of seconds"),
         ("lockd://db1?timeout=-1", "timeout is -1.0; it is a number of seconds, more than 0"),
         ("lockd://db1?timeout=1&timeout=2", "url: timeout is there twice"),
@@ -154,7 +157,7 @@ def test_where_the_cluster_asks_who_calls(tmp_path: Path) -> None:
         as_caller(cluster, "dashboard") as dashboard,
     ):
         of_ci, of_admin = ci.lock(ANN, "ci/db", "write"), admin.lock(BOB, DB, "write")
-        with pytest.raises(LockException, match=f"lock {of_ci.resource_lock_id} was taken by ci, and this caller is "):
+        with pytest.raises(LockException, match=f"lock {of_ci.resource_lock_id} belongs to ci, not to this caller"):
             admin.unlock(of_ci)
         assert dashboard.get_locks() == [of_ci, of_admin]
         assert dashboard.get_client(ANN) == of_ci.client

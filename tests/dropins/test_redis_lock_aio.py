@@ -252,7 +252,7 @@ def test_the_error_of_the_body_is_not_masked_by_the_loss(run_ours: Run) -> None:
             async with make(timeout=30) as lock:
                 await lose(make, lock)
                 raise KeyError("of the body")
-        assert "while the lock was released: LockNotOwnedError" in caught.value.__notes__[0]
+        assert "releasing the lock also failed: LockNotOwnedError" in caught.value.__notes__[0]
 
     run_ours(body)
 

@@ -42,7 +42,7 @@ def test_the_error_of_the_body_is_not_masked_by_the_loss(original: OverRedis, ou
     with pytest.raises(KeyError) as caught, ours.lock(timeout=30):
         ours.lose()
         raise KeyError("of the body")
-    assert "while the lock was released: LockNotOwnedError" in caught.value.__notes__[0]
+    assert "releasing the lock also failed: LockNotOwnedError" in caught.value.__notes__[0]
 
 
 def test_a_thread_that_has_no_token_gets_a_lock_error(original: OverRedis, ours: OverLockd) -> None:

@@ -182,7 +182,7 @@ def test_linked_and_relative_folders_lead_to_the_same_mark(tmp_path, monkeypatch
 
 
 def test_the_root_has_nothing_beside_it():
-    with pytest.raises(InvalidArgument, match="needs a folder beside it"):
+    with pytest.raises(InvalidArgument, match="must have a parent directory"):
         FileFence("/")
 
 

@@ -185,7 +185,7 @@ def test_a_stale_request_is_answered_409_with_the_highest_token_and_does_not_rea
         409,
         {"title": "Conflict", "status": 409, "reason": "STALE_TOKEN", "name": "a", "token": 5, "highest": 7},
     )
-    assert "acquire the lock again" in detail
+    assert "Acquire the lock again" in detail
     assert seen == [(Fence("a", 7),)]
     assert ask("a 7")[0] == ask("b 5")[0] == 200
 

@@ -108,8 +108,8 @@ class Credentials:
             names = self._settings.names
             name = names["token" if self._settings.token is not None else "token_file"]
             raise InvalidArgument(
-                f"{name} would travel to {endpoint} in clear: give cacert (LOCKD_CACERT) for TLS, or insecure=True "
-                f"(LOCKD_INSECURE=1, --insecure) where nobody can listen"
+                f"{name} would be sent to {endpoint} in clear text: set cacert (LOCKD_CACERT) for TLS, or "
+                "insecure=True (LOCKD_INSECURE=1, --insecure) on a trusted network"
             )
 
     def judged(self, failure: Failure, edition: int) -> Failure:
@@ -139,7 +139,7 @@ class Credentials:
         try:
             context.load_verify_locations(cadata=cacert.decode())
         except (ssl.SSLError, ValueError) as error:
-            raise InvalidArgument(f"{name} has no certificates in PEM") from error
+            raise InvalidArgument(f"{name} contains no PEM certificates") from error
         if settings.cert is None or settings.key is None:
             return Pem(cacert)
         name = f"{settings.names['cert']}: {settings.cert}"
@@ -153,7 +153,7 @@ class Credentials:
         except ssl.SSLError as error:
             if error.reason == "KEY_VALUES_MISMATCH":
                 raise InvalidArgument(f"{key_name} is not the key of the certificate in {name}") from error
-            raise InvalidArgument(f"{name}, or {key_name}, is not PEM, or the key has a password") from error
+            raise InvalidArgument(f"{name} or {key_name} is not PEM, or the key has a password") from error
         except OSError as error:
             raise InvalidArgument(f"{name}: {error.strerror}") from error
         return Pem(cacert, cert, key)

@@ -26,7 +26,7 @@ def endpoint_of(host: str, port: int) -> str:
     if not _HOST.fullmatch(host):
         raise InvalidArgument(f"{host!r} is not a host name or an address")
     if not 1 <= port <= _PORT_MAX:
-        raise InvalidArgument(f"port {port} of {host} is not in 1 to {_PORT_MAX}")
+        raise InvalidArgument(f"the port of {host} must be 1 to {_PORT_MAX}, not {port}")
     return f"[{_short(host)}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -86,9 +86,9 @@ def choose_endpoints(
 ) -> tuple[str, ...]:
     """Arguments over the environment over client.toml (in_file) over the default. Raises InvalidArgument."""
     if endpoints is not None and (host is not None or port is not None):
-        raise InvalidArgument("give either host and port, or endpoints")
+        raise InvalidArgument("pass either host and port, or endpoints")
     if isinstance(endpoints, str):
-        raise InvalidArgument(f"endpoints is a list, as in endpoints=[{endpoints!r}]")
+        raise InvalidArgument(f"endpoints must be a list, as in endpoints=[{endpoints!r}]")
     if host is not None or port is not None:
         return (endpoint_of(host or DEFAULT_HOST, DEFAULT_PORT if port is None else port),)
     if endpoints is None:
@@ -96,5 +96,5 @@ def choose_endpoints(
         endpoints = given or ([endpoint_of(DEFAULT_HOST, DEFAULT_PORT)] if in_file is None else in_file)
     chosen = tuple(dict.fromkeys(parse_endpoint(each) for each in endpoints))
     if not chosen:
-        raise InvalidArgument("endpoints is empty")
+        raise InvalidArgument("endpoints must not be empty")
     return chosen

@@ -51,8 +51,8 @@ def pasted(text: str) -> str:
     if text.lstrip().startswith("```"):
         return "; remove the ``` around the text"
     if "\u00a0" in text:
-        return "; there is a no-break space, as in text from a web page: type a blank"
-    return "; there are typographic quotes: type \" or '" if re.search("[\u2018-\u201f]", text) else ""
+        return "; there is a no-break space, as in text from a web page: replace it with a normal space"
+    return "; there are typographic quotes: replace them with \" or '" if re.search("[\u2018-\u201f]", text) else ""
 
 
 def json_hint(text: str, position: int) -> str:
@@ -121,7 +121,7 @@ def how_to_close(path: Path) -> str:
     """What to do about a file of secrets that others can read."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return "it is mounted read-only: mount it with mode 0400, or 0440 for a group (Kubernetes: defaultMode)"
-    return f"say: chmod 600 {path}"
+    return f"run: chmod 600 {path}"
 
 
 @contextmanager

@@ -69,12 +69,12 @@ class _Level:
 def checked_token(token: object, name: str) -> str:
     """Raises InvalidArgument, whose message does not show it."""
     if not isinstance(token, str):
-        raise InvalidArgument(f"{name} is not text")
+        raise InvalidArgument(f"{name} must be a string")
     if not all("!" <= character <= "~" for character in token):
-        raise InvalidArgument(f"{name} has characters that are not printable ASCII, or blanks")
+        raise InvalidArgument(f"{name} must be printable ASCII without spaces")
     if not TOKEN_CHARACTERS_MIN <= len(token) <= TOKEN_CHARACTERS_MAX:
         bounds = f"{TOKEN_CHARACTERS_MIN} to {TOKEN_CHARACTERS_MAX}"
-        raise InvalidArgument(f"{name} has {len(token)} characters; a token has {bounds}")
+        raise InvalidArgument(f"{name} has {len(token)} characters; an access token must have {bounds}")
     return token
 
 
@@ -104,13 +104,13 @@ def resolve(given: Given, environment: Mapping[str, str]) -> Settings:
 def _check(values: Mapping[str, Any], names: Mapping[str, str]) -> None:
     if values.get("token") is not None:
         if values.get("token_file") is not None:
-            raise InvalidArgument(f"{names['token']} and {names['token_file']} are both given: give one of them")
+            raise InvalidArgument(f"{names['token']} and {names['token_file']} are both given: use only one of them")
         checked_token(values["token"], names["token"])
     for one, other in (("cert", "key"), ("key", "cert")):
         if values.get(one) is not None and values.get(other) is None:
-            raise InvalidArgument(f"{names[one]} is given without {names[other]}: they belong together")
+            raise InvalidArgument(f"{names[one]} is given without {names[other]}: set both or neither")
     if values.get("cert") is not None and values.get("cacert") is None:
-        raise InvalidArgument(f"{names['cert']} is given without {names['cacert']}, without which there is no TLS")
+        raise InvalidArgument(f"{names['cert']} is given without {names['cacert']}, which enables TLS")
 
 
 def _of_arguments(given: Given) -> _Level:
@@ -134,9 +134,9 @@ def _of_environment(environment: Mapping[str, str]) -> _Level:
 
 def _path(value: object, name: str, folder: Path = Path()) -> Path:
     if not isinstance(value, str | Path):
-        raise InvalidArgument(f"{name} is {value!r}; it is a path")
+        raise InvalidArgument(f"{name} must be a path, not {value!r}")
     if not str(value):
-        raise InvalidArgument(f"{name} is empty; it is a path")
+        raise InvalidArgument(f"{name} is empty; it must be a path")
     try:
         return folder / Path(value).expanduser()
     except RuntimeError as error:  # ~somebody, who is not known
@@ -146,7 +146,7 @@ def _path(value: object, name: str, folder: Path = Path()) -> Path:
 def _yes_or_no(environment: Mapping[str, str], name: str) -> bool:
     value = environment.get(name, "").strip().lower()
     if value not in _YES | _NO:
-        raise InvalidArgument(f"{name} is {value!r}; it is 1 or 0")
+        raise InvalidArgument(f"{name} is {value!r}; it must be 1 or 0")
     return value in _YES
 
 
@@ -172,7 +172,7 @@ def _of_file(environment: Mapping[str, str], *, is_needed: bool) -> _Level:
     except PermissionError as error:
         if not named and not (is_needed and _exists(path)):  # HOME may be another user's, as after sudo or su
             return _Level({}, names)
-        raise InvalidArgument(f"{path}: {error.strerror}; {CONFIG} names another file") from error
+        raise InvalidArgument(f"{path}: {error.strerror}; set {CONFIG} to use another file") from error
     except OSError as error:
         raise InvalidArgument(f"{path}: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
@@ -208,16 +208,16 @@ def _checked_content(content: dict[str, Any], path: Path, mode: int, names: Mapp
     for name in content:
         if name not in _FIELDS:
             near = difflib.get_close_matches(name, _FIELDS, n=1)
-            hint = f"did you mean {near[0]}?" if near else f"known are {', '.join(_FIELDS)}"
-            raise InvalidArgument(f"{path}: {name} is not known; {hint}")
+            hint = f"did you mean {near[0]}?" if near else f"the settings are {', '.join(_FIELDS)}"
+            raise InvalidArgument(f"{path}: unknown setting {name}; {hint}")
     if "token" in content and mode & _OTHERS:
         raise InvalidArgument(
-            f"{path}: token stands in a file that is open to every user (mode {stat.S_IMODE(mode):04o}); "
+            f"{path}: the file contains a token but is open to every user (mode {stat.S_IMODE(mode):04o}); "
             f"{files.how_to_close(path)}"
         )
     endpoints = content.get("endpoints")
     if endpoints is not None and not (isinstance(endpoints, list) and all(isinstance(each, str) for each in endpoints)):
-        raise InvalidArgument(f'{names["endpoints"]} is a list, as in ["db1:2080", "db2:2080"]')
+        raise InvalidArgument(f'{names["endpoints"]} must be a list, as in ["db1:2080", "db2:2080"]')
     return content | {
         name: _path(content[name], names[name], path.parent) for name in _PATHS if content.get(name) is not None
     }

@@ -27,7 +27,7 @@ class Plain(str):
 
 
 class RepeatedKey(BadFile):
-    """The message follows the file's name and a colon: `line 4: type stands there twice`."""
+    """The message follows the file's name and a colon: `line 4: type appears twice`."""
 
 
 def load(text: str) -> Any:
@@ -50,7 +50,7 @@ def refuse_repeated(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
     """Otherwise the last one wins and nobody is told. lines: of the keys. Raises RepeatedKey."""
     for place, key in enumerate(keys):
         if key in keys[:place]:
-            raise RepeatedKey(f"{f'line {lines[place]}: ' if lines else ''}{key} stands there twice")
+            raise RepeatedKey(f"{f'line {lines[place]}: ' if lines else ''}{key} appears twice")
 
 
 def whole(value: object) -> int | None:
@@ -92,7 +92,7 @@ def _hint(text: str, mark: Any) -> str:
     lines = text.split("\n")[: mark.line + 1] if mark else [""]
     before = [line for line in lines[:-1] if line.lstrip(" ")[:1] not in ("", "#")]
     pasted = files.pasted("\n".join([*before[-1:], lines[-1]]))
-    return pasted or ("; indent with blanks, not with tabs" if "\t" in lines[-1] else "")
+    return pasted or ("; indent with spaces, not tabs" if "\t" in lines[-1] else "")
 
 
 class _Loader(yaml.SafeLoader):

@@ -131,7 +131,7 @@ class Surveying(Recovery):
                 if operation.result is None and not operation.is_background:
                     self._finish(operation, operation.doubt.exhausted(), time)
         for link in list(self.links.all):
-            details = "it is not certain yet which cluster the node belongs to"
+            details = "the client has not yet determined which cluster the node belongs to"
             failure = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=MISMATCH, details=details)
             self._give_up(link, failure, time)
 
@@ -160,7 +160,7 @@ class Surveying(Recovery):
     def _end_void(self, operation: Operation, time: float) -> None:
         """Answer a call about a lock or session of a replaced cluster without sending it."""
         answer = _VOID_ANSWERS.get(operation.call.method)
-        lost = SessionLost("its cluster was replaced by a new one")
+        lost = SessionLost("Its cluster was replaced by a new one.")
         self._finish(operation, lost if answer is None else Answer(answer, time), time)
 
     def _refuse_outvoted(self, operation: Operation, time: float) -> bool:

@@ -230,7 +230,7 @@ class Engine(Surveying):
         self.clusters.abandon_survey()
         self._end_probes(time)
         for link in list(self.links.all):
-            broke = Failure(endpoint=link.endpoint, code="CANCELLED", details="the connection was closed here")
+            broke = Failure(endpoint=link.endpoint, code="CANCELLED", details="the client closed the connection")
             self._take_back(self.links.drop(link), broke, time)
         self._pump(time)
 

@@ -180,7 +180,7 @@ def checked_progress(within: float | timedelta | None, *, renews: bool) -> float
     if within is None:
         return math.inf
     if not renews:
-        raise InvalidArgument("progress_within is for locks that are renewed, and on their own: with a ttl, no session")
+        raise InvalidArgument("progress_within requires auto_renew and a ttl, and no session or reentrant")
     return seconds(within, "progress_within", allow_zero=False, allow_infinity=True)
 
 
@@ -428,4 +428,4 @@ def _ended_meanwhile(answer: LockAnswer) -> bool:
         case Outcome.UPGRADE_REFUSED:
             raise UpgradeRefused
         case _:
-            raise CallFailed(f"an outcome that this version does not know: {answer.outcome}")
+            raise CallFailed(f"the node returned an outcome that this client does not know: {answer.outcome}")

@@ -38,11 +38,11 @@ def check_decorated(function: Callable[..., object], *, is_async: bool) -> None:
     """Raises InvalidArgument for what would go on after the lock is released."""
     what = getattr(function, "__qualname__", repr(function))
     if isgeneratorfunction(function) or isasyncgenfunction(function):
-        raise InvalidArgument(f"{what} is a generator: it runs when it is iterated over; take the lock inside it")
+        raise InvalidArgument(f"{what} is a generator, which runs after the lock is released: take the lock inside it")
     if iscoroutinefunction(function) and not is_async:
         raise InvalidArgument(f"{what} is a coroutine function: use AsyncLockdClient's synchronized")
     if is_async and not iscoroutinefunction(function):
-        raise InvalidArgument(f"{what} is no coroutine function: use LockdClient's synchronized")
+        raise InvalidArgument(f"{what} is not a coroutine function: use LockdClient's synchronized")
 
 
 def checked_result(function: Callable[..., object], result: T, *, is_async: bool) -> T:

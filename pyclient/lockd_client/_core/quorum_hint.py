@@ -25,8 +25,8 @@ class Outlook:
         """Has a call's error say that there is no leader, and why, if a node has said so since then."""
         if self._has_leader or self._time < since or not isinstance(error, Unavailable | OutcomeUnknown):
             return
-        what = "no majority" if 2 * self._reachable <= self._members else "no leader yet"
-        error.last_error = f"{what}: {self._reachable} of {self._members} nodes, as {self._endpoint} says"
+        what = "no quorum" if 2 * self._reachable <= self._members else "no leader yet"
+        error.last_error = f"{what}: {self._endpoint} reaches {self._reachable} of {self._members} nodes"
         error.args = (error.last_error,)
         error.members, error.reachable = self._members, self._reachable
         if isinstance(error, Unavailable):

@@ -152,7 +152,7 @@ class Recovery(ABC):
                 self._again(operation, time, 0.0)
 
     def _tell_queue(self, failure: Failure, time: float) -> None:
-        """What waits for a link learns why there is none, or that a node refuses this client, or that none of them
+        """What waits for a link learns why there is none, or that a node rejects this client, or that none of them
         can be reached at all.
         """
         unsent = replace(failure, sent=failure.is_refusal)

@@ -211,7 +211,7 @@ class Doubt:
         return error
 
     def _last_error(self) -> str:
-        return str(self._last) if self._last else "the timeout ran out before the first attempt"
+        return str(self._last) if self._last else "the timeout expired before the first attempt"
 
 
 class Route:

@@ -97,7 +97,7 @@ class SessionHold(Watched):
             opened.ttl, deadline=opened.renewal.deadline, sent=opened.renewal.sent, session_id=opened.session_id
         )
         if not (yield from lengthened(lease)):
-            raise SessionLost("it ended before it could be used")
+            raise SessionLost("It expired before it could be used.")
         with self.driver.inside() as engine:
             self.id, self.lease = opened.session_id, lease
             lease.listen(partial(self.heard, lease))
@@ -113,7 +113,7 @@ class SessionHold(Watched):
         """Raises SessionLost."""
         lease = self.lease
         if lease is None or self.is_closed or lease.has_passed(now()):
-            raise SessionLost("it was closed" if self.is_closed else "")
+            raise SessionLost("It was closed." if self.is_closed else "")
         return lease
 
     def remaining(self) -> float:

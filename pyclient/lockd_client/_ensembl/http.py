@@ -36,9 +36,10 @@ _PASSING = frozenset({429, 502, 503, 504})
 
 
 class ServiceError(LockdError):
-    """The service failed the call. Look into its log.
+    """The call failed in the service. Check the service's log.
 
-    `status`: of its answer over HTTP, 0 where there was none.
+    Attributes:
+        status: The HTTP status of the response, or 0 if there was none.
     """
 
     default_reason: ClassVar[str] = "SERVICE_FAILED"
@@ -49,24 +50,24 @@ class ServiceError(LockdError):
 
 
 class NotTaken(InvalidArgument):
-    """The service does not take this, and has changed nothing."""
+    """The service rejected the request, and nothing was changed."""
 
 
 class NotFound(ServiceError, LookupError):
-    """The service knows no such thing: it may have been deleted, or uri names another service."""
+    """The service has no such item. It may have been deleted, or uri may point to another service."""
 
     default_reason = "NOT_FOUND"
 
 
 class Conflict(ServiceError):
-    """The call was refused and changed nothing: something else is in its way."""
+    """The request conflicts with the current state, and nothing was changed."""
 
     default_reason = "CONFLICT"
 
 
 class NoAnswer(ServiceError):
-    """The service did not answer in time. Check that it runs (`lockd handover serve`, `lockd event serve`), and that
-    uri names it.
+    """The service did not respond in time. Check that it is running (`lockd handover serve` or `lockd event serve`),
+    and that uri points to it.
     """
 
     default_reason = "UNAVAILABLE"
@@ -105,8 +106,8 @@ class Service:
         self._credentials = Credentials(settings)
         if parts.scheme == "http" and self._credentials.metadata and not (settings.insecure or self._is_here):
             raise InvalidArgument(
-                f"the token would travel to {endpoint} in clear: use https://, or insecure=True (LOCKD_INSECURE=1) "
-                "where nobody can listen"
+                f"the access token would be sent to {endpoint} in clear text: use https://, or insecure=True "
+                "(LOCKD_INSECURE=1) on a trusted network"
             )
 
     def get(self, *path: str, **query: str | None) -> Any:
@@ -143,7 +144,7 @@ class Service:
             except (OSError, http.client.HTTPException) as error:
                 reason = getattr(error, "reason", error)
                 if isinstance(reason, ssl.SSLCertVerificationError):
-                    raise NoAnswer(f"its certificate is not trusted: {reason.verify_message}; give cacert=") from None
+                    raise NoAnswer(f"its certificate is not trusted: {reason.verify_message}; set cacert=") from None
                 failure = NoAnswer(f"{self.uri}: {reason or type(reason).__name__}")
             if time.monotonic() + wait >= end:
                 raise failure
@@ -170,7 +171,7 @@ class Service:
         try:
             return json.loads(content)
         except ValueError:
-            raise ServiceError(f"{self.uri} answered with something else than JSON: is it another service?") from None
+            raise ServiceError(f"{self.uri} did not respond with JSON: is it another service?") from None
 
     def _context(self) -> ssl.SSLContext:
         pem = self._credentials.pem
@@ -189,9 +190,9 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 def _checked_uri(uri: object) -> str:
     """With a slash at the end."""
-    form = "it has the form http://HOST:PORT/ or https://HOST:PORT/"
+    form = "it must have the form http://HOST:PORT/ or https://HOST:PORT/"
     if not isinstance(uri, str):
-        raise InvalidArgument(f"uri is no text; {form}")
+        raise InvalidArgument(f"uri is not a string; {form}")
     try:
         parts = urlsplit(uri)
         known = parts.scheme in ("http", "https") and parts.hostname and (parts.port is None or parts.port > 0)
@@ -200,7 +201,7 @@ def _checked_uri(uri: object) -> str:
     if not known or not uri.isprintable() or " " in uri or parts.query or parts.fragment:
         raise InvalidArgument(f"uri does not name a service: {form}")
     if "@" in parts.netloc:
-        raise InvalidArgument(f"uri has a user or a password in it; {form}, and token= says who you are")
+        raise InvalidArgument(f"uri contains a user or a password; {form}. Use token= to authenticate")
     return uri if uri.endswith("/") else uri + "/"
 
 
@@ -223,7 +224,9 @@ def _failure(error: urllib.error.HTTPError) -> LockdError:
     if make := refusals.get(error.code):
         return make(said)
     if 300 <= error.code < 400:
-        return ServiceError(f"it is at another address: {error.headers.get('Location', 'unknown')}", status=error.code)
+        return ServiceError(
+            f"it redirects to another address: {error.headers.get('Location', 'unknown')}", status=error.code
+        )
     kinds: dict[int, type[ServiceError]] = {404: NotFound, 409: Conflict, 502: NoAnswer, 503: NoAnswer, 504: NoAnswer}
     return kinds.get(error.code, ServiceError)(said, status=error.code)
 

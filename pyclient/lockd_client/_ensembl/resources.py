@@ -118,7 +118,7 @@ def locking(
     Registers once the lock is held: from then on nobody can delete the client or the resource.
     """
     if not isinstance(lock_type, str) or lock_type not in MODES:
-        raise ValueError(f"Unsupported lock_type: {lock_type!r}; it is 'read' or 'write'")
+        raise ValueError(f"Unsupported lock_type: {lock_type!r}; it must be 'read' or 'write'")
     client_name = client_name_of("client_name", client_name)
     resource_uri = resource_uri_of("resource_uri", resource_uri)
     created = _utc_now()
@@ -144,7 +144,7 @@ def unlocking(lock_id: int) -> "Flow[None]":
         if answer.released:
             return
         for holder in (yield registry.hold(lock_id)):
-            raise LockException(f"lock {lock_id} was taken by {holder.identity}, and this caller is another")
+            raise LockException(f"lock {lock_id} belongs to {holder.identity}, not to this caller")
     raise Missing(f"No lock found for ID {lock_id}")
 
 
@@ -267,9 +267,9 @@ def _size(text: str) -> int:
 def _checked(what: str, text: object, size_of: Callable[[str], int], most: int, unit: str) -> str:
     """Control characters are a node's to refuse."""
     if not isinstance(text, str):
-        raise ValueError(f"{what} is {text!r}; it is text of 1 to {most} {unit}")
+        raise ValueError(f"{what} must be a string of 1 to {most} {unit}, not {text!r}")
     if not 1 <= size_of(text) <= most:
-        raise ValueError(f"{what} has {size_of(text)} {unit}; it takes 1 to {most}")
+        raise ValueError(f"{what} has {size_of(text)} {unit}; it must have 1 to {most}")
     return text
 
 
@@ -289,7 +289,7 @@ def _created(holder: Holder) -> datetime:
 def _in_the_way(resource_uri: str, lock_type: str, answer: LockAnswer) -> str:
     held = [f"{_TYPES[each.mode]} lock {each.token} of {each.owner}" for each in answer.holders]
     more = [f"{len(held) - SHOWN_MAX} more"] if len(held) > SHOWN_MAX else []
-    waiting = [f"{answer.waiters} that wait for it"] if answer.waiters else []
+    waiting = [f"{answer.waiters} waiting"] if answer.waiters else []
     resting = ["a lock delay"] if answer.delayed_until_ms else []
     reasons = ", ".join([*held[:SHOWN_MAX], *more, *waiting, *resting])
-    return f"cannot lock {resource_uri} {_DOING[lock_type]}; in the way: {reasons}"
+    return f"cannot lock {resource_uri} {_DOING[lock_type]}; blocked by: {reasons}"

@@ -42,13 +42,13 @@ _NEVER_SENT = (
 
 # What it says then of TLS (grpcio 1.73.1 and 1.85.1), and what to do about it. The first that fits.
 _HANDSHAKES = (
-    ("WRONG_VERSION_NUMBER", "the node does not speak TLS there: leave out cacert, or check the port"),
+    ("WRONG_VERSION_NUMBER", "the node does not use TLS on this port: omit cacert, or check the port"),
     ("Hostname Verification", "its certificate is for another name or address: check the endpoint's host"),
     ("is not in peer certificate", "its certificate is for another name or address: check the endpoint's host"),
-    ("certificate has expired", "its certificate has expired: it needs another one"),
+    ("certificate has expired", "its certificate has expired: renew it"),
     ("not yet valid", "its certificate is not valid yet: check the clocks"),
-    ("CERTIFICATE_VERIFY_FAILED", "its certificate was not issued by an authority in cacert: check cacert"),
-    ("Failed to create security handshaker", "cacert, or cert and key, cannot be used: check these files"),
+    ("CERTIFICATE_VERIFY_FAILED", "its certificate was not issued by a trusted CA: check cacert"),
+    ("Failed to create security handshaker", "cacert, cert or key is unusable: check these files"),
     ("handshake failed", "check cacert, cert and key"),
 )
 # A node that asks for TLS, or for a certificate that it does not get, closes the connection and says no more.
@@ -98,13 +98,11 @@ def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
     elif any(word in details for word in _CLOSED):
         patience = SHUT_S
         if pem is None:
-            details = f"the node closed the connection at once: if it asks for TLS, give cacert ({details})"
+            details = f"the node closed the connection immediately: if it requires TLS, set cacert ({details})"
         elif pem.cert is None:
-            details = (
-                f"TLS handshake failed: if the node asks for a client's certificate, give cert and key ({details})"
-            )
+            details = f"TLS handshake failed: if the node requires a client certificate, set cert and key ({details})"
         else:
-            details = f"TLS handshake failed: the node may not accept this client's certificate, check cert ({details})"
+            details = f"TLS handshake failed: the node may not accept this client's certificate: check cert ({details})"
     return Failure(endpoint=endpoint, code="UNAVAILABLE", details=details, sent=False, patience=patience)
 
 
@@ -124,7 +122,7 @@ def ended(endpoint: str) -> Failure:
 
 def closed(endpoint: str, *, sent: bool = False) -> Failure:
     """The failure of a call whose channel was closed here. sent: whether the call may have left before."""
-    return Failure(endpoint=endpoint, code="CANCELLED", details="the connection was closed here", sent=sent)
+    return Failure(endpoint=endpoint, code="CANCELLED", details="the client closed the connection", sent=sent)
 
 
 def not_begun(endpoint: str, error: ValueError | RuntimeError) -> Failure:

@@ -55,7 +55,7 @@ def _removal(answer: lockd_pb2.UnregisterResponse) -> Removal:
 def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:
     """By one of the two. Raises InvalidArgument."""
     if not name and not id:
-        raise InvalidArgument("an entry is found by its name or by its id, and both are empty")
+        raise InvalidArgument("either name or id is required")
     message = build(lockd_pb2.ListRegisteredRequest, kind=_KINDS[kind], limit=1, name=name, id=id)
     return Call(
         method=methods.LIST_REGISTERED,
@@ -85,7 +85,7 @@ def hold(token: int) -> Call[tuple[Holder, ...]]:
     Raises InvalidArgument.
     """
     if token <= 0:
-        raise InvalidArgument(f"token is {token}; it is more than 0")
+        raise InvalidArgument(f"token must be positive, not {token}")
     message = build(lockd_pb2.ListRequest, token=token)
     return Call(
         method=methods.LIST,

@@ -27,7 +27,7 @@ def create(
 ) -> Call[NewToken]:
     """Raises InvalidArgument."""
     if isinstance(prefixes, str):
-        raise InvalidArgument(f"prefixes is a list, as in prefixes=[{prefixes!r}]")
+        raise InvalidArgument(f"prefixes must be a list, as in prefixes=[{prefixes!r}]")
     if not isinstance(prefixes, Iterable):
         raise wrong_type("prefixes", "a list", prefixes)
     check_type(request, RequestId, "request")

@@ -250,7 +250,7 @@ _ROLES = {Role.READ: lockd_pb2.READ, Role.LOCK: lockd_pb2.LOCK, Role.ADMIN: lock
 def role_message(role: Role | str) -> lockd_pb2.Role:
     """Raises InvalidArgument."""
     if role not in tuple(Role):
-        raise InvalidArgument(f"role is {role!r}; it is one of {', '.join(Role)}")
+        raise InvalidArgument(f"role must be one of {', '.join(Role)}, not {role!r}")
     return _ROLES[Role(role)]
 
 

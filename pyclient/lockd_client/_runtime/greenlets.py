@@ -88,7 +88,7 @@ def prepare_grpc() -> None:
                 module.threading = native
             elif name in _NEEDED:
                 raise RuntimeError(
-                    "this version of grpcio cannot be used where eventlet has patched threads: use another one, or "
+                    "this version of grpcio does not work if eventlet has patched threads: use another version, or "
                     "call eventlet.monkey_patch(thread=False)"
                 )
 
@@ -97,7 +97,7 @@ def refuse_for_asyncio() -> None:
     """Raises RuntimeError where the asyncio client would hang."""
     if _is_gevent() or _eventlet() is not None:
         raise RuntimeError(
-            "AsyncLockdClient does not work where gevent or eventlet has patched threads: use LockdClient there, which "
+            "AsyncLockdClient does not work if gevent or eventlet has patched threads: use LockdClient, which "
             "lets other greenlets run while it waits"
         )
 

@@ -147,7 +147,7 @@ def refuse_inside(mutex: threading.RLock) -> None:
     any thread, would find it half done.
     """
     if mutex._is_owned():  # type: ignore[attr-defined]  # what threading.Condition itself asks
-        raise RuntimeError("the client was called while it was at work: by a finalizer, or a handler of a signal")
+        raise RuntimeError("a finalizer or a signal handler called the client while it was updating its state")
 
 
 def _acquire(lock: Gate, timeout: float) -> bool:

@@ -52,7 +52,7 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
                     call.cancel()
             failure = transport.judged(way, edition, failure)
         if has_begun:
-            raise CallFailed(f"the backup broke off: {failure}", reason=failure.reason, endpoints=[each])
+            raise CallFailed(f"the backup was interrupted: {failure}", reason=failure.reason, endpoints=[each])
         raised = doubt.failed(failure)
         if raised is not None:
             raise raised

@@ -104,7 +104,7 @@ class Gate:
         """Raises LockLost."""
         with self._inside:
             if holder not in self._holders:
-                raise LockLost(f"{self.path}: it is held by the process that this one was forked from")
+                raise LockLost(f"{self.path}: it is held by the parent process")
             self._holders.remove(holder)
             if not self._holders:
                 self._lock.release_write_lock()

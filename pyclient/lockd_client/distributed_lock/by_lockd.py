@@ -77,5 +77,5 @@ def _refusal(endpoint: str, error: LockdError) -> str:
         return said
     host, _, port = endpoint.rpartition(":")
     if _CLOSED in said and speaks_tls(host.strip("[]"), int(port)):
-        return f"{endpoint} speaks TLS, and the entry has no cacert"
+        return f"{endpoint} requires TLS, but the entry has no cacert"
     return ""

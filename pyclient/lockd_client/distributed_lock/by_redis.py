@@ -71,7 +71,7 @@ class RedisHold:
         longest = None if math.isinf(wait) else wait
         acquired = self._lock.acquire(blocking=wait > 0, blocking_timeout=longest, token=self._id)
         if acquired:
-            threading.Thread(target=self._renew, name=f"renews {self._name}", daemon=True).start()
+            threading.Thread(target=self._renew, name=f"renew {self._name}", daemon=True).start()
         return bool(acquired)
 
     def release(self) -> None:
@@ -89,7 +89,7 @@ class RedisHold:
 
     def abandon(self) -> None:
         self._is_over.set()
-        threading.Thread(target=self._delete, name=f"gives {self._name} back", daemon=True).start()
+        threading.Thread(target=self._delete, name=f"release {self._name}", daemon=True).start()
 
     def _delete(self) -> None:
         """Tries as long as the key may live."""
@@ -145,7 +145,7 @@ def _probe(arguments: Mapping[str, Any]) -> None:
             if is_tls or "max number of clients" in str(error):
                 raise Refused(str(error)) from error
             if not arguments.get("ssl") and "closed" in str(error).lower() and _speaks_tls(client):
-                raise Refused("it speaks TLS, and the entry does not say `ssl: true`") from error
+                raise Refused("it requires TLS, but the entry does not set `ssl: true`") from error
             raise Unreachable(str(error)) from error
 
 

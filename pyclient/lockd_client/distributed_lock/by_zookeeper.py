@@ -118,7 +118,7 @@ def _started(arguments: Mapping[str, Any]) -> KazooClient:
     except (client.handler.timeout_exception, KazooException) as error:
         _end(client)
         if KazooState.CONNECTED in states or isinstance(error, AuthFailedError):
-            raise Refused("it ended the session at once: check auth_data and sasl_options") from error
+            raise Refused("it ended the session immediately: check auth_data and sasl_options") from error
         raise Unreachable(f"no session within {PROBE_S:g} s") from error
     except BaseException:  # whatever it is, the client's threads do not stay
         _end(client)

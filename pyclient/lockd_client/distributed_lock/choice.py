@@ -16,8 +16,8 @@ _LOG = logging.getLogger("lockd_client.distributed_lock")
 
 
 class NoLockingServer(Unavailable):
-    """None of the entries of the locking configuration can be reached, and nothing was locked. Start one of these
-    servers, or mend the configuration.
+    """No server in the locking configuration is reachable, and nothing was locked. Start one of them, or correct the
+    configuration.
     """
 
     default_reason = "NO_LOCKING_SERVER"
@@ -83,13 +83,13 @@ def first_reachable(entries: list[Entry]) -> Chosen:
             server = entry.kind.open(entry.config)
         except Unreachable as error:
             refusals.append(f"{entry.place}: {str(error).rstrip('.')}")
-            _LOG.info("%s is passed over: %s", entry.place, error)
+            _LOG.info("skipping %s: %s", entry.place, error)
         except Refused as error:
-            raise entry.bad(f"the server answers and refuses this client: {error}") from error
+            raise entry.bad(f"the server is running but rejects this client: {error}") from error
         except (TypeError, ValueError) as error:
             raise entry.bad(error.last_error if isinstance(error, LockdError) else str(error)) from error
         else:
-            _LOG.info("locks are those of %s", entry.place)
+            _LOG.info("using %s for locks", entry.place)
             return Chosen(entry.given, server)
     raise NoLockingServer("; ".join(refusals))
 

@@ -33,7 +33,7 @@ _LOG = logging.getLogger("lockd_client.distributed_lock")
 
 
 class BadLockingConfig(InvalidArgument):
-    """The locking configuration is of no use, and nothing was locked. Mend what the last error names."""
+    """The locking configuration is invalid, and nothing was locked."""
 
 
 @dataclass(frozen=True)
@@ -57,7 +57,7 @@ KINDS = {
     "file": Kind(by_file.FIELDS, by_file.FileServer),
 }
 
-_NUMBER, _SECONDS, _TEXT, _TEXTS = "a whole number", "a number of seconds above 0", "a text", "a list of texts"
+_NUMBER, _SECONDS, _TEXT, _TEXTS = "an integer", "a positive number of seconds", "a string", "a list of strings"
 _TRUTH = "true or false"
 _VALUES = {
     "host": _TEXT,
@@ -124,7 +124,7 @@ def _entry(given: object, place: str) -> Entry:
     kind = KINDS.get(given["type"]) if isinstance(given.get("type"), str) else None
     if kind is None:
         said = f"the type is {native(given['type'])!r}" if "type" in given else "there is no type"
-        raise BadLockingConfig(f"{place}: {said}; it is one of {', '.join(KINDS)}")
+        raise BadLockingConfig(f"{place}: {said}; it must be one of {', '.join(KINDS)}")
     place = f"{place} ({given['type']})"
     config = given.get("config")
     if config is None:
@@ -141,7 +141,7 @@ def _check_known(given: Mapping[Any, object], fields: frozenset[str], place: str
     for field in given:
         if field not in fields:
             near = difflib.get_close_matches(str(field), sorted(fields), n=1)
-            hint = f"; is it meant to be {near[0]}?" if near else ""
+            hint = f"; did you mean {near[0]}?" if near else ""
             raise BadLockingConfig(f"{place}: {native(field)!r} is not one of its fields{hint}")
 
 
@@ -152,7 +152,7 @@ def _value(field: str, value: Any, kind: Kind, place: str) -> Any:
         return str(value) if isinstance(value, Plain) and _AS_WRITTEN.search(field) else native(value)
     found = _READ[what](value)
     if found is None:
-        raise BadLockingConfig(f"{place}: {field} is {native(value)!r}; it is {what}")
+        raise BadLockingConfig(f"{place}: {field} is {native(value)!r}; it must be {what}")
     return found
 
 

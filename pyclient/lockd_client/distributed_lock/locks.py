@@ -39,7 +39,7 @@ class DistributedLock:
         """Raises InvalidArgument."""
         self.name, self.shared = os.fspath(name), shared
         if not isinstance(self.name, str) or not self.name:
-            raise InvalidArgument(f"a lock's name is a path, and not {name!r}")
+            raise InvalidArgument(f"name must be a non-empty path, not {name!r}")
         self._start_over()
 
     def _start_over(self) -> None:
@@ -109,7 +109,7 @@ class DistributedLock:
             except Exception as failure:  # of whichever library the server has
                 if error is None:
                     raise
-                error.add_note(f"while the lock was released: {type(failure).__name__}: {failure}")
+                error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
 
     def __repr__(self) -> str:
         words = [repr(self.name), *(["shared"] if self.shared else []), *(["held"] if self._hold else [])]
@@ -122,7 +122,7 @@ class DistributedLock:
         if self._process != os.getpid():
             self._start_over()
             if hold is not None:
-                raise LockLost(f"{self.name}: it is held by the process that this one was forked from")
+                raise LockLost(f"{self.name}: it is held by the parent process")
 
     def _acquire(self, wait: float) -> bool:
         end = time.monotonic() + wait
@@ -162,7 +162,7 @@ class DistributedLock:
     def _take_turn(self, wait: float) -> bool:
         if wait and self._has_turn:
             own = CycleLink(owner="", session_id=0, agent="", name=self.name)
-            raise DeadlockError("this thread holds it already, by the same object", cycle=[own])
+            raise DeadlockError("This thread already holds the lock through the same object.", cycle=[own])
         return self._turns.take(_thread(), wait)
 
     def _end_turn(self) -> None:

@@ -6,17 +6,19 @@ from lockd_client.errors import LockdError
 
 
 class FenceError(LockdError):
-    """A guard refused: nothing may be written."""
+    """A fence rejected the request. Do not write to the protected resource."""
 
     default_reason = "FENCED"
 
 
 class StaleToken(FenceError):
-    """The fencing token is stale: a later holder of the lock was here. Write nothing; acquire the lock again, and begin
-    with reading what it protects.
+    """The fencing token is stale, because a later holder of the lock has used this resource. Do not write. Acquire the
+    lock again, and reread the resource first.
 
-    `name`: of the lock, or the path of the file. `token`: the one that was refused. `highest`: the highest exclusive
-    token that the guard saw.
+    Attributes:
+        name: The name of the lock, or the path of the file.
+        token: The rejected fencing token.
+        highest: The highest exclusive token that the fence has seen.
     """
 
     default_reason = "STALE_TOKEN"
@@ -28,10 +30,11 @@ class StaleToken(FenceError):
 
 
 class DamagedMark(FenceError):
-    """The mark of a fence cannot be read, so that no token can be told to be stale. Make sure that no holder of before
-    writes any more, then delete the mark: the next token that comes makes a new one.
+    """The fence's mark file is damaged, so stale tokens cannot be detected. Make sure that no earlier holder is still
+    writing, then delete the mark. The next write creates a new one.
 
-    `path`: of the mark.
+    Attributes:
+        path: The path of the mark file.
     """
 
     default_reason = "DAMAGED_MARK"
@@ -42,28 +45,30 @@ class DamagedMark(FenceError):
 
 
 class FenceBusy(FenceError, TimeoutError):
-    """Another is writing to the file, or reading from it, and was not done within the wait. Nothing was checked."""
+    """Another reader or writer was still using the file when the wait ended. The token was not checked."""
 
     default_reason = "FENCE_BUSY"
 
 
 class TooManyNames(FenceError):
-    """The marks in memory are as many as they may become. Name the locks that count (name=), or raise names_max."""
+    """The in-memory fence tracks its maximum number of locks. Restrict it to one lock with name=, or raise
+    names_max."""
 
     default_reason = "RESOURCE_EXHAUSTED"
 
 
 class BadFence(FenceError, ValueError):
-    """The header Lockd-Fence cannot be read. It is a list, separated by commas, of a lock's name (percent-encoded), a
-    blank, its fencing token, and, of a shared hold, a blank and the word shared: `Lockd-Fence: nightly-report 42`.
+    """The Lockd-Fence header is malformed. It must be a comma-separated list of entries, each with a percent-encoded
+    lock name, a space and the fencing token, followed by a space and `shared` for a shared lock. For example:
+    `Lockd-Fence: nightly-report 42`.
     """
 
     default_reason = "BAD_FENCE"
 
 
 class FenceRequired(FenceError):
-    """The request has to say under which fencing token it is made, in the header Lockd-Fence: the lock's name
-    (percent-encoded), a blank, and the token of an exclusive hold.
+    """This request requires a Lockd-Fence header with a percent-encoded lock name, a space and the fencing token of an
+    exclusive hold.
     """
 
     default_reason = "FENCE_REQUIRED"

@@ -45,7 +45,7 @@ class FileFence:
         """
         given = Path(os.path.abspath(path))
         if not given.name:
-            raise InvalidArgument(f"path is {os.fspath(path)!r}; a mark needs a folder beside it")
+            raise InvalidArgument(f"path must have a parent directory for the mark file, unlike {os.fspath(path)!r}")
         self.path = given.parent.resolve() / given.name
         self._name = str(self.path) if name is None else name
         self._mark = MarkFile(self.path.with_name(self.path.name + ".fence"))

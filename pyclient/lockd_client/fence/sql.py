@@ -36,8 +36,8 @@ TABLE = "lockd_fence"
 NAME_CHARACTERS_MAX = 512
 
 _AUTOCOMMIT = (
-    "the connection is in AUTOCOMMIT, by its isolation_level or by the driver's own setting; the check holds until the "
-    "end of a transaction: begin one"
+    "the connection is in AUTOCOMMIT, by its isolation_level or by the driver's own setting; the check only protects "
+    "writes in the same transaction, so begin one"
 )
 
 _MYSQL = ("mysql", "mariadb")
@@ -80,7 +80,7 @@ class SqlFence:
             connection = connection.connection(bind_arguments={"clause": self.table})
         dialect = connection.dialect.name
         if dialect not in _DIALECTS:
-            raise InvalidArgument(f"the database is {dialect}; the fence is for {', '.join(_DIALECTS)}")
+            raise InvalidArgument(f"the database is {dialect}; the fence supports {', '.join(_DIALECTS)}")
         key = name.encode() if dialect in _MYSQL else name
         if shared:
             highest = connection.scalar(select(self.table.c.token).where(self.table.c.name == key)) or 0

@@ -36,14 +36,14 @@ def checked_name(name: str) -> str:
     except UnicodeEncodeError as error:
         raise InvalidArgument(f"name is not valid UTF-8: {error}") from error
     if not 1 <= size <= NAME_BYTES_MAX or _CONTROL.search(name):
-        raise InvalidArgument(f"name is {name!r}; it is 1 to {NAME_BYTES_MAX} bytes of UTF-8, no control characters")
+        raise InvalidArgument(f"name is {name!r}; it must be 1 to {NAME_BYTES_MAX} bytes without control characters")
     return name
 
 
 def checked_token(token: int) -> int:
     """Raises InvalidArgument. A lock that is not held has the token 0."""
     if not isinstance(token, int) or isinstance(token, bool) or not 1 <= token <= TOKEN_MAX:
-        raise InvalidArgument(f"token is {token!r}; that of a hold is a number from 1 to {TOKEN_MAX}")
+        raise InvalidArgument(f"token must be a number from 1 to {TOKEN_MAX}, not {token!r}")
     return token
 
 

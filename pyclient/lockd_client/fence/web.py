@@ -68,10 +68,10 @@ def parse(text: str) -> tuple[Fence, ...]:
     """The holds that a header names, at least one. Raises BadFence."""
     elements = [element for each in text.split(",") if (element := each.strip(" \t"))]
     if not 1 <= len(elements) <= FENCES_MAX:
-        raise BadFence(f"It has {len(elements)} elements; it takes 1 to {FENCES_MAX}.")
+        raise BadFence(f"It has {len(elements)} entries; it must have 1 to {FENCES_MAX}.")
     fences = tuple(map(_fence, elements))
     if len({fence.name for fence in fences}) < len(fences):
-        raise BadFence("A name is there twice.")
+        raise BadFence("A name appears twice.")
     return fences
 
 
@@ -116,7 +116,7 @@ def _element(fence: Fence) -> str:
 def _fence(element: str) -> Fence:
     found = _ELEMENT.fullmatch(element)
     if found is None:
-        raise BadFence(f"This is none: {element[:80]!r}.")
+        raise BadFence(f"Invalid entry: {element[:80]!r}.")
     try:
         return Fence(unquote_to_bytes(found[1]).decode(), int(found[2]), found[3] is not None)
     except (UnicodeDecodeError, InvalidArgument) as error:
