@@ -1,4 +1,4 @@
-"""Whole replicas in simulated time, joined by a link that a test can cut, tap and rewrite."""
+"""Runs real replicas in simulated time, connected by a link that a test can cut, observe and rewrite."""
 
 import asyncio
 import random
@@ -30,7 +30,7 @@ worlds: list[World] = []
 
 
 class Disk:
-    """A store that survives its process. While it is held, writes do not end."""
+    """A store that survives its process. Writes block while `held` is true."""
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -53,7 +53,7 @@ class Disk:
 
     @property
     def journal(self) -> Journal:
-        """What a node that starts from here would hold."""
+        """The journal that a node would load from this disk."""
         return Journal(self, OpenBatch())
 
 
@@ -73,7 +73,7 @@ async def _pass(seconds: float) -> None:
 
 
 class Watched(Replica):
-    """Keeps what each entry left behind."""
+    """A replica that records its state after every entry."""
 
     states: dict[int, list[object]]
 
@@ -83,7 +83,7 @@ class Watched(Replica):
 
 
 class Member:
-    """One node: its disk outlives its processes. It is also its own end of the link."""
+    """A simulated node, whose disk outlives its processes. It also implements its own end of the link."""
 
     def __init__(self, cluster: "Cluster", id: int) -> None:
         self.cluster, self.id = cluster, id
@@ -94,7 +94,7 @@ class Member:
         self.failure: Exception | None = None
         self.judge: Judge = allow
         self.machine_version = VERSION
-        """That it knows from its next start on."""
+        """The newest state machine version that the node supports after its next start."""
         self.file = frozenset[int]()
         """The nodes that its cluster.yml names, if they are not all nodes of the cluster."""
         self.states: dict[int, list[object]] = {}
@@ -167,7 +167,7 @@ class Member:
 
 
 class Proposal:
-    """A command on its way, and how it ended."""
+    """Proposes a command, and keeps its outcome or error."""
 
     def __init__(self) -> None:
         self.outcome: Outcome | RaftError | None = None
@@ -186,9 +186,9 @@ class Cluster:
         self.settings = Settings(timing=Timing(), compact_entries=compact_entries, wall=lambda: 1e9 + self.world.now)
         self.members: dict[int, Member] = {}
         self.cut: set[tuple[int, int]] = set()
-        """(from, to): nothing passes."""
+        """The (source, target) pairs between which all messages are dropped."""
         self.taps: list[Callable[[int, int, Envelope], Content | None]] = []
-        """Each sees what leaves (from, to, envelope) and may change its content, or drop it with None."""
+        """Callbacks that get (source, target, envelope) for each message, and return its content or None to drop it."""
         self._connections = 0
         for id in range(1, size + 1):
             self.members[id] = Member(self, id)
@@ -217,7 +217,7 @@ class Cluster:
 
     @property
     def leader(self) -> Member:
-        """The one that may close entries, once there is one."""
+        """The leader that can append entries. Reading this runs the cluster until there is one."""
         self.until(lambda: self._leaders())
         return self._leaders()[-1]
 
@@ -237,7 +237,7 @@ class Cluster:
         self.cut.clear()
 
     def settle(self) -> None:
-        """Until all that run have applied the same."""
+        """Runs until all live nodes have the same applied index."""
         self.until(lambda: len({member.replica.journal.applied for member in self.alive}) == 1)
 
     # -- work
@@ -246,7 +246,7 @@ class Cluster:
         return (through or self.leader).propose(lambda call: acquire(call, number))
 
     def do(self, numbers: range, through: Member | None = None) -> None:
-        """Locks, one entry after another."""
+        """Acquires one lock per number, each in its own entry."""
         for number in numbers:
             proposal = self.acquire(number, through)
             self.until(lambda done=proposal: done.outcome is not None)  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""One clock for both sides: the plain library reads it too."""
+"""Provides a manual clock that both lockd's engine and plain PySyncObj read."""
 
 import pytest
 

@@ -1,6 +1,6 @@
-"""Both sides of a comparison: a plain PySyncObj node, and our engine or whole replicas, on the same schedule.
+"""Runs a plain PySyncObj node and lockd's engine on the same schedule, so that tests can compare them.
 
-Node ids are numbers on both sides, and messages have PySyncObj's form, so that one schedule serves both.
+Both use numeric node IDs and PySyncObj's message format.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ PEERS = (2, 3)
 
 
 class HandClock:
-    """Stands still until it is moved."""
+    """A clock that advances only when a test moves it."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -40,7 +40,7 @@ class HandClock:
 
 
 def entry(index: int, term: int, data: bytes = b"x") -> LogEntry:
-    """A regular entry that the plain library can apply too: a call of its method number 0."""
+    """Returns a regular entry that plain PySyncObj can apply too, as a call of its method number 0."""
     return b"\x00" + pysyncobj.pickle.dumps((0, (data,))), index, term
 
 
@@ -85,11 +85,11 @@ class _PlainTransport(Transport):  # type: ignore[misc]  # pysyncobj has no type
 
 
 running: list["Plain"] = []
-"""Those that hold files: conftest.py ends them after each test."""
+"""The plain nodes that have open files. conftest.py destroys them after each test."""
 
 
 class Plain(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
-    """PySyncObj as it is installed, behind a transport that only remembers."""
+    """An unmodified PySyncObj node whose transport only records what is sent."""
 
     def __init__(self, me: int = 1, others: tuple[int, ...] = PEERS, *, journal: Any = None, **conf: Any) -> None:
         settings = {"autoTick": False, "appendEntriesUseBatch": False, "useFork": False, **conf}
@@ -104,7 +104,7 @@ class Plain(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
                              transport=self.mail)  # fmt: skip
         finally:
             library.createJournal = make
-        self._SyncObj__properies.add("_SyncObj__properies")  # what is not in here goes into its dumps
+        self._SyncObj__properies.add("_SyncObj__properies")  # PySyncObj dumps every attribute that is not listed here
         for other in others:
             self.mail._onNodeConnected(Node(other))
 
@@ -143,7 +143,7 @@ class Plain(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         return self.log[-1][0]
 
     def acknowledged(self) -> int:
-        """The last index that it told a leader it holds."""
+        """The last index that this node acknowledged to a leader."""
         return _last_acknowledged(message for _, message in self.sends())
 
 
@@ -151,7 +151,7 @@ class Plain(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
 
 class Ours:
-    """Our engine over a store in memory. Nothing is written before writes()."""
+    """Runs lockd's engine over an in-memory store. Nothing is stored until writes() is called."""
 
     def __init__(
         self,
@@ -183,7 +183,7 @@ class Ours:
         self.applied.append((index, term, data))
 
     def receives(self, peer: int, message: Message, *, term: int | None = None) -> None:
-        """term: the sender's when it sent this; that of the message, or ours."""
+        """Delivers a message. The sender's `term` defaults to the message's term, or else to this node's."""
         self.engine.deliver(peer, message.get("term", self.engine.term) if term is None else term, message)
 
     def ticks(self, times: int = 1) -> None:
@@ -226,13 +226,13 @@ class Ours:
 
 
 def _last_acknowledged(messages: Iterator[Message]) -> int:
-    """0: nothing was."""
+    """Returns the last index that these messages acknowledge, or 0 if none does."""
     told = [m["next_node_idx"] - 1 for m in messages if m["type"] == "next_node_idx" and m["success"]]
     return told[-1] if told else 0
 
 
 def refuse_call(name: str) -> Callable[..., Any]:
-    """A function that must not be called."""
+    """Fails the test if it is ever called."""
 
     def called(*args: object, **kwargs: object) -> Any:
         raise AssertionError(f"{name} was called")

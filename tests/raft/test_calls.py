@@ -1,4 +1,4 @@
-"""Calls whose callers go before they are answered, on real replicas in simulated time."""
+"""Tests calls whose callers go away before they are answered, on real replicas in simulated time."""
 
 import asyncio
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ def asking(calls: Calls, number: int, wait_ms: int = 0) -> c.Acquire:
 
 
 def start(member: Member, number: int, wait_ms: int = 0) -> "asyncio.Task[Any]":
-    """A caller without a deadline."""
+    """Starts a call that has no timeout."""
     calls = member.replica.calls
     return member.process.start(calls.propose(asking(calls, number, wait_ms), None))
 
@@ -49,7 +49,7 @@ def test_a_cancelled_caller_leaves_the_queue(cluster: Cluster):
 def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ):
-    """The outcome is there, and the task has not gone on yet."""
+    """The outcome has arrived, but the task has not resumed yet."""
     node = cluster.leader
     task: list[asyncio.Task[Any]] = []
     answer_all = Calls.answer_all
@@ -67,7 +67,7 @@ def test_a_caller_that_is_cancelled_as_its_grant_arrives_holds_nothing(
 
 
 def test_a_call_that_was_queued_is_sent_until_it_is_known_what_became_of_it(cluster: Cluster):
-    """After a snapshot, what the node skipped may have been its answer; and what it sends may be lost."""
+    """A snapshot may have skipped the call's answer, and the resent command may be lost too."""
     follower = cluster.followers[0]
     start(cluster.leader, 1)
     done: list[Any] = []
@@ -95,7 +95,7 @@ def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster
 
 
 def test_what_is_asked_together_is_answered_together(cluster: Cluster):
-    """Also through a follower; and what nothing came of ends together, too."""
+    """This also holds through a follower, and calls that time out fail together."""
     for node in (cluster.leader, cluster.followers[0]):
         heard: list[Sequence[Told]] = []
         node.process.call(ask_together, node, heard, range(node.id * 100, node.id * 100 + 10))

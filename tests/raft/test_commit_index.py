@@ -1,4 +1,4 @@
-"""How followers hear what is committed: with the next entry, unless somebody waits for it."""
+"""Tests that followers learn the commit index from the next entry, or immediately if a caller is waiting."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from lockd.raft.ticker import TICK_S
 from tests.raft.cluster import HOP_S, WRITE_S, Cluster
 
 HANDFUL = 4 * (HOP_S + WRITE_S)
-"""Seconds in which a node has heard of what is sent at once."""
+"""The time in seconds within which an immediate message arrives."""
 
 
 @pytest.fixture
@@ -21,7 +21,7 @@ def cluster() -> Cluster:
 
 
 def appends(cluster: Cluster) -> list[tuple[int, int]]:
-    """From now on: to whom, and with how many entries."""
+    """Records the recipient and the number of entries of every later AppendEntries message."""
     seen: list[tuple[int, int]] = []
 
     def note(source: int, target: int, envelope: Envelope) -> Content:
@@ -58,7 +58,7 @@ def test_a_follower_whose_caller_waits_hears_at_once(cluster: Cluster):
 
 
 def test_a_peer_that_knows_more_is_believed_where_both_have_the_entry(cluster: Cluster):
-    """It may have been removed, and its vote cannot be had: then this is how the others learn that they need it not."""
+    """This is how the others learn that they no longer need the vote of a removed peer."""
     proposal = cluster.acquire(10, through=cluster.followers[0])
     cluster.until(lambda: proposal.outcome is not None)
     late = cluster.followers[1].replica
@@ -95,7 +95,7 @@ def test_a_follower_applies_small_entries_together_and_within_a_tick(cluster: Cl
 
 
 def test_a_follower_acknowledges_before_it_applies(cluster: Cluster, monkeypatch: pytest.MonkeyPatch):
-    """The next entry waits for the one, and for nobody's other."""
+    """The leader's next entry waits for the acknowledgement, but not for the follower to apply."""
     monkeypatch.setattr("lockd.raft.replica.SMALL_BYTES", 0)
     leader, follower = cluster.leader, cluster.followers[0]
     seen: list[tuple[int, int]] = []

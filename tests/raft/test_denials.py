@@ -1,4 +1,4 @@
-"""A leader judges what its followers propose: they may not have applied yet that a caller was shut out."""
+"""Tests that a leader authorizes forwarded commands, because a follower may not have applied a revocation yet."""
 
 import asyncio
 from typing import Any
@@ -12,7 +12,7 @@ from tests.raft.cluster import Cluster, Member
 
 
 class Court:
-    """The judge of every member. It knows callers until they are shut out."""
+    """The authorizer of every member. It accepts each caller until a test revokes it."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.shut_out: set[str] = set()
@@ -58,7 +58,7 @@ def ended(cluster: Cluster, task: "asyncio.Task[Any]") -> Any:
 
 
 def wait_in_line(cluster: Cluster, member: Member) -> list[Any]:
-    """Behind a hold. What the call is told."""
+    """Queues a request behind a hold, and returns the list that collects its results."""
     told: list[Any] = []
     assert isinstance(ended(cluster, start(cluster.leader, 1)), Granted)
     member.process.call(lambda: member.replica.calls.submit(asking(member, 2, -1), told.append, None, "token:1"))
@@ -84,7 +84,7 @@ def test_the_nodes_own_commands_need_no_credential(cluster: Cluster, court: Cour
 
 
 def test_a_wait_that_is_asked_for_again_and_denied_then_leaves_the_queue(cluster: Cluster, court: Court):
-    """Its node was told of a denial: nobody would wait for the grant."""
+    """The node has reported the denial, so nobody would be waiting for the grant."""
     follower = cluster.followers[0]
     told = wait_in_line(cluster, follower)
     court.shut_out.add("token:1")
@@ -95,7 +95,7 @@ def test_a_wait_that_is_asked_for_again_and_denied_then_leaves_the_queue(cluster
 
 
 def test_a_wait_goes_on_when_its_caller_is_shut_out_meanwhile(cluster: Cluster, court: Court):
-    """The edge ends the caller's connection; what was asked for before is withdrawn by that."""
+    """The front end closes the caller's connection, and that is what withdraws its earlier requests."""
     told = wait_in_line(cluster, cluster.followers[0])
     court.shut_out.add("token:1")
     cluster.run(3.0)
@@ -103,7 +103,7 @@ def test_a_wait_goes_on_when_its_caller_is_shut_out_meanwhile(cluster: Cluster, 
 
 
 def test_a_denial_of_a_wait_in_a_session_does_not_say_that_nothing_was_done(cluster: Cluster, court: Court):
-    """Its first copy waits in the queue: what a session waits for is not withdrawn."""
+    """The first copy is still in the queue, because a request in a session is not withdrawn."""
     follower = cluster.followers[0]
     opened = ended(cluster, open_session(follower))
     assert isinstance(ended(cluster, start(cluster.leader, 1)), Granted)

@@ -11,7 +11,7 @@ from tests.raft.test_identity import attach, problems, started
 
 
 def compared(cluster: Cluster, after: int = 0) -> int:
-    """Run until all nodes have a digest of one checkpoint beyond this index, and have told each other."""
+    """Runs until all nodes have exchanged their digests of one checkpoint after this index."""
 
     def indices() -> set[int]:
         return {member.replica.digests.latest.log_index for member in cluster.alive}

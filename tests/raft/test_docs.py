@@ -1,4 +1,4 @@
-"""docs/engine.md: each row of the table of faults leads to code that is there, and has tests."""
+"""Checks that each fault in docs/engine.md names existing code and has tests."""
 
 import re
 from pathlib import Path

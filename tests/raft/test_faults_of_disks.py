@@ -1,5 +1,7 @@
-"""Faults 2, 5, 7, 8 and 9 of docs/engine.md: what PySyncObj promises before, or without, a disk having it. The plain
-library first, then ours, on the same schedule."""
+"""Tests faults 2, 5, 7, 8 and 9 of docs/engine.md, in which PySyncObj relies on data that is not on disk.
+
+Each fault is shown with plain PySyncObj first, and then lockd runs the same schedule.
+"""
 
 import os
 import struct
@@ -44,9 +46,9 @@ def test_02_the_plain_library_syncs_nothing(clock: HandClock, tmp_path: Path, mo
 
 
 def test_02_ours_promises_what_its_disk_has():
-    """Every acknowledgement and vote that leaves a node, through elections, crashes and rejoining.
+    """Every acknowledgement and vote is on disk before it is sent, across elections, crashes and rejoins.
 
-    A leader's entries may leave while it writes them, and never differ from what it has.
+    A leader may send entries while it writes them, but they never differ from its log.
     """
     cluster = Cluster(seed=2)
     seen: set[str] = set()
@@ -218,7 +220,7 @@ def test_05_a_lost_chunk_leaves_a_hole_in_the_plain_librarys_dump(clock: HandClo
 # Ours, on garbled, short and outdated snapshots: test_snapshots.py.
 
 
-# -- 7: a crash between the dump and the cut
+# -- 7: a crash between the dump and the log's truncation
 
 
 def test_07_a_crash_between_dump_and_cut_wipes_the_plain_librarys_tail(clock: HandClock, tmp_path: Path):
@@ -279,7 +281,7 @@ def test_07_ours_loses_nothing_to_a_crash_between_any_two_writes():
 
 
 def check_stored(records: Mapping[bytes, bytes], member: Member) -> None:
-    """What is stored loads, and its state is the one that belongs to its applied index."""
+    """Checks that the store loads, and that its state matches its applied index."""
     store = MemoryStore(records)
     journal = Journal(store, OpenBatch())
     state = State.restored(codec.decode_records(store.scan(codec.STATE)))
@@ -288,7 +290,7 @@ def check_stored(records: Mapping[bytes, bytes], member: Member) -> None:
 
 
 def replayed(records: Mapping[bytes, bytes]) -> State:
-    """What a node that starts from records holds once it has applied its log."""
+    """Returns the state that a node started from these records has after applying its log."""
     store = MemoryStore(records)
     journal = Journal(store, OpenBatch())
     state = State.restored(codec.decode_records(store.scan(codec.STATE)))
@@ -374,7 +376,7 @@ def test_09_a_single_plain_node_commits_in_the_next_tick(clock: HandClock):
     plain.command(b"x")
     plain.ticks(clock)
     assert plain.applied == []
-    plain.ticks(clock)  # nobody was asked whether it is written
+    plain.ticks(clock)  # nothing checked that the entry is on disk
     assert plain.applied == [(3, b"x")]
 
 
@@ -390,7 +392,7 @@ def test_09_a_plain_leader_counts_its_own_unwritten_copy(clock: HandClock):
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_09_ours_counts_its_own_copy_after_its_own_write(size: int):
-    """Its followers may have the entry before: they and it are a majority only when it is on its own disk too."""
+    """A follower may store the entry first. The leader counts towards the quorum only after its own sync."""
     cluster = Cluster(size)
     leader = cluster.leader
     cluster.settle()

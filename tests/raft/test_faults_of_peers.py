@@ -1,5 +1,7 @@
-"""Faults 1, 3, 4, 6, 10 and 14 of docs/engine.md: what PySyncObj takes from its peers. The plain library first, then
-ours, on the same schedule."""
+"""Tests faults 1, 3, 4, 6, 10 and 14 of docs/engine.md, in which PySyncObj trusts its peers too much.
+
+Each fault is shown with plain PySyncObj first, and then lockd runs the same schedule.
+"""
 
 import pickle
 import socket
@@ -37,7 +39,7 @@ VERSION = b"\x03" + pickle.dumps(1_000, 2)
 
 
 class Evil:
-    """Pickled by an attacker; runs what it likes where it is unpickled."""
+    """Runs code when it is unpickled."""
 
     def __reduce__(self) -> Any:
         return exec, ("import sys; sys.owned_by_a_peer = True",)
@@ -50,7 +52,7 @@ def is_owned():
 
 
 class Poller:
-    """Hands a connection its events by hand."""
+    """Lets a test deliver a connection's events manually."""
 
     def subscribe(self, descriptor: int, callback: Any, mask: int) -> None:
         self.wake = lambda: callback(descriptor, 3)
@@ -59,7 +61,7 @@ class Poller:
         pass
 
 
-# -- 1: anyone owns the process
+# -- 1: unauthenticated pickles
 
 
 def test_01_a_frame_from_anyone_runs_code_in_the_plain_library(clock: HandClock, is_owned):
@@ -71,7 +73,7 @@ def test_01_a_frame_from_anyone_runs_code_in_the_plain_library(clock: HandClock,
         TcpConnection(Poller(), socket=there).send(Evil())
         poller.wake()
     assert is_owned()
-    assert receiver.recvRandKey is None  # nobody was asked who he is
+    assert receiver.recvRandKey is None  # without any authentication
 
 
 def test_01_a_frame_with_a_pickle_is_dropped_by_ours(clock: HandClock, is_owned):
@@ -239,7 +241,7 @@ def test_06_a_message_without_a_position_commits_no_tail(clock: HandClock):
 
 
 def test_06_a_leader_that_compacted_does_not_commit_a_followers_stale_tail():
-    """End to end: entries of a dead leader, which nobody else holds, against a leader that compacted past them."""
+    """A follower has a dead leader's entries that no other node has, and the new leader has compacted past them."""
     cluster = Cluster(compact_entries=20)
     cluster.do(range(3))
     stale = cluster.leader
@@ -375,7 +377,7 @@ def test_14_a_leader_goes_to_no_position_beyond_its_end(clock: HandClock):
 
 
 def exchange(leader: Plain | Ours, follower: Plain | Ours, clock: HandClock) -> int | None:
-    """One heartbeat and its answer. Returns the position that the leader was at."""
+    """Delivers one heartbeat and its response, and returns the position that the leader sent."""
     clock.go(0.2)
     (leader.doTick if isinstance(leader, Plain) else leader.engine.tick)()
     positions = [None]

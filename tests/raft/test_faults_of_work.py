@@ -1,5 +1,7 @@
-"""Faults 11, 12, 13, 15 to 19 of docs/engine.md: what becomes of a command. The plain library first, then ours, on
-the same schedule."""
+"""Tests faults 11 to 13 and 15 to 19 of docs/engine.md, in which PySyncObj loses, delays or repeats commands.
+
+Each fault is shown with plain PySyncObj first, and then lockd runs the same schedule.
+"""
 
 from pathlib import Path
 from typing import Any
@@ -334,7 +336,7 @@ def test_15_nothing_of_ours_is_numbered_by_its_name(clock: HandClock):
     assert Ours(clock).engine._raft._methodToID == {}
 
 
-# -- 16: handing over the lead
+# -- 16: leadership transfer
 
 
 def test_16_a_transfer_is_refused_while_an_entry_is_in_flight(clock: HandClock):
@@ -384,11 +386,11 @@ def test_16_a_transfer_goes_to_the_node_that_holds_everything(clock: HandClock):
     assert Node(3) in ours.engine._raft.otherNodes
 
 
-# -- 17: a hand-over that another candidate comes before
+# -- 17: another candidate overtakes a transfer
 
 
 def heartbeats_keep_it_still(node: Plain | Ours, clock: HandClock, seconds: int) -> bool:
-    """Whether it follows node 3, which leads term 2, for so long."""
+    """Returns whether the node keeps following node 3, the leader of term 2, for this long."""
     tick = node.engine.tick if isinstance(node, Ours) else lambda: node.doTick(0.0)
     for _ in range(10 * seconds):
         clock.go(0.1)
@@ -418,7 +420,7 @@ def test_17_heartbeats_of_the_leader_that_hands_over_postpone_nothing(clock: Han
     assert ours.engine.role == "candidate"
 
 
-# -- 19: a follower that stood still
+# -- 19: a stalled follower
 
 
 def test_19_the_plain_library_stands_for_election_as_soon_as_it_goes_on(clock: HandClock):
@@ -435,7 +437,7 @@ def test_19_ours_listens_first(seed: int):
     leader, follower = cluster.leader, cluster.followers[0]
     cluster.settle()
     term = leader.replica.engine.term
-    cluster.isolate(follower)  # so its own turn comes before the next heartbeat
+    cluster.isolate(follower)  # so it runs an iteration before the next heartbeat arrives
     follower.process.pause(5.0)
     cluster.run(5.01)
     cluster.heal()

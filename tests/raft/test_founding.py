@@ -1,4 +1,4 @@
-"""A cluster that begins with the state of a backup: whole, on all nodes, and never over the locks of others."""
+"""Tests that a restored cluster starts with the backup's state on all nodes, and never overwrites existing locks."""
 
 from dataclasses import replace
 
@@ -135,7 +135,7 @@ def test_two_that_were_restored_each_for_itself_refuse_each_other(backup: bytes)
 
 
 def test_a_node_that_was_copied_back_later_joins_as_if_its_disk_was_lost(backup: bytes):
-    """The same directory, put there again: it has forgotten what it acknowledged since."""
+    """The restored directory is put back a second time, so the node has forgotten what it acknowledged since."""
     cluster = fresh()
     restore(cluster.members[1], backup)
     kept = dict(cluster.members[1].disk.records)

@@ -1,4 +1,6 @@
-"""A newer machine version takes effect once every member knows it, and until then any of them may go back."""
+"""Tests that a new machine version takes effect only once all members support it, and that downgrades work until
+then.
+"""
 
 import pytest
 
@@ -10,14 +12,14 @@ from lockd.raft.errors import Fatal, RaftError
 from tests.raft.cluster import Cluster, Member
 
 FIRST, NEXT = versions.FIRST, versions.FIRST + 1
-"""Two releases: what they know."""
+"""The machine versions that two releases support."""
 
 ON_DEMAND = versions.QUOTAS
 AUTOMATIC = ON_DEMAND - 1
 
 
 def cluster_of(*known: int, compact_entries: int = 10_000) -> Cluster:
-    """Nodes that know these versions."""
+    """Returns a cluster whose nodes support these versions."""
     cluster = Cluster(len(known), boot=False, compact_entries=compact_entries)
     for member, version in zip(cluster.members.values(), known, strict=True):
         change(member, version)
@@ -25,7 +27,7 @@ def cluster_of(*known: int, compact_entries: int = 10_000) -> Cluster:
 
 
 def change(member: Member, version: int) -> None:
-    """Another release is installed."""
+    """Restarts a node with a release that supports another version."""
     if member.process.alive:
         member.kill()
     member.machine_version = version
@@ -66,7 +68,7 @@ def test_one_that_only_a_feature_needs_waits_until_somebody_wants_it():
 
 
 def test_who_wanted_it_in_vain_does_not_bring_it_later():
-    """Nobody may go back from then on, and nobody needed it."""
+    """The upgrade would prevent downgrades although no caller needs it any more."""
     cluster = cluster_of(ON_DEMAND, ON_DEMAND, AUTOMATIC)
     cluster.until(lambda: in_force(cluster) == {AUTOMATIC})
     for member in cluster.alive:

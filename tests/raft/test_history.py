@@ -1,4 +1,4 @@
-"""Who held a lock, when, and why it ended: kept beside the state, the same on all nodes."""
+"""Tests that all nodes record the same history of holds and waits."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -26,7 +26,7 @@ EXCLUSIVE, SHARED = Mode.EXCLUSIVE, Mode.SHARED
 
 
 class Locks:
-    """Calls in a cluster, each answered before the next."""
+    """Makes calls in a cluster, and waits for each answer before the next call."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -77,7 +77,7 @@ def history(member: Member, name: str = "", **asked: Any) -> list[Past]:
 
 
 def everywhere(cluster: Cluster, name: str = "", **asked: Any) -> list[Past]:
-    """What all nodes say, which must be the same."""
+    """Returns the history after checking that all nodes report the same one."""
     cluster.settle()
     first, *others = [history(member, name, **asked) for member in cluster.alive]
     assert all(other == first for other in others)
@@ -244,7 +244,7 @@ def test_a_node_that_got_a_snapshot_gets_the_history_from_a_peer():
 
 
 def test_it_is_complete_from_the_last_state_that_came_as_a_whole():
-    """Also if that came while what a peer has was on its way."""
+    """This also holds if the snapshot is installed during a backfill."""
 
     async def offload(work: Callable[[], object]) -> object:
         return work()
@@ -272,7 +272,7 @@ def test_it_is_complete_from_the_last_state_that_came_as_a_whole():
 
 
 def test_where_another_lockd_was_at_work_meanwhile_it_says_from_when_it_is_complete(monkeypatch: pytest.MonkeyPatch):
-    """One that keeps no history leaves its records as they are."""
+    """A release without history leaves the history's records untouched."""
     monkeypatch.setattr(journal, "ENTRIES_MAX", 1)
     cluster = Cluster(1)
     locks = Locks(cluster)
@@ -291,7 +291,7 @@ def test_where_another_lockd_was_at_work_meanwhile_it_says_from_when_it_is_compl
     assert found.rows[1].ended_ms <= found.complete_since_ms <= found.rows[0].ended_ms
 
 
-# -- what is forgotten
+# -- pruning
 
 
 def small(**bounds: int) -> Locks:

@@ -1,4 +1,4 @@
-"""When a node with a blank store votes: never before it may, and the others go on without it."""
+"""Tests that a node with an empty store votes only when that is safe, and that the others continue without it."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def ask_vote(term: int) -> dict[str, object]:
 
 
 class Watch:
-    """Votes, given or asked for, that left nodes which have not joined."""
+    """Records the votes and vote requests sent by nodes that have not joined."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -33,7 +33,7 @@ def joined(member: Member) -> bool:
     return member.process.alive and member.replica.journal.joined
 
 
-# -- founding
+# -- bootstrapping
 
 
 def test_a_cluster_is_founded_once_all_have_said_that_they_are_blank():
@@ -96,7 +96,7 @@ def test_a_node_that_lost_its_store_joins_when_it_has_caught_up():
 
 
 def test_a_blank_node_does_not_help_to_forget_what_it_acknowledged():
-    """One entry is on two disks; one of them is lost, the other's node is down. The third knows nothing of it."""
+    """An entry is on two disks. One of them is lost and the other node is down. The third node lacks the entry."""
     cluster = Cluster()
     cluster.do(range(2))
     cluster.settle()
@@ -121,7 +121,7 @@ def test_a_blank_node_does_not_help_to_forget_what_it_acknowledged():
 
 
 def test_a_blank_node_acknowledges_nothing_to_a_leader_that_was_deposed_before():
-    """The leader slept through its deposition. The node that helped to depose it comes back without its store."""
+    """The leader was paused while it was deposed. A node that voted against it returns with an empty store."""
     cluster = Cluster()
     cluster.do(range(2))
     cluster.settle()
@@ -165,7 +165,7 @@ def test_with_two_of_three_stores_lost_nobody_leads_and_nothing_is_made_up():
 
 
 def test_the_member_that_is_missing_may_be_the_one_that_remembers():
-    """Four of five are there, and a leader with them: the blank one still waits for the fifth."""
+    """Four of five nodes are up and have a leader, but the empty one still waits for the fifth."""
     cluster = Cluster(5)
     cluster.do(range(3))
     lost, away = cluster.followers[:2]
@@ -214,7 +214,7 @@ def test_a_blank_engine_follows_once_it_knows_the_highest_term(clock: HandClock)
 
 
 def test_a_blank_engine_hears_no_leader_before(clock: HandClock):
-    """One that was deposed without this node's knowledge would have it acknowledge what contradicts its former life."""
+    """A deposed leader could make the node acknowledge entries that contradict those it has forgotten."""
     ours = Ours(clock, joined=False)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
     ours.ticks()
@@ -240,7 +240,7 @@ def test_an_engine_that_knows_a_later_term_keeps_it(clock: HandClock):
     assert ours.engine.term == 9
 
 
-# -- the record of answers
+# -- PeerReports
 
 
 def test_what_the_members_said():
@@ -269,7 +269,7 @@ def test_new_members_that_outnumber_the_old_ones_say_that_they_can_never_take_pa
     assert (reports.missing, reports.may_found) == ([], False)
     reports.begin_search()
     reports.note(1, 5, Report(blank=False, last_index=90))
-    reports.end_search()  # node 3 has not said again how it is
+    reports.end_search()  # node 3 has not reported again
     reports.note(3, 5, Report(blank=True, last_index=1))
     with pytest.raises(Fatal, match="are no majority"):
         reports.end_search()

@@ -1,4 +1,4 @@
-"""Our journal: PySyncObj's contract, what it refuses to start from, and that a reload is what memory was."""
+"""Tests the journal: PySyncObj's interface, the detection of damaged stores, and that a reload restores its state."""
 
 import asyncio
 import struct
@@ -18,7 +18,7 @@ data = st.binary(max_size=8)
 
 
 class Kept:
-    """A journal, and the store that its batches are written to."""
+    """Holds a journal and the store that its batches are written to."""
 
     def __init__(self) -> None:
         self.store, self.batch = MemoryStore(), OpenBatch()
@@ -33,7 +33,7 @@ class Kept:
 
 
 def three() -> Kept:
-    """Entries 1 to 3, committed up to 2, applied up to 2, of term 1."""
+    """Returns a journal with entries 1 to 3 of term 1, committed and applied up to 2."""
     kept = Kept()
     kept.journal.setCurrentTerm(1, 7)
     for index, term in ((1, 0), (2, 1), (3, 1)):
@@ -48,7 +48,7 @@ def three() -> Kept:
 
 
 class Twins:
-    """One operation at a time on PySyncObj's journal and on ours."""
+    """Applies each operation to both PySyncObj's journal and lockd's."""
 
     def __init__(self) -> None:
         self.kept = Kept()
@@ -114,7 +114,7 @@ def test_it_does_as_the_librarys_journal_does_and_a_reload_is_what_memory_was(st
 
 
 def test_what_a_promise_depends_on_is_urgent():
-    """An entry, a cut and a vote ask for a sync; the commit and applied indices can be had again from the log."""
+    """Appends, truncations and votes require a sync. The commit and applied indices can be recovered from the log."""
     kept = three()
     kept.journal.setRaftCommitIndex(3)
     kept.journal.applied = 3
@@ -130,7 +130,7 @@ def test_what_a_promise_depends_on_is_urgent():
         assert kept.batch.urgent
 
 
-# -- what it does not start from
+# -- damaged stores
 
 
 def test_a_blank_store_is_a_new_node():
@@ -219,7 +219,7 @@ def test_a_part_of_the_log_has_at_least_one_entry():
 
 
 def test_a_log_that_restarts_at_a_snapshot_in_its_middle_can_be_reloaded():
-    """The commit index does not move, yet the applied index, and with it what is stored, must."""
+    """The commit index stays the same, but the applied index must advance, in the store too."""
     kept = three()
     kept.journal.setRaftCommitIndex(3)
     kept.write()

@@ -1,4 +1,4 @@
-"""Envelopes whose numbers no node of ours sends: decoding refuses them, so that nothing behind it overflows."""
+"""Tests that envelopes with impossible numbers are refused during decoding, before anything can overflow."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def envelope(term: int = 5, sequence: int = 1, **content: object) -> bytes:
     ],
 )
 def test_a_number_that_could_not_be_counted_on_from_is_refused(data: bytes):
-    """A term of 2^64 - 1 would end every node that stands after it, again after each restart."""
+    """A term of 2^64 - 1 would crash every node that campaigns after it, even after a restart."""
     with pytest.raises(CodecError, match=r"the number \d+; the bound is 4611686018427387904"):
         peer_messages.decode(data)
 
@@ -46,7 +46,7 @@ def test_a_number_that_could_not_be_counted_on_from_is_refused(data: bytes):
     ],
 )
 def test_an_offer_that_cannot_be_a_snapshot_is_refused(manifest: pb.Manifest):
-    """An empty one, or one with a checksum too long for a file's name, failed at the shelf and ended the node."""
+    """An empty snapshot, or a checksum too long for a file name, would fail in the file system and stop the node."""
     with pytest.raises(CodecError, match="a snapshot of .* is offered in term 5"):
         peer_messages.decode(envelope(manifest=manifest))
 

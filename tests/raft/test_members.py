@@ -1,4 +1,4 @@
-"""Who counts: by the log once it says so, and until then by cluster.yml and by who counted before."""
+"""Tests membership, which comes from the log once it lists members, and before that from cluster.yml and the store."""
 
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -19,7 +19,7 @@ from tests.simulation.mutants_of_members import a_number_is_enough
 
 
 def ask(cluster: Cluster, part: int, node: int, through: Member | None = None) -> str:
-    """Asks until the answer is no passing one. Returns why it was refused."""
+    """Requests a change, retrying temporary refusals. Returns the reason for a refusal, or an empty string."""
     while True:
         proposal = (through or cluster.leader).propose(lambda call: c.ChangeMember(call=call, part=part, node=node))
         cluster.until(lambda done=proposal: done.outcome is not None)  # type: ignore[misc]
@@ -42,7 +42,7 @@ def is_removed(member: Member) -> bool:
 
 
 def start(cluster: Cluster, *nodes: int) -> None:
-    """New nodes. Their cluster.yml names all that there are."""
+    """Starts new nodes whose cluster.yml names every node."""
     for node in nodes:
         cluster.members[node] = Member(cluster, node)
     for node in nodes:
@@ -50,13 +50,13 @@ def start(cluster: Cluster, *nodes: int) -> None:
 
 
 def restart(member: Member) -> None:
-    """With a cluster.yml that names all that there are."""
+    """Restarts a node with a cluster.yml that names every node."""
     member.kill()
     member.boot()
 
 
 def grown(size: int = 3) -> Cluster:
-    """A cluster of this size, whose log names its members."""
+    """Returns a cluster of this size whose log lists its members."""
     cluster = Cluster(1)
     cluster.do(range(3))
     start(cluster, *range(2, size + 1))
@@ -69,7 +69,7 @@ def grown(size: int = 3) -> Cluster:
 
 
 def standing_by(cluster: Cluster) -> Member:
-    """A fourth node, which was let in and knows it."""
+    """Adds a fourth node, and waits until it knows that it is a learner."""
     start(cluster, 4)
     cluster.until(lambda: waiting(cluster) == [4])
     assert ask(cluster, LEARNS, 4) == ""
@@ -78,7 +78,7 @@ def standing_by(cluster: Cluster) -> Member:
     return new
 
 
-# -- in
+# -- adding
 
 
 @pytest.mark.parametrize("size", [3, 5])
@@ -115,7 +115,7 @@ def test_an_even_number_is_passed_and_not_kept():
 
 
 def test_who_has_learned_votes_from_any_entry_on(monkeypatch: pytest.MonkeyPatch):
-    """Beside a busy leader a learner has all that is applied only at some entries, which need not follow a tick."""
+    """Under load a learner is fully caught up only at some entries, which need not coincide with a tick."""
     cluster = grown()
     standing_by(cluster)
     leader = cluster.leader
@@ -158,7 +158,7 @@ def test_who_looks_for_members_and_is_let_in_meanwhile_does_not_rejoin_by_its_nu
     assert member.replica.members.roster == before
 
 
-# -- out
+# -- removing
 
 
 def test_who_is_removed_stops_and_so_does_each_later_start():
@@ -239,7 +239,7 @@ def test_a_lost_disk_is_replaced_while_another_member_is_down():
     assert cluster.leader.replica.members.roster.voters[lost.id] == lost.replica.members.disk
 
 
-# -- without a table
+# -- before the log lists the members
 
 
 def test_a_cluster_grows_by_its_file_as_long_as_most_of_it_has_stores():
@@ -254,7 +254,7 @@ def test_a_cluster_grows_by_its_file_as_long_as_most_of_it_has_stores():
 
 
 def test_a_lost_disk_rejoins_beside_a_node_that_waits():
-    """Node 4 is new as well, and no member: its empty store is no second loss."""
+    """Node 4 is empty too, but it is not a member, so it does not count as a second lost store."""
     cluster = Cluster(3)
     cluster.do(range(3))
     lost, away = cluster.members[2], cluster.members[1]
@@ -284,12 +284,12 @@ def test_a_store_of_an_earlier_release_does_not_know_that_it_was_alone():
     assert "lockd member add" in str(cluster.members[2].failure)
 
 
-# -- disks, not numbers
+# -- storage IDs
 
 
 @pytest.mark.parametrize("rule", ["a disk", "a number"])
 def test_a_new_disk_under_an_old_number_acknowledges_nothing_for_a_deposed_leader(rule: str):
-    """Where the number is enough, a lock is granted that the others know nothing of."""
+    """If the node ID alone counted, the deposed leader would grant a lock that the others know nothing about."""
     with a_number_is_enough() if rule == "a number" else nullcontext():
         assert is_granted_by_a_deposed_leader() == (rule == "a number")
 
@@ -297,7 +297,7 @@ def test_a_new_disk_under_an_old_number_acknowledges_nothing_for_a_deposed_leade
 def is_granted_by_a_deposed_leader() -> bool:
     cluster = grown()
     old = cluster.leader
-    old.replica.engine._raft.conf.leaderFallbackTimeout = 60.0  # it believes in itself
+    old.replica.engine._raft.conf.leaderFallbackTimeout = 60.0  # it still considers itself the leader
     cluster.isolate(old)
     cluster.until(lambda: cluster.leader is not old)
     new = cluster.leader
@@ -314,7 +314,7 @@ def is_granted_by_a_deposed_leader() -> bool:
 
 
 class GoesOn(HandClock):
-    """As a real clock: each look at it comes later than the one before."""
+    """A clock that advances with every reading, as a real one does."""
 
     def monotonic(self) -> float:
         self.go(1e-6)

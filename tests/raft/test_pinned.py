@@ -1,4 +1,4 @@
-"""Pins what lockd/raft/engine/adapter.py assumes about PySyncObj. Check these before you upgrade it."""
+"""Pins what lockd/raft/engine assumes about PySyncObj. Check these tests before you upgrade it."""
 
 import importlib.metadata
 import inspect
@@ -129,7 +129,7 @@ print(hashlib.sha256(repr(sorted(simulation.referee._entries.items())).encode())
 
 
 def test_a_schedule_does_not_depend_on_the_hash_seed():
-    """PySyncObj walks over sets of nodes; ours have ids that are numbers, and what is sent is sorted."""
+    """PySyncObj iterates over sets of nodes. lockd's nodes are integers, and it sorts the recipients."""
     runs = [
         subprocess.Popen(
             [sys.executable, "-c", TRACE],

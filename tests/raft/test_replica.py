@@ -1,4 +1,4 @@
-"""A replica's turns: what time alone asks for, and how a leader stops."""
+"""Tests the replica's main loop, the proposal queue, and how a leader stops."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from tests.raft.cluster import Cluster
 
 
 def test_a_single_node_that_hands_over_answers_its_calls():
-    """There is nobody to hand over to."""
+    """A single node has no peer to transfer leadership to."""
     cluster = Cluster(1)
     cluster.do(range(1))
     cluster.leader.replica.hand_over()
@@ -37,7 +37,7 @@ def test_a_leader_that_hands_over_goes_on_until_a_follower_can_follow():
 
 
 def test_request_records_go_when_their_time_is_over_though_nobody_calls():
-    """Else a node whose records are full would refuse for ever, since nothing moved the clock."""
+    """Otherwise a node at its limit of records would refuse calls forever, because no entry would advance the clock."""
     cluster = Cluster(1)
     cluster.do(range(1))
     request = c.Request(c.Key("test", c.FREE_ID + b"second"), b"asked", 240_000)
@@ -52,7 +52,7 @@ def test_request_records_go_when_their_time_is_over_though_nobody_calls():
 
 
 def test_a_leader_of_an_older_term_learns_of_a_later_one_and_stands_again():
-    """A node that knows of a later term, and cannot stand itself, would otherwise hear no leader for ever."""
+    """Otherwise a node that knows a later term but cannot campaign would never accept a leader."""
     cluster = Cluster()
     cluster.do(range(2))
     cluster.settle()
@@ -66,7 +66,7 @@ def test_a_leader_of_an_older_term_learns_of_a_later_one_and_stands_again():
 
 
 def proposed(number: int, encoded: bytes, lane: str = "", *, weight: int = 1) -> Proposal:
-    """One command, under the call of this number."""
+    """Returns a proposal of one command with this call number."""
     command = c.IsLocked(call=c.Call(1, 1, number), name="a")
     return Proposal(lane=lane, commands=[command], encoded=[encoded], weight=weight, size=len(encoded))
 
@@ -77,7 +77,7 @@ def of_eve(command: c.Command) -> Proposal:
 
 
 def encoded(proposals: list[Proposal]) -> list[bytes]:
-    """All their commands."""
+    """Returns the encoded commands of all these proposals."""
     return [each for proposal in proposals for each in proposal.encoded]
 
 
@@ -125,7 +125,7 @@ def test_a_caller_with_many_commands_does_not_stand_before_one_with_few():
 
 
 def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands():
-    """Else locks that are asked for by the thousand end those that are held."""
+    """Otherwise thousands of new requests could delay renewals until held locks expire."""
     asked: list[c.Command] = [
         c.IsLocked(call=c.Call(1, 1, 1), name="a"),
         c.KeepAlive(call=c.Call(1, 1, 2), caller="ann", session=1),
@@ -141,7 +141,7 @@ def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands(
 
 
 def test_what_was_asked_for_at_a_time_stays_together():
-    """Until it is as heavy, or as long, as one piece may be."""
+    """A proposal is split only when it reaches the limit of weight or size."""
     locks = [c.IsLocked(call=c.Call(1, 1, number), name="a") for number in range(WEIGHT_MAX + 1)]
     pieces = together(locks, "token:1", "ann")
     assert [(each.lane, len(each.commands), each.weight) for each in pieces] == [
@@ -194,7 +194,7 @@ def test_in_place_of_what_its_caller_may_not_give_the_log_takes_a_denial(refusal
 
 
 def test_who_is_shut_out_while_a_command_waits_for_its_entry_is_denied():
-    """Its revocation may be in an entry before, and answered by then."""
+    """The revocation may be in an earlier entry that has already been answered."""
     shut_out: set[str] = set()
     commands = Commands(lambda credential, _command: Refusal.UNKNOWN_CALLER if credential in shut_out else None)
     waiting = [c.IsLocked(call=c.Call(1, 1, number), name="jobs") for number in (1, 2)]

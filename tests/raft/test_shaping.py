@@ -1,7 +1,6 @@
-"""guard.shape_append against a model: the follower of the Raft paper, on plain lists.
+"""Compares filters.filter_append() with a model of the follower in the Raft paper.
 
-The model's follower is told (prev, entries, commit) by leaders; ours is told the same through the guard, with
-PySyncObj behind it.
+The model keeps its log in a plain list. Both sides receive the same (prev, entries, commit) from leaders.
 """
 
 from dataclasses import dataclass, field
@@ -19,14 +18,14 @@ FOLLOWERS_TERMS, LEADERS_TERMS, LEADER = (1, 3, 5), (2, 4, 6), 7
 
 
 def log_of(terms: list[int]) -> list[LogEntry]:
-    """Index 1 is PySyncObj's own."""
+    """Returns a log with entries of these terms. Index 1 is PySyncObj's own first entry."""
     made = [(b"\x00%d.%d" % (index, term), index, term) for index, term in enumerate(terms, 2)]
     return [(b"\x01", 1, 0), *made]
 
 
 @dataclass
 class Model:
-    """A follower by the book. It keeps what it compacted, and does not look at it."""
+    """A follower as the Raft paper describes it. It keeps compacted entries, but does not consult them."""
 
     log: list[LogEntry]
     commit: int
@@ -65,7 +64,7 @@ class Model:
 
 @st.composite
 def followers_and_leaders(draw: st.DrawFn, *, honest: bool = True) -> tuple[Model, list[LogEntry]]:
-    """Two logs that agree up to somewhere and share no term behind it; honest: the committed part agrees."""
+    """Draws two logs with a common prefix and no shared term after it. If `honest`, the committed part is common."""
 
     def tail(terms: tuple[int, ...]) -> list[int]:
         return sorted(draw(st.lists(st.sampled_from(terms), max_size=6)))

@@ -1,4 +1,4 @@
-"""Followers that answer late (fault 20 of docs/engine.md), and disks that take their time."""
+"""Tests followers that respond late (fault 20 of docs/engine.md), and slow disks."""
 
 import itertools
 
@@ -19,7 +19,7 @@ def indices(sent: list[tuple[int, Message]], to: int) -> list[int]:
 
 @pytest.fixture
 def ahead(clock: HandClock) -> Ours:
-    """A leader that has sent the entries up to 6, and has heard nothing of them."""
+    """Returns a leader that has sent the entries up to 6 and has no response yet."""
     ours = Ours(clock)
     ours.wins(2)
     for _ in range(4):
@@ -54,7 +54,7 @@ def test_20_what_was_lost_is_sent_again_when_the_follower_asks(ahead: Ours):
 
 
 def stalled_leader(cluster: Cluster) -> Member:
-    """One that waits for a write of its state."""
+    """Returns a leader that is waiting for a write of its state."""
     leader = cluster.leader
     cluster.settle()
     leader.disk.held = leader.replica.history.is_pressing = True
@@ -101,7 +101,7 @@ def test_a_backup_that_is_asked_for_during_a_write_has_all_that_is_applied():
 @pytest.mark.parametrize("step", ["installed", "apply"])
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_a_follower_that_is_busy_inside_a_turn_deposes_no_leader(seed: int, step: str, monkeypatch: pytest.MonkeyPatch):
-    """Fault 19, where it is a snapshot or an entry that takes seconds."""
+    """This is fault 19 for a snapshot or an entry that takes seconds to process."""
     cluster = Cluster(seed=seed, compact_entries=10)
     leader, follower = cluster.leader, cluster.followers[0]
     cluster.settle()

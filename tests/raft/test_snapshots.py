@@ -1,4 +1,4 @@
-"""Snapshots arrive whole and verified or not at all, and take nobody back."""
+"""Tests that a snapshot is installed only if it is complete and verified, and never moves a node backwards."""
 
 import asyncio
 import hashlib
@@ -20,10 +20,10 @@ from tests.raft.cluster import Cluster
 
 
 class Source:
-    """A link whose peer serves what it is told to, one body a fetch."""
+    """A fake link that serves the given bodies, one per fetch."""
 
     def __init__(self, *bodies: bytes | None) -> None:
-        """None: the connection breaks."""
+        """Creates the link. None stands for a broken connection."""
         self._bodies = list(bodies)
         self.asked: list[int] = []
 
@@ -48,7 +48,7 @@ async def offload(work: Callable[[], object]) -> object:
 
 @pytest.fixture(scope="module")
 def records() -> dict[bytes, bytes]:
-    """What a store holds after ten locks."""
+    """Returns the records of a store after ten locks."""
     with patch.object(journal, "ENTRIES_MAX", 1):
         cluster = Cluster(1)
         cluster.do(range(10))
@@ -163,7 +163,7 @@ def test_a_node_serves_the_newest_only_and_ends_short_when_it_is_replaced(record
 
 
 def lagging() -> Cluster:
-    """A cluster whose second follower needs a snapshot once the links are healed."""
+    """Returns a cluster whose second follower needs a snapshot once the links are healed."""
     cluster = Cluster(compact_entries=10)
     cluster.do(range(3))
     cluster.isolate(cluster.followers[1])

@@ -1,4 +1,4 @@
-"""The state is stored every so many entries. In between, the log says what became of it."""
+"""Tests that the state is stored only periodically, and that the log restores the rest after a crash."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -71,7 +71,7 @@ def test_it_is_stored_after_so_many_entries_or_changes(node: Member, monkeypatch
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_node_that_was_killed_has_each_entry_once(size: int):
-    """Tokens, counts, deadlines and the history: whatever would show that an entry was applied twice, or left out."""
+    """Tokens, counts, deadlines and the history would reveal an entry that was applied twice or skipped."""
     cluster = Cluster(size)
     for number in range(20):
         take_and_free(cluster, f"passing {number}")

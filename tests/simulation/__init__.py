@@ -1,0 +1,1 @@
+"""Simulates whole clusters deterministically, with faults. See docs/simulation.md."""

@@ -1,7 +1,7 @@
-"""An operator who makes mistakes, and corrects each of them a little later as the manual says.
+"""Simulates an operator who makes mistakes, and corrects each a little later as the manual describes.
 
-Some defences need a running peer that can tell (docs/backup.md). Mistakes of that kind are made during a
-*truce*, in which no other trouble begins and the network loses nothing. The others mix freely with all other troubles.
+Some defences need a running peer to detect the mistake (docs/backup.md). Such mistakes are made during a *truce*, in
+which no other fault begins and the network loses nothing. The rest mix freely with all other faults.
 """
 
 from collections.abc import Callable
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from tests.simulation.run import Simulation
 
 WITH_UPGRADE = 4
-"""One seed of so many begins with a release that has no cluster IDs, and upgrades it node by node."""
+"""One of this many seeds begins with a release that has no cluster IDs, and upgrades it node by node."""
 
 LAST_MISTAKE_S = 20.0
 
 STRAGGLERS_S = 1.5
-"""A truce waits this long for elections that earlier troubles have set off, after the last late message."""
+"""After the last delayed message, a truce waits this long for elections that earlier faults have started."""
 
 
 class Mistakes:
@@ -45,7 +45,7 @@ class Mistakes:
             for node in self._nodes:
                 node.machine_version = IDENTITY - 1
                 self._world.later(self._rng.uniform(2.0, 10.0), self._upgrade, node)
-        self._world.later(2.5, self._next)  # after the other troubles have begun
+        self._world.later(2.5, self._next)  # after the other faults have begun
 
     def _makers(self) -> dict[str, Callable[[], object]]:
         return {
@@ -80,7 +80,7 @@ class Mistakes:
             self._sim.bring_weather()
 
     def _in_truce(self, mistake: Callable[[SimNode], object]) -> None:
-        """Stop all other trouble, and make the mistake once the cluster has recovered. It is given the leader."""
+        """Stops all other faults, and calls the mistake with the leader once the cluster has recovered."""
         sim = self._sim
         sim.is_truce, sim.quiet_until = True, float("inf")
         sim.clear_weather()
@@ -150,7 +150,7 @@ class Mistakes:
         self._world.later(self._rng.uniform(0.3, 1.5), self._roll_back, witness, snapshot, leader)
 
     def _roll_back(self, witness: SimNode, snapshot: dict[bytes, bytes], leader: SimNode) -> None:
-        """Put the copy back. The leader, which may be the only node that can tell, stands still for a moment."""
+        """Restores the copied disk. The leader, which may be the only node that can detect this, is paused briefly."""
         if witness.replica.journal.writes < _journal(snapshot).writes + 3:  # the leader may have heard of none of them
             self._close()
             return
@@ -177,7 +177,7 @@ class Mistakes:
     # -- a stale cluster.yml
 
     def _install_stale_file(self) -> None:
-        """Give some nodes a file that names a part of the cluster. It cuts them off from all that it leaves out."""
+        """Gives some nodes a cluster.yml that names only part of the cluster, which cuts them off from the rest."""
         named = self._rng.sample(self._nodes, self._rng.choice((1, len(self._nodes) // 2 + 1, len(self._nodes) - 1)))
         stale = named[: max(1, len(named) - 1)]
         for node in stale:

@@ -1,7 +1,7 @@
-"""Switches off lockd's defences, one fault at a time, to see whether the simulator notices (`make mutants`).
+"""Disables lockd's defences one at a time, to check that the simulator notices (`make mutants`).
 
-The faults have the numbers of the table in docs/engine.md. If several defences stand against one fault, all of them are
-switched off.
+A numbered mutant disables all defences against that fault in docs/engine.md. Use only forms of `patch` that fail if
+their target is missing, or a mutant could silently disable nothing after a rename.
 """
 
 import contextlib
@@ -32,13 +32,15 @@ from tests.simulation.mutants_of_rules import RULES
 
 Mutant = Callable[[], AbstractContextManager[None]]
 Mutants = Mapping[str, tuple[Mutant, int]]
-"""By the number of the fault, or a word: what is switched off, and how many nodes a cluster needs to show it."""
+"""Maps each mutant's name to its patches, and to the number of nodes needed to expose it."""
 Off = Iterator[None]
 
 
 @contextlib.contextmanager
 def _in_any_order() -> Off:
-    """Envelopes out of order look like a rollback, so that check is switched off too: it would hide the real harm."""
+    """Accepts reordered envelopes. They look like a rollback, so that check is disabled too, or it would hide the
+    bug.
+    """
     with patch.object(Inbox, "is_fresh", lambda *_: True), writes_are_not_compared():
         yield
 
@@ -58,7 +60,7 @@ def nothing_is_synced() -> Off:
 
 @contextlib.contextmanager
 def an_append_cuts() -> Off:
-    """Fault 3: PySyncObj gets append_entries as they come, in any order."""
+    """Fault 3: PySyncObj receives AppendEntries messages unfiltered and in any order."""
 
     def as_it_comes(message: Message, _journal: Journal) -> Shaped:
         return Shaped(message, None)
@@ -69,7 +71,7 @@ def an_append_cuts() -> Off:
 
 @contextlib.contextmanager
 def acknowledgements_of_any_term() -> Off:
-    """Fault 4: an acknowledgement counts whenever it comes."""
+    """Fault 4: acknowledgements count in any term and any order."""
 
     def as_it_comes(message: Message, **_: Any) -> Message:
         return message
@@ -109,7 +111,7 @@ def a_message_without_position_commits() -> Off:
 
 @contextlib.contextmanager
 def the_log_is_cut_before_the_state_is_written() -> Off:
-    """Fault 7: the log is cut first. The state that makes the cut harmless is written later."""
+    """Fault 7: the log is compacted in a separate write, before the state that covers it is stored."""
     write = Replica._write
 
     async def in_two(self: Replica) -> None:
@@ -160,7 +162,7 @@ def votes_are_counted_not_attributed() -> Off:
 
 @contextlib.contextmanager
 def _queue_let_loose() -> Off:
-    """Entries wait in PySyncObj's own queue, and go to whoever leads when PySyncObj looks at it."""
+    """Sends entries through PySyncObj's own queue, which forwards them to whichever node leads at the time."""
     send, take, wire = Engine._send, Leading.take, Replica._on_the_wire
 
     def queued(self: Engine, data: bytes) -> int:
@@ -199,17 +201,14 @@ def _queue_let_loose() -> Off:
 
 @contextlib.contextmanager
 def what_was_queued_goes_to_the_next_leader() -> Off:
-    """Fault 12: what a deposed leader queued goes to the next leader, and counts in that leader's term."""
+    """Fault 12: a deposed leader's queued entries go to the next leader, and take effect in its term."""
     with _queue_let_loose(), _counting(lambda *_: True):
         yield
 
 
 @contextlib.contextmanager
 def a_stale_entry_moves_the_clock() -> Off:
-    """An entry of an earlier epoch moves the clock, and changes nothing else.
-
-    It takes PySyncObj's queue to have such entries.
-    """
+    """An entry from an earlier epoch advances the clock. Only PySyncObj's queue can produce such entries."""
     apply = machine.apply
 
     def moved(state: State, entry: Entry, term: int) -> Applied:
@@ -223,9 +222,9 @@ def a_stale_entry_moves_the_clock() -> Off:
 
 @contextlib.contextmanager
 def _a_beginning_waits_to_be_appended() -> Off:
-    """BeginEpoch is appended a while after it was proposed. Entries that deposed leaders queued may come in between.
+    """Delays BeginEpoch, so that entries queued by deposed leaders can be appended before it.
 
-    These entries count until the next epoch begins, in whatever term they are appended. That does no harm by itself.
+    Those entries take effect until the next epoch begins, in whichever term they are appended. That alone is harmless.
     """
     follow = Leading.follow
     held: dict[int, tuple[int, float, bytes]] = {}
@@ -252,10 +251,10 @@ def _a_beginning_waits_to_be_appended() -> Off:
 
 @contextlib.contextmanager
 def the_base_is_taken_at_propose() -> Off:
-    """A leader's clock runs from when BeginEpoch was proposed, and not from when it was applied.
+    """A leader's clock runs from when BeginEpoch was proposed, instead of from when it was applied.
 
-    In lockd this does no harm: BeginEpoch is appended at once, and all entries before it were closed earlier. It does
-    harm if entries of other leaders come in between and count.
+    This is harmless in lockd, which appends BeginEpoch immediately. It matters only if other leaders' entries can come
+    in between and take effect, so this mutant allows that too.
     """
     begin = Reign.begin
     proposed: dict[int, float] = {}
@@ -309,4 +308,4 @@ MUTANTS: Mutants = {
 }
 
 HARMLESS: Mutants = {"late": (_a_beginning_waits_to_be_appended, 3)}
-"""A change that other mutants need, and that does no harm by itself. --mutant tries it."""
+"""A patch that other mutants build on, but that is harmless alone. Run it with --mutant."""

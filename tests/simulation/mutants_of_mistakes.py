@@ -17,13 +17,14 @@ Off = Iterator[None]
 
 @contextlib.contextmanager
 def cluster_ids_are_not_compared() -> Off:
+    """Nodes of different clusters exchange messages."""
     with patch.object(Identity, "admit", lambda _self, _peer, envelope: envelope):
         yield
 
 
 @contextlib.contextmanager
 def a_node_without_an_id_is_trusted() -> Off:
-    """Only two IDs that differ keep nodes apart."""
+    """A peer without a cluster ID is trusted. Only two different IDs keep nodes apart."""
     is_foreign = Identity._is_foreign
 
     def if_both_have_one(self: Identity, own: Claim, claim: Claim) -> bool:
@@ -38,6 +39,7 @@ def a_node_without_an_id_is_trusted() -> Off:
 
 @contextlib.contextmanager
 def an_outnumbered_node_serves() -> Off:
+    """A node serves clients although most of its peers belong to another cluster."""
     with patch.object(Identity, "outnumbered_by", 0):
         yield
 
@@ -51,6 +53,7 @@ def a_node_votes_before_it_is_checked() -> Off:
 
 @contextlib.contextmanager
 def writes_are_not_compared() -> Off:
+    """Write counts are not compared, so a rolled-back store goes unnoticed."""
     note = RollbackDetector.note
 
     def without_counts(self: RollbackDetector, node: int, disk: int, origin: Origin, *, is_member: bool) -> None:
@@ -61,7 +64,7 @@ def writes_are_not_compared() -> Off:
 
 
 class _Zero:
-    """An attribute that stays 0."""
+    """A descriptor that always reads as 0 and ignores assignments."""
 
     def __get__(self, *_: object) -> int:
         return 0
@@ -84,21 +87,25 @@ def _voters_by_file(*, only_a_minority: bool) -> Off:
 
 
 def the_file_drops_a_majority() -> contextlib.AbstractContextManager[None]:
+    """cluster.yml can drop a majority of the voters."""
     return _voters_by_file(only_a_minority=False)
 
 
 def the_file_drops_two_of_five() -> contextlib.AbstractContextManager[None]:
+    """cluster.yml can drop two of five voters."""
     return _voters_by_file(only_a_minority=True)
 
 
 @contextlib.contextmanager
 def there_is_no_pre_vote() -> Off:
+    """A node campaigns without a pre-vote."""
     with patch.object(Engine, "uses_pre_vote", _Zero(), create=True):
         yield
 
 
 @contextlib.contextmanager
 def digests_are_not_compared() -> Off:
+    """State digests are not compared, so a diverged node goes unnoticed."""
     with patch.object(Digests, "_compare", lambda _: None):
         yield
 

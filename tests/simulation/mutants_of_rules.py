@@ -38,7 +38,7 @@ def a_repeated_grant_tells_the_whole_ttl() -> Off:
 
 @contextlib.contextmanager
 def a_withdrawal_names_no_call() -> Off:
-    """A withdrawal also counts if another attempt has taken over the wait or the grant."""
+    """A withdrawal takes effect even if another attempt has taken over the wait or the grant."""
     withdraw = locking.withdraw
 
     def whoever_parked_it(turn: Turn, ask: c.Withdraw) -> None:
@@ -57,7 +57,7 @@ def a_withdrawal_names_no_call() -> Off:
 
 @contextlib.contextmanager
 def a_reign_keeps_its_first_base() -> Off:
-    """A leader that leads for the second time goes on with its first clock, which counted the time without a leader."""
+    """A re-elected leader reuses the clock of its first term, which also counted the time without a leader."""
     begin = Reign.begin
     bases: dict[int, tuple[int, float]] = {}
     note = Replica._note_applied
@@ -77,7 +77,7 @@ def a_reign_keeps_its_first_base() -> Off:
 
 @contextlib.contextmanager
 def the_stamp_is_read_before_the_commands_arrive() -> Off:
-    """An entry has the timestamp of the turn before, so a lease can begin before it was asked for."""
+    """An entry gets the previous iteration's timestamp, so a lease can begin before it was requested."""
     read = Reign.read
     last: dict[int, int] = {}
 
@@ -92,7 +92,7 @@ def the_stamp_is_read_before_the_commands_arrive() -> Off:
 
 @contextlib.contextmanager
 def a_request_goes_past_the_head() -> Off:
-    """A new request is granted if the holds allow it, whoever waits."""
+    """A new request is granted whenever the current holds allow it, ahead of waiting requests."""
 
     def barging(state: State, ask: c.Acquire) -> bool:
         return all(state.lock(name).admits(mode) for name, mode in ask.wants)
@@ -151,6 +151,7 @@ def quotas_are_not_looked_at() -> Off:
 
 @contextlib.contextmanager
 def the_client_counts_from_the_answer() -> Off:
+    """A client counts its lease from when the answer arrived, instead of from when it sent the request."""
     deadline = SimClient._deadline
 
     def later(self: SimClient, answer: Any, *told: int) -> float:
@@ -172,4 +173,4 @@ RULES = {
     "quota": (quotas_are_not_looked_at, 3),
     "sent": (the_client_counts_from_the_answer, 3),
 }
-"""Like MUTANTS in mutants.py, by a word of the rule."""
+"""These mutants are merged into MUTANTS in mutants.py."""

@@ -38,7 +38,7 @@ class Network:
         """The share of messages that take up to late_s instead of about a millisecond."""
         self.late_s = 2.0
         self.late_kind = ""
-        """A kind of message between nodes of which every second one is late; empty: none."""
+        """The kind of peer message of which half are delayed, or an empty string for none."""
         self._connections = 0
         self._stalled: dict[tuple[int, int], Stalled] = {}
 

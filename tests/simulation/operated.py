@@ -1,4 +1,4 @@
-"""A simulated cluster with an operator, who changes who is a member. members.py adds troubles of several steps."""
+"""Simulates a cluster with an operator who changes its members. members.py adds multi-step faults."""
 
 from collections.abc import Callable
 from functools import partial
@@ -16,13 +16,13 @@ from tests.simulation.referee import Violation
 from tests.simulation.run import Simulation
 
 MOST = 7
-"""Nodes that there are, in service or not."""
+"""The number of available nodes, whether in service or not."""
 
 ASK_FOR_S = 1.0
 
 
 class OperatedSimulation(Simulation):
-    """Begins with some of the nodes that there are. `nodes` has those in service, `all` has all."""
+    """Starts with some of the available nodes. `nodes` lists those in service, and `all` lists every one."""
 
     def __init__(self, seed: int, nodes: int = 3) -> None:
         super().__init__(seed, nodes)
@@ -38,17 +38,17 @@ class OperatedSimulation(Simulation):
             node.in_service = node in self.nodes
         self.lost_hosts: set[int] = set()
         self.sizes = self.rng.choice(((1, 2, 3, 3, 4, 5, 5), (nodes, nodes + 1)))
-        """How many members are wanted at one time or another."""
+        """The cluster sizes that the operator may aim for."""
         self.wanted = self.rng.choice((1, 2, 4, 5, nodes + 1, nodes + 1))
         self.between_changes_s = self.rng.choice((0.1, 0.4, 1.5))
         self.steady_from = 0.0
-        """No change is asked for before: a disk was lost a moment ago."""
+        """The operator requests no change before this time, because a disk was lost recently."""
         self.is_over = False
         self.unanswered: set[tuple[int, float]] = set()
-        """What was asked for, and may yet begin."""
+        """The changes that were requested and may still take effect."""
 
     def _begin_trouble(self) -> None:
-        """In half of the seeds there is peace until the log names members."""
+        """Starts the operator and the faults. In half of the seeds, faults wait until the log lists the members."""
         self._operate()
         if self.rng.random() < 0.5:
             self._begin_all_trouble()
@@ -65,7 +65,7 @@ class OperatedSimulation(Simulation):
         return self.referee.roster
 
     def _operate(self) -> None:
-        """Takes one step towards what is wanted, and now and then wants something else."""
+        """Takes one step towards the target size, and occasionally picks a new target."""
         leader = self._leader()
         if not self.calm and self.rng.random() < 0.2:
             self.wanted = self.rng.choice(self.sizes)
@@ -119,7 +119,7 @@ class OperatedSimulation(Simulation):
         node.boot()
 
     def _removed(self, node: SimNode) -> None:
-        """It stopped itself."""
+        """Handles a node that stopped because it was removed."""
         self.referee.counts["removed"] += 1
         node.kill()
         if node.spare_disk:  # an old disk had come back; the one that took its place comes again
@@ -130,7 +130,7 @@ class OperatedSimulation(Simulation):
             self.nodes.remove(node)
         node.in_service = False
 
-    # -- trouble
+    # -- faults
 
     def _reboot(self, node: SimNode) -> None:
         if node.in_service and node.id not in self.lost_hosts:
@@ -144,7 +144,7 @@ class OperatedSimulation(Simulation):
         self.nodes = nodes
 
     def _is_intact(self) -> bool:
-        """One more lost disk leaves a majority that remembers, also when what is under way has been done."""
+        """Returns whether a quorum would keep its data if one more disk were lost, even after pending changes."""
         if self.unanswered:
             return False
         voters = self.roster.voters
@@ -156,14 +156,14 @@ class OperatedSimulation(Simulation):
         return has_all and len(voters) >= 3 and self._has_settled() and not any(map(self._is_changing, self.nodes))
 
     def _has_settled(self) -> bool:
-        """Whether all know of the last change. Until then, the members before it may be needed."""
+        """Returns whether all voters know of the last change. Until then the previous members may be needed."""
         changed_at = self.referee.rosters[-1][0] if self.referee.rosters else 0
         voters = [node for node in self.nodes if node.id in self.roster.voters]
         journals = [Journal(MemoryStore(node.disk.records), OpenBatch()) for node in voters]
         return all(journal.getRaftCommitIndex() >= changed_at for journal in journals)
 
     def _is_changing(self, node: SimNode) -> bool:
-        """Whether its log has a change that nobody has applied yet."""
+        """Returns whether the node's log has a membership change that no node has applied yet."""
         alive = node.process.alive
         journal = node.replica.journal if alive else Journal(MemoryStore(node.disk.records), OpenBatch())
         for index in range(max(self.referee.last_index + 1, journal.first), journal.last + 1) if len(journal) else ():
@@ -188,14 +188,14 @@ class OperatedSimulation(Simulation):
             node.disk.lose()
 
     def _lose_host(self, node: SimNode) -> None:
-        """For good."""
+        """Takes a node down permanently."""
         if not self.lost_hosts & set(self.roster.voters) and len(self.lost_hosts) < 2:
             self.referee.counts["host lost"] += 1
             node.kill()
             self.lost_hosts.add(node.id)
 
     def _old_disk_returns(self, node: SimNode) -> None:
-        """One that was replaced, with all that it remembers."""
+        """Restarts a node on the disk that it had before that was replaced."""
         if not self._was_replaced(node):
             return
         self.referee.counts["old disk returns"] += 1
@@ -208,7 +208,7 @@ class OperatedSimulation(Simulation):
         self.network.cut |= {*pairs, *((there, here) for here, there in pairs)}
 
     def _when(self, condition: Callable[[], bool], then: Callable[[], object], within_s: float = 1.5) -> None:
-        """Looks every millisecond."""
+        """Calls `then` as soon as the condition holds, checking every millisecond."""
         if self.calm or within_s <= 0:
             return
         if condition():
@@ -237,7 +237,7 @@ class OperatedSimulation(Simulation):
             super()._stall()
 
     def _stop_time(self) -> None:
-        """What is in service and no member yet is left out."""
+        """Checks the final membership, leaving out nodes that are in service but not members yet."""
         self.is_over = True
         self.world.run(self.world.now + 2 * ASK_FOR_S)
         members = {**self.roster.voters, **self.roster.learners}

@@ -1,4 +1,4 @@
-"""A second and simpler implementation of the queues. It checks that nobody is passed, and that nobody waits in vain."""
+"""Checks the lock queues against a simpler implementation: no waiter is overtaken, and none waits needlessly."""
 
 from lockd.machine.commands import Key, Mode, Want
 from lockd.machine.outcomes import Applied, What
@@ -15,7 +15,7 @@ class Queues:
         self._before: dict[Key, Waiter] = {}
 
     def problem(self, applied: Applied, state: State) -> str:
-        """Returns what is wrong, in words; empty if nothing is."""
+        """Returns a description of what is wrong, or an empty string."""
         before, self._before = self._before, dict(state.waiters)
         return self._passed(before, applied, state) or self._kept_waiting(state)
 

@@ -1,4 +1,4 @@
-"""A second and simpler count of quotas. It checks that only those go beyond one who had waited."""
+"""Checks quotas against a simpler count. Only requests that were already waiting may exceed a quota."""
 
 from lockd.machine.commands import Bound, Counted, Key, Want
 from lockd.machine.index.quota_usage import all_used
@@ -8,7 +8,7 @@ from lockd.machine.tables import QuotaKey
 
 
 class Quotas:
-    """Checks the state after every entry, and remembers what there was before that entry."""
+    """Checks the state after every entry, and remembers the usage before that entry."""
 
     def __init__(self) -> None:
         self._bounds: dict[QuotaKey, tuple[Bound, ...]] = {}
@@ -16,7 +16,7 @@ class Quotas:
         self._waited: set[Key] = set()
 
     def problem(self, applied: Applied, state: State) -> str:
-        """Returns what is wrong, in words; empty if nothing is."""
+        """Returns a description of what is wrong, or an empty string."""
         bounds_before, held_before, waited = self._bounds, self._held, self._waited
         self._bounds = {key: quota.bounds for key, quota in state.quotas.items()}
         self._held = {key: _held(state, key) for key in state.quotas}
@@ -41,7 +41,7 @@ def _matching(wants: tuple[Want, ...], key: QuotaKey) -> int:
 
 
 def _granted_in_turn(applied: Applied, waited: set[Key], key: QuotaKey) -> int:
-    """Names that those got who had waited: they may go beyond the bound."""
+    """Returns the locks that were granted to waiting requests, which may exceed the limit."""
     waited = waited | {answer.key for answer in applied.answers if answer.key and isinstance(answer.outcome, Queued)}
     grants = {event.token: event.wants for event in applied.events if event.what is What.GRANTED}
     told = [(answer.key, answer.outcome) for answer in applied.answers]

@@ -36,7 +36,7 @@ from tests.simulation.world import Process, World
 SETTLE_S = 16.0
 PATIENCE_S = 60.0
 WITH_QUOTAS = 5
-"""One seed of so many has quotas."""
+"""One of this many seeds uses quotas."""
 
 WITHOUT_PRE_VOTE = IDENTITY - 1
 """The search for a fault of Raft uses this machine version, which clusters run until their last node is upgraded.
@@ -46,9 +46,9 @@ Pre-vote prevents many of the elections that expose such a fault.
 
 @dataclass(frozen=True)
 class Weather:
-    """Which troubles a seed has, and how often. Each seed draws its own mix.
+    """Sets which faults a seed has, and how often they occur. Each seed draws its own mix.
 
-    Some faults show only if certain troubles are absent (Groce et al., Swarm Testing, ISSTA 2012).
+    Some bugs show only if certain faults are absent (Groce et al., Swarm Testing, ISSTA 2012).
     """
 
     clients: int
@@ -60,7 +60,7 @@ class Weather:
     late_kind: str
     deadly_writes: float
     unlucky_leaders: float
-    """The share of leaders that meet trouble just after their election, before they have committed anything."""
+    """The share of leaders that suffer a fault just after their election, before they commit anything."""
     between_troubles_s: float
     troubles: tuple[str, ...]
 
@@ -89,7 +89,7 @@ TROUBLES = (
 
 
 class Simulation:
-    """A cluster with its clients and its troubles, all from one seed."""
+    """Simulates a cluster with its clients and faults, all derived from one seed."""
 
     trouble_s = 25.0
 
@@ -113,9 +113,9 @@ class Simulation:
         self.dead: set[str] = set()
         self.calm = False
         self.quiet_until = 0.0
-        """No other trouble begins before this time, because one of several steps is under way."""
+        """No other fault begins before this time, because a multi-step fault is in progress."""
         self.is_truce = False
-        """While this is true, the later steps of earlier troubles are left out too."""
+        """While this is true, the remaining steps of earlier faults are skipped too."""
 
     def run(self) -> Counter[str]:
         """Runs the simulation. Returns how often each thing happened. Raises Violation, or what a node failed with."""
@@ -147,7 +147,7 @@ class Simulation:
         self.network.late_kind = self.weather.late_kind
 
     def bring_weather(self) -> None:
-        """Let the network and the disks fail as often as this seed says."""
+        """Makes the network and the disks fail at this seed's rates."""
         self._trouble_network()
         for node in self.nodes:
             node.disk.deadly = self.weather.deadly_writes
@@ -191,7 +191,7 @@ class Simulation:
                 return
             self.world.run(self.world.now + 0.01)
 
-    # -- trouble
+    # -- faults
 
     def _trouble(self) -> None:
         if self.calm:
@@ -213,7 +213,7 @@ class Simulation:
             self.world.later(0.002, self._watch_leaders, term)
 
     def _leader(self) -> SimNode | None:
-        """The leader: of those nodes that think they lead, the one with the highest term."""
+        """Returns the node with the highest term among those that consider themselves the leader."""
         leaders = [node for node in self.nodes if node.process.alive and node.replica.engine.is_leader]
         return max(leaders, key=lambda node: node.replica.engine.term, default=None)
 
@@ -238,7 +238,7 @@ class Simulation:
             self._crash_node(node)
 
     def _restart(self, node: SimNode | None = None) -> None:
-        """Restarts a node as an operator does: it hands over its leadership first."""
+        """Restarts a node as an operator does, transferring leadership first."""
         if self.is_truce:
             return
         node = node or self.rng.choice(self.nodes)
@@ -433,7 +433,7 @@ def is_granting(node: SimNode) -> bool:
 
 
 class SimulationWithMistakes(Simulation):
-    """Also has an operator who makes mistakes. It lasts longer, since other troubles pause for some of them."""
+    """Adds an operator who makes mistakes. It runs longer, because other faults pause for some of them."""
 
     trouble_s = 35.0
 
@@ -450,9 +450,9 @@ class Result:
 
 
 def simulate(seed: int, nodes: int = 3, mutant: str = "") -> Result:
-    """Runs one seed. mutant: the fault whose defences are switched off.
+    """Runs one seed, with the defence that `mutant` names disabled.
 
-    Mistakes take time from the other troubles, so they are left out of the search for any other fault.
+    Operators' mistakes take time from the other faults, so they are left out when searching for any other mutant.
     """
     off = {**MUTANTS, **HARMLESS}[mutant][0]() if mutant else contextlib.nullcontext()
     with off:
@@ -482,7 +482,7 @@ def silence() -> None:
 
 
 Simulate = Callable[[int, int, str], Result]
-"""A seed, a number of nodes, and a fault whose defences are switched off."""
+"""Runs one simulation, given the seed, the number of nodes and the name of a mutant."""
 
 
 def many(
@@ -516,7 +516,7 @@ def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulat
 
 
 def program(mutants: Mutants, simulate: Simulate) -> click.Command:
-    """The command line of a kind of simulation."""
+    """Builds the command line interface for one kind of simulation."""
 
     @click.command()
     @click.option("--hunt", "hunting", is_flag=True, help="Switch the defences off, one at a time, or --mutant's.")

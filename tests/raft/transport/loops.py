@@ -1,4 +1,4 @@
-"""The event loops that the daemon may run on."""
+"""Runs a test on each event loop that the daemon supports."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -11,7 +11,7 @@ LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 
 
 def run_on(loop: str, scenario: Coroutine[Any, Any, None]) -> None:
-    """Also demands that nothing went wrong behind the scenario's back."""
+    """Runs a scenario on this event loop, and fails if any error was reported in the background."""
     unseen: list[dict[str, Any]] = []
 
     async def watched() -> None:

@@ -1,4 +1,4 @@
-"""Who is kept out of the peers' port. Each attack is made on a real socket, delivers nothing and harms nobody."""
+"""Tests that the peer port refuses bad handshakes on real sockets, without delivering a frame or disturbing peers."""
 
 import asyncio
 import os
@@ -32,7 +32,7 @@ def altered(frame: bytes, **fields) -> bytes:
 
 
 def proven(challenge: bytes, **fields) -> bytes:
-    """A Hello whose proof covers whatever it says."""
+    """Returns a Hello with a valid proof for the given fields."""
     message = peers_pb2.Hello(protocol=1, from_node=2, to_node=1, purpose=RAFT, nonce=bytes(32))
     for field, value in fields.items():
         setattr(message, field, value)
@@ -49,7 +49,7 @@ def proven(challenge: bytes, **fields) -> bytes:
 
 
 class Bomb:
-    """Unpickling it ends the process."""
+    """Ends the process if it is ever unpickled."""
 
     def __reduce__(self):
         return os._exit, (66,)
@@ -88,7 +88,7 @@ CLOSED: dict[str, Callable[[bytes], bytes]] = {
 
 
 async def unharmed(link: TcpLink, events: Events) -> None:
-    """Nothing was delivered so far, and a peer gets through."""
+    """Checks that nothing has been delivered so far, and that a real peer can still connect."""
     assert events.frames == []
     raw = await Raw.authenticated(link, 2)
     raw.write(framed(b"honest"))
@@ -161,7 +161,7 @@ def test_a_replayed_hello_is_refused():
 
 
 def test_a_hello_reflected_to_its_sender_is_refused():
-    """Who knows no secret dials node 1 as node 2, and lets node 1 prove the secret to itself."""
+    """A dialler without the secret claims to be node 2, and replays node 1's own proof to it."""
 
     async def scenario():
         async with raw_listener() as (address, accepted):

@@ -1,4 +1,6 @@
-"""Certificates replaced under running links: frames go on in order, no loss is told, who is not believed is out."""
+"""Tests reloading certificates on running links: frames stay in order, links stay up, and untrusted peers are cut
+off.
+"""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -44,11 +46,11 @@ def successor(tmp_path_factory):
 IMPATIENT: dict[str, Any] = {"renewal_grace_s": 1.5, "redial_s_max": 0.1}
 
 IN_FLIGHT = 100
-"""Frames on their way between two nodes."""
+"""The number of frames in transit between two nodes."""
 
 
 class Traffic:
-    """Numbered frames from each node to each other one, without end."""
+    """Sends numbered frames continuously between all pairs of nodes."""
 
     def __init__(self, nodes):
         self.nodes = nodes
@@ -99,7 +101,7 @@ def dialled(nodes):
 
 
 async def gone_over(nodes, before):
-    """Every node has another connection to every other one, and the old ones have ended."""
+    """Waits until every connection has been replaced, and the old ones have closed."""
 
     def each():
         now = dialled(nodes)
@@ -117,7 +119,7 @@ def grace_is_over(link):
 
 
 def losses(nodes):
-    """What was told of a connection that had been up."""
+    """Returns the link_down events of connections that had been up."""
     told = {me: events.told for me, (_, events) in nodes.items()}
     ups = {me: [what for what in each if what[0] == "up"] for me, each in told.items()}
     return {me: told[me] for me, each in ups.items() if len(each) != len(set(each))}
@@ -125,7 +127,7 @@ def losses(nodes):
 
 @on_each_loop
 def test_frames_flow_through_renewals_without_a_loss(loop, authority):
-    """Same authority, all nodes at nearly the same time, three times."""
+    """All nodes reload three times, almost simultaneously and with the same CA."""
 
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
@@ -150,7 +152,7 @@ def test_frames_flow_through_renewals_without_a_loss(loop, authority):
 
 @on_each_loop
 def test_a_node_renewed_before_the_others_is_gone_over_to_from_both_sides(loop, authority):
-    """The others dial it anew although nothing changed for them, so that none of them is closed after the grace."""
+    """The other nodes reconnect although they reloaded nothing, so the grace period closes no connection."""
 
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
@@ -238,7 +240,7 @@ def test_who_is_not_believed_any_more_is_out_after_the_grace(loop, authority, su
 def test_a_peer_that_does_not_believe_the_renewed_certificate_keeps_its_connection_until_it_does(
     loop, authority, successor
 ):
-    """Node 1 believes both authorities and shows the next one's certificate. Node 2 has not heard of that one yet."""
+    """Node 1 trusts both CAs and presents a certificate from the new one, which node 2 does not trust yet."""
 
     async def scenario():
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2)}
@@ -317,7 +319,7 @@ def test_a_connection_that_was_being_made_at_a_renewal_is_made_anew(loop, author
     run_on(loop, scenario())
 
 
-# --- what the door does with connections that take over
+# --- how the acceptor handles replacement connections
 
 
 @on_each_loop

@@ -1,4 +1,4 @@
-"""What strangers may cost a node whose peers' port speaks TLS: connections, seconds and bytes, all bounded."""
+"""Tests the limits on connections, time and bytes for unauthenticated clients of a peer port with TLS."""
 
 import asyncio
 import gc
@@ -31,7 +31,7 @@ def security(authority):
 
 
 class Client:
-    """The dialler's half of a TLS handshake, as bytes."""
+    """Runs the client's side of a TLS handshake in memory."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -103,7 +103,7 @@ def test_a_flood_of_handshakes_is_bounded_and_keeps_nobody_out(loop, security):
 
 @on_each_loop
 def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security):
-    """The daemon lets the collector run rarely: a flood must not depend on it."""
+    """The daemon runs the garbage collector rarely, so surviving a flood must not depend on it."""
 
     def alive():
         return sum(isinstance(each, ssl.SSLObject) for each in gc.get_objects())
@@ -183,7 +183,7 @@ def test_what_is_no_handshake_is_closed_with_one_line(loop, record, security):
 
 @on_each_loop
 def test_who_has_a_certificate_and_proves_nothing_is_closed_in_time(loop, security):
-    """A client's certificate is enough to shake hands."""
+    """A client certificate is enough to complete the TLS handshake, but not lockd's own."""
 
     async def scenario():
         async with links(1, members=3, security=security, handshake_s=0.5) as nodes:
@@ -202,7 +202,7 @@ def test_who_has_a_certificate_and_proves_nothing_is_closed_in_time(loop, securi
 
 
 class Below(asyncio.Transport):
-    """A transport that remembers."""
+    """A fake transport that records what is written."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -242,7 +242,7 @@ def layer(security, node, *, server):
 
 
 def exchange(one, other, cut=1 << 20):
-    """Until neither has anything to say. In pieces of at most cut bytes."""
+    """Passes bytes between both ends, in pieces of at most `cut`, until neither has more to send."""
     while one[0].written or other[0].written:
         for (below, _, _), (_, secured, _) in ((one, other), (other, one)):
             data, below.written = below.written, b""
@@ -296,7 +296,7 @@ def test_a_handshake_that_was_tampered_with_authenticates_nobody(security, secon
 
 
 HARMLESS = {1, 2}
-"""Bytes of the first record's version, which TLS 1.3 ignores."""
+"""The offsets of the first record's version field, which TLS 1.3 ignores."""
 
 
 @settings(max_examples=150, deadline=None)

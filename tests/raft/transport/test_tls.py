@@ -1,4 +1,4 @@
-"""TLS between links: who gets through, who is kept out on either side, and what each is told."""
+"""Tests TLS between links: which peers are accepted or refused on each side, and what each side logs."""
 
 import asyncio
 import os
@@ -47,7 +47,7 @@ def foreign(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def security(authority):
-    """Of a node, under its own certificate."""
+    """Returns the TLS settings of a node with its own certificate."""
     return lambda node: security_of(authority.ca, pair=authority.node(node))
 
 
@@ -171,7 +171,7 @@ def test_a_certificate_without_the_secret_and_the_secret_without_a_certificate(l
 
 
 def test_no_session_can_be_resumed(security):
-    """A resumed one would show no certificate, and outlive the authority that was believed when it began."""
+    """A resumed session presents no certificate, so it could outlive the CA that was trusted when it began."""
 
     async def scenario():
         async with links(1, members=2, security=security) as nodes:
@@ -205,7 +205,7 @@ async def dialled_by_node_1(security, listens):
 
 @on_each_loop
 def test_a_dialler_says_nothing_to_one_that_its_certificate_does_not_name(loop, security):
-    """Node 3, at node 2's address, hears no Hello: the proof in it is not given away."""
+    """Node 3 listens at node 2's address. It gets no Hello, so it does not learn the proof."""
 
     async def scenario():
         async with dialled_by_node_1(security, security(3)) as (events, accepted):
@@ -232,7 +232,7 @@ def test_the_hello_is_checked_against_the_certificate_for_each_purpose(loop, sec
 
 
 class Writes:
-    """Unpickling it writes a file."""
+    """Writes a file if it is ever unpickled."""
 
     def __init__(self, path):
         self.path = path

@@ -1,4 +1,4 @@
-"""Links between real sockets: what a peer gets through, and what nobody else does. Handshakes: test_handshake.py."""
+"""Tests links over real sockets. The handshake has its own tests in test_handshake.py."""
 
 import asyncio
 import gc
@@ -98,7 +98,7 @@ def test_a_splitter_takes_its_bound_from_frame_to_frame():
 
 
 class Recorder:
-    """What Dialled needs of an asyncio transport."""
+    """A fake asyncio transport with the methods that an outbound connection uses."""
 
     def __init__(self) -> None:
         self.writes: list[bytes] = []
@@ -347,7 +347,7 @@ def test_sockets_notice_a_peer_that_vanished():
 
 
 def test_a_node_may_listen_elsewhere_than_where_others_are_told():
-    """As behind a name that leads the node itself to loopback, or a port that is passed on."""
+    """This is needed for a forwarded port, or for a host name that resolves to loopback on the node itself."""
 
     async def scenario():
         told, bound = addresses_of(1, 2), addresses_of(1)[1]

@@ -1,4 +1,4 @@
-"""Snapshots fetched over real sockets: resumed, refused, broken off, and held back by a slow reader."""
+"""Tests fetching snapshots over real sockets: resuming, refusals, broken connections and slow readers."""
 
 import asyncio
 import random

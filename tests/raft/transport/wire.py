@@ -1,4 +1,4 @@
-"""Links on loopback for tests, and raw ends that speak their wire format by hand."""
+"""Starts links on loopback for tests, and provides raw connections that speak their wire format."""
 
 import asyncio
 import random
@@ -25,7 +25,7 @@ Nodes = dict[int, tuple[TcpLink, "Events"]]
 
 
 class Events:
-    """LinkEvents that remembers."""
+    """Implements LinkEvents by recording every event."""
 
     def __init__(self, body: Body = lambda sha256, offset: None) -> None:
         self.told: list[tuple[str, int]] = []
@@ -58,7 +58,7 @@ class Events:
 
 
 def security_of(*ca: Path, pair: tuple[Path, Path]) -> Security:
-    """Of whom believes these authorities, as the daemon makes it."""
+    """Returns TLS settings that trust these CAs, built as the daemon builds them."""
     cert, key = pair
     server, client = contexts(b"".join(path.read_bytes() for path in ca), cert.read_bytes(), key.read_bytes())
     return Security(
@@ -67,7 +67,7 @@ def security_of(*ca: Path, pair: tuple[Path, Path]) -> Security:
 
 
 def addresses_of(*nodes: int) -> dict[int, Address]:
-    """Free ports below the range that the system hands out to others."""
+    """Returns addresses with free ports below the system's ephemeral range."""
     found: dict[int, Address] = {}
     while len(found) < len(nodes):
         port = random.randint(20_000, 32_000)
@@ -89,7 +89,7 @@ async def links(
     security: Callable[[int], Security | None] = lambda node: None,
     **limits: Any,
 ) -> AsyncIterator[Nodes]:
-    """Links 1 to count, started, of a cluster of that many members."""
+    """Starts links 1 to `count` of a cluster."""
     addresses = addresses_of(*range(1, (members or count) + 1))
     nodes: Nodes = {}
     try:
@@ -127,7 +127,7 @@ async def pair(**options: Any) -> AsyncIterator[tuple[tuple[TcpLink, Events], tu
 
 
 class Raw:
-    """One end of a TCP connection, in the hands of a test."""
+    """One end of a TCP connection that a test controls directly."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -164,11 +164,11 @@ class Raw:
             return await self._reader.readexactly(size)
 
     def has_more(self) -> bool:
-        """Whether anything arrives while the loop stands still."""
+        """Returns whether any data arrives while the event loop is blocked."""
         return bool(select.select([self._writer.get_extra_info("socket")], [], [], 5.0)[0])
 
     async def ended(self) -> bytes:
-        """What still came before the other side closed. Closes this one."""
+        """Returns the data that arrived before the other end closed, and closes this end."""
         rest = b""
         try:
             async with asyncio.timeout(5.0):
@@ -189,7 +189,7 @@ class Raw:
 async def raw_listener(
     tls: ssl.SSLContext | None = None,
 ) -> AsyncIterator[tuple[Address, Callable[[], Awaitable[Raw]]]]:
-    """An address, and a way to wait for the next connection to it."""
+    """Listens on loopback, and provides the address and a function that waits for the next connection."""
     waiting: asyncio.Queue[Raw] = asyncio.Queue()
     accepted: list[Raw] = []
 
@@ -213,7 +213,7 @@ async def raw_listener(
 
 
 def body_of(data: bytes, fail_at: int | None = None) -> Body:
-    """A snapshot with this body. Serving it beyond fail_at bytes fails as a disk does."""
+    """Returns a snapshot with this body. Reading it beyond `fail_at` bytes raises a disk error."""
 
     async def chunks(offset: int) -> AsyncIterator[bytes]:
         for start in range(offset, len(data), CHUNK):
