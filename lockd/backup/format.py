@@ -25,18 +25,18 @@ from lockd.machine.state import State
 from lockd.machine.tables import RECORDED, Change, Scalars
 from lockd.machine.versions import IDENTITY, QUOTAS
 from lockd.proto import log_pb2
-from lockd.raft.codec import QUOTAS_KNOWN, STATE, decode_records, encode_change
+from lockd.raft.codec import QUOTAS_MARKER, STATE, decode_records, encode_change
 from lockd.raft.errors import CodecError
 from lockd.raft.ports import View
 from lockd.raft.safeguards.identity import format_id
-from lockd.raft.snapshot import chunks, unframed
+from lockd.raft.snapshot import chunks, unpack_records
 
 FORMAT = 1
 
 _MAGIC = b"lockd backup "
 _FIRST_LINE = re.compile(rb"lockd backup (\d{1,9})\n")
 _FIRST_LINE_BYTES_MAX = len(_MAGIC) + 10
-_HEAD_BYTES_MAX = 1024 * 1024
+_HEADER_BYTES_MAX = 1024 * 1024
 _READ_BYTES = 1024 * 1024
 _COMPRESSED = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")  # gzip, bzip2, xz, zstd
 _END = b"\nlockd backup end "
@@ -124,21 +124,21 @@ def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
         if key == _SCALARS:
             _, marked = encode_change(Change("scalars", None, replace(_scalars(view), version=machine)))
             yield key, marked or b""
-        elif key != QUOTAS_KNOWN[0] or machine >= QUOTAS:
+        elif key != QUOTAS_MARKER[0] or machine >= QUOTAS:
             yield key, value
 
 
-def written(head: Head, view: View) -> Iterator[tuple[bytes, int]]:
+def written(header: Head, view: View) -> Iterator[tuple[bytes, int]]:
     """Yields a backup file in chunks, each with the number of records so far. It blocks, and leaves the view open."""
     done = 0
 
     def passing() -> Iterator[tuple[bytes, bytes]]:
         nonlocal done
-        for record in _records(view, head.machine):
+        for record in _records(view, header.machine):
             done += 1
             yield record
 
-    first = b"%s%d\n%s\n" % (_MAGIC, FORMAT, json.dumps(asdict(head)).encode())
+    first = b"%s%d\n%s\n" % (_MAGIC, FORMAT, json.dumps(asdict(header)).encode())
     digest = hashlib.sha256(first)
     yield first, 0
     for chunk in chunks(passing()):
@@ -203,21 +203,21 @@ def read_file(file: IO[bytes]) -> Backup:
     """
     first = file.readline(_FIRST_LINE_BYTES_MAX)
     _after_first_line(first)
-    lines = first + file.readline(_HEAD_BYTES_MAX)
-    head = read_head(lines)
+    lines = first + file.readline(_HEADER_BYTES_MAX)
+    header = read_head(lines)
     if file.seekable():
         start = file.tell()
         _verify(lines, file)
         file.seek(start)
     rest = file.read()
     _verify(lines, io.BytesIO(rest))
-    if head.machine > VERSION:
+    if header.machine > VERSION:
         raise BadBackup(
-            f"comes from a cluster with machine version {head.machine}, and this lockd knows up to {VERSION}: use a "
+            f"comes from a cluster with machine version {header.machine}, and this lockd knows up to {VERSION}: use a "
             "later lockd"
         )
     try:
-        return Backup(head, State.restored(decode_records(unframed(rest[:-_END_BYTES]))))
+        return Backup(header, State.restored(decode_records(unpack_records(rest[:-_END_BYTES]))))
     except (CodecError, ValueError) as error:
         raise BadBackup(f"contradicts itself: {error}") from error
 

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
 from lockd.machine.versions import IDENTITY
-from lockd.raft.codec import encode_change, newer_rules
-from lockd.raft.journal import NO_OP, Journal, OpenBatch, Restored
+from lockd.raft.codec import encode_change, version_markers
+from lockd.raft.journal import NO_OP, Journal, RestorePoint, WriteBatch
 from lockd.raft.ports import Store
 
 AHEAD = 10_000_000_000
@@ -42,7 +42,7 @@ class ClockBehind(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class Rebased:
     """Summarises how a backup's state was changed for the new cluster."""
 
     first_token: int
@@ -51,7 +51,7 @@ class Change:
     """The longest TTL of any lease. A client may rely on a grant from the old cluster for this long."""
 
 
-def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> Change:
+def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> Rebased:
     """Turns a backup's state into that of a new cluster with a new ID. Raises ClockBehind if `age_ms` is negative.
 
     `age_ms` is the time since the backup was taken, and `now_ms` is the Unix time. Locks stay held with their fencing
@@ -90,13 +90,13 @@ def go_ahead(state: State, age_ms: int, now_ms: int, *, keeps_tokens: bool) -> C
         for credential in list(state.credentials.values()):
             state.drop_credential(credential)
     longest_ms = max((max(lease.ttl_ms, state.remaining_ms(lease.id)) for lease in leases), default=0)
-    return Change(state.scalars.last_token + 1, longest_ms)
+    return Rebased(state.scalars.last_token + 1, longest_ms)
 
 
-def founding_records(state: State, blank: Store, index: int, quiet_ms: int) -> dict[bytes, bytes]:
+def seed_records(state: State, empty_store: Store, index: int, quiet_ms: int) -> dict[bytes, bytes]:
     """Returns the store contents for the node that seeds the new cluster. `index` is the backup's log index."""
-    batch = OpenBatch()
-    journal = Journal(blank, batch)
+    batch = WriteBatch()
+    journal = Journal(empty_store, batch)
     term = (state.scalars.epoch // GENERATION + 1 + secrets.randbelow(_GENERATIONS)) * GENERATION
     index = max(index, 2)  # a log that ends at 1 is an empty one
     state.set_scalars(cluster_since=index)
@@ -105,8 +105,8 @@ def founding_records(state: State, blank: Store, index: int, quiet_ms: int) -> d
     journal.setRaftCommitIndex(index)
     journal.applied = index
     journal.note_state(is_stored=True)
-    journal.set_restored(Restored(term, index, quiet_ms))
+    journal.set_restored(RestorePoint(term, index, quiet_ms))
     for change in state.all_records():
         batch.put(*encode_change(change))
-    batch.records |= newer_rules(state.scalars.version)
+    batch.records |= version_markers(state.scalars.version)
     return {key: value for key, value in batch.take().items() if value is not None}

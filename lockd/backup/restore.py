@@ -7,14 +7,14 @@ import tempfile
 from pathlib import Path
 
 from lockd.backup.format import Backup
-from lockd.backup.rebase import founding_records
+from lockd.backup.rebase import seed_records
 from lockd.persistence.memory import MemoryStore
 from lockd.persistence.open_store import open_store
 from lockd.persistence.snapshot_files import sync_directory
 
 STORE = "store"
-_ASIDE = ".restoring-"
-_OF_THE_FILE_SYSTEM = "lost+found"
+_TEMP_PREFIX = ".restoring-"
+_LOST_AND_FOUND = "lost+found"
 
 
 class NotEmpty(Exception):
@@ -24,7 +24,7 @@ class NotEmpty(Exception):
 def refuse_if_used(directory: Path) -> None:
     """Raises NotEmpty if the directory contains anything but lost+found or the remains of an interrupted restore."""
     found = sorted(each.name for each in directory.iterdir()) if directory.exists() else []
-    if left := [name for name in found if name != _OF_THE_FILE_SYSTEM and not name.startswith(_ASIDE)]:
+    if left := [name for name in found if name != _LOST_AND_FOUND and not name.startswith(_TEMP_PREFIX)]:
         what = "a node's data are there" if STORE in left else f"{left[0]} is there"
         raise NotEmpty(f"{directory} is not empty: {what}. A backup makes a new cluster; it is not put over another")
 
@@ -38,22 +38,22 @@ def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int)
     refuse_if_used(directory)
     owner = _owner(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for left in directory.glob(f"{_ASIDE}*"):  # left by an interrupted restore
+    for left in directory.glob(f"{_TEMP_PREFIX}*"):  # left by an interrupted restore
         shutil.rmtree(left)
-    aside = Path(tempfile.mkdtemp(prefix=_ASIDE, dir=directory))
+    temp = Path(tempfile.mkdtemp(prefix=_TEMP_PREFIX, dir=directory))
     try:
-        store = open_store(aside / STORE, node_id=node_id)
+        store = open_store(temp / STORE, node_id=node_id)
         try:
-            asyncio.run(store.write(founding_records(backup.state, MemoryStore(), backup.head.index, quiet_ms)))
+            asyncio.run(store.write(seed_records(backup.state, MemoryStore(), backup.head.index, quiet_ms)))
         finally:
             store.close()
         if os.geteuid() == 0:
-            for path in (directory, *aside.rglob("*")):
+            for path in (directory, *temp.rglob("*")):
                 os.chown(path, *owner)
-        (aside / STORE).rename(directory / STORE)
+        (temp / STORE).rename(directory / STORE)
         sync_directory(directory)
     finally:
-        shutil.rmtree(aside, ignore_errors=True)
+        shutil.rmtree(temp, ignore_errors=True)
 
 
 def _owner(directory: Path) -> tuple[int, int]:

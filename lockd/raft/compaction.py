@@ -5,19 +5,19 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 
 from lockd.raft.journal import Journal
-from lockd.raft.peer_messages import Manifest
+from lockd.raft.peer_messages import SnapshotManifest
 from lockd.raft.ports import Store, View
 from lockd.raft.snapshot import Snapshots
 
-HOLD_S = 60.0
+RETAIN_S = 60.0
 """After a snapshot was offered, the entries that follow it are retained this long, so that the peer can continue."""
 
-HOLD_FACTOR = 4
+RETAIN_FACTOR = 4
 """Entries are retained for a snapshot only while the log is smaller than this multiple of its size limit."""
 
 
 @dataclass(frozen=True, slots=True)
-class Whole:
+class StateView:
     """A consistent view of the state after log entry `index`. The receiver must close the view."""
 
     view: View
@@ -32,14 +32,14 @@ class Compaction:
     snapshots: Snapshots
     entries: int
     bytes: int
-    wanted: bool = False
+    wants_state: bool = False
     """Whether the next write must include the state, and be followed by a call to start()."""
-    _is_to_make: bool = False
+    _wants_snapshot: bool = False
     """Whether a peer is waiting for a new snapshot."""
-    _asked: list[asyncio.Future[Whole]] = field(default_factory=list)
+    _view_requests: list[asyncio.Future[StateView]] = field(default_factory=list)
     _offered_at: float = float("-inf")
 
-    def cut(self, now: float) -> None:
+    def compact(self, now: float) -> None:
         """Drops old entries if the log is too long. Call this before a write, which stores the state along with the
         cut.
         """
@@ -49,42 +49,42 @@ class Compaction:
         keep = min(self.entries, entries * self.bytes // max(size, 1)) // 2
         index = self.journal.applied - keep
         newest = self.snapshots.newest
-        if newest and now - self._offered_at < HOLD_S and size < HOLD_FACTOR * self.bytes:
+        if newest and now - self._offered_at < RETAIN_S and size < RETAIN_FACTOR * self.bytes:
             index = min(index, newest.index)
         self.journal.compact(max(index, self.journal.first))
 
-    def offer(self, now: float) -> Manifest:
+    def offer(self, now: float) -> SnapshotManifest:
         """Returns the manifest of a snapshot that the log continues from, or requests one and returns an empty one."""
         newest = self.snapshots.newest
         self._offered_at = now
         if newest and newest.index >= self.journal.first:
             return newest
-        self.make()
-        return Manifest()
+        self.request_snapshot()
+        return SnapshotManifest()
 
-    def make(self) -> None:
+    def request_snapshot(self) -> None:
         """Requests a new snapshot, unless one is being created."""
-        if not self.snapshots.is_making:
-            self.wanted = self._is_to_make = True
+        if not self.snapshots.is_creating:
+            self.wants_state = self._wants_snapshot = True
 
-    def whole(self) -> asyncio.Future[Whole]:
+    def request_view(self) -> asyncio.Future[StateView]:
         """Requests a view of the state that includes everything applied so far. The caller must wake the replica."""
-        self.wanted = True
-        asked: asyncio.Future[Whole] = asyncio.get_running_loop().create_future()
-        self._asked.append(asked)
-        return asked
+        self.wants_state = True
+        requests: asyncio.Future[StateView] = asyncio.get_running_loop().create_future()
+        self._view_requests.append(requests)
+        return requests
 
-    def start(self, store: Store, begin: Callable[[Coroutine[None, None, None]], None]) -> None:
+    def start(self, store: Store, spawn: Callable[[Coroutine[None, None, None]], None]) -> None:
         """Opens the requested views and starts the requested snapshot.
 
         Call this right after a write that included the state, when the store holds exactly the applied state.
         """
-        self.wanted = False
+        self.wants_state = False
         index = self.journal.applied
-        asked, self._asked = self._asked, []
-        for one in asked:
-            if not one.done():  # the requester may have been cancelled
-                one.set_result(Whole(store.view(), index))
-        if self._is_to_make:
-            self._is_to_make = False
-            begin(self.snapshots.make(store.view(), index, self.journal.term_of(index)))
+        requests, self._view_requests = self._view_requests, []
+        for request in requests:
+            if not request.done():  # the requester may have been cancelled
+                request.set_result(StateView(store.view(), index))
+        if self._wants_snapshot:
+            self._wants_snapshot = False
+            spawn(self.snapshots.create(store.view(), index, self.journal.term_of(index)))

@@ -9,17 +9,17 @@ Write = tuple[float, Mapping[bytes, bytes | None]]
 """The duration of one write to the store in seconds, and the records that it wrote."""
 
 
-def _to_nobody(*_: object) -> None:
+def _ignore(*_: object) -> None:
     """Ignores its arguments. This is the default callback of a replica without front ends."""
 
 
-class News:
+class EventBuffer:
     """Collects a replica's events and writes, and passes them to two callbacks in batches."""
 
     def __init__(self) -> None:
-        self.publish: Callable[[Sequence[Event], int], None] = _to_nobody
+        self.publish: Callable[[Sequence[Event], int], None] = _ignore
         """Receives one entry's events and the revision after them. A gap in the revisions means a snapshot install."""
-        self.count: Callable[[Sequence[Write]], None] = _to_nobody
+        self.count: Callable[[Sequence[Write]], None] = _ignore
         """Receives the buffered writes at every flush, even if there are none."""
         self.events: list[tuple[Sequence[Event], int]] = []
         """The events of entries that are on this node's disk, in log order, each with the revision reached."""
@@ -30,8 +30,8 @@ class News:
     def hand_on(self) -> None:
         """Passes everything buffered to the callbacks. Call this before reading the metrics."""
         events, self.events, writes, self.writes = self.events, [], self.writes, []
-        for of_an_entry, revision in events:
-            self.publish(of_an_entry, revision)
+        for entry_events, revision in events:
+            self.publish(entry_events, revision)
         self.count(writes)
 
     @contextmanager

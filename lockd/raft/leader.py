@@ -14,89 +14,99 @@ from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
 from lockd.raft import codec
 from lockd.raft.leader_term import Reign as Reign  # reexport
-from lockd.raft.leader_term import is_due
+from lockd.raft.leader_term import needs_clock_entry
 from lockd.raft.membership.members import Members
-from lockd.raft.proposal_queue import BATCH_BYTES, BATCH_WEIGHT, Commands, Judge, proposed
+from lockd.raft.proposal_queue import BATCH_BYTES, BATCH_WEIGHT, Authorizer, ProposalQueue, decode_forwarded
 from lockd.raft.proposals import Proposal
 from lockd.raft.settings import Settings
-from lockd.raft.version_gate import Gate
+from lockd.raft.version_gate import VersionGate
 
 log = structlog.get_logger("lockd.raft.leading")
 
 
-_node_of = attrgetter("call.node")
+_get_node = attrgetter("call.node")
 
 
-class Leading:
+class Leader:
     """Appends entries while this node is the leader. It lives as long as the replica, and is idle between terms."""
 
     def __init__(
-        self, members: Members, gate: Gate, clock: Clock, rng: random.Random, settings: Settings, judge: Judge
+        self,
+        members: Members,
+        version_gate: VersionGate,
+        clock: Clock,
+        rng: random.Random,
+        settings: Settings,
+        authorizer: Authorizer,
     ) -> None:
         self._rng = rng
         self._members, self._engine, self._journal = members, members.engine, members.journal
-        self._gate, self._clock, self._settings, self._judge = gate, clock, settings, judge
-        self.reign: Reign | None = None
-        self.open = Commands(judge)
-        self.closed: tuple[bytes, Entry] = (b"", Batch(epoch=0, stamp_ms=0))
+        self._version_gate, self._clock, self._settings, self._authorizer = version_gate, clock, settings, authorizer
+        self.active_term: Reign | None = None
+        self.queue = ProposalQueue(authorizer)
+        self.last_appended: tuple[bytes, Entry] = (b"", Batch(epoch=0, stamp_ms=0))
         """The last batch that this node appended, encoded and decoded, so that applying it needs no decoding."""
-        self.hands_over_to = frozenset[int]()
+        self.transferees = frozenset[int]()
         """The voters to which leadership should be transferred. It is empty if no transfer is wanted."""
-        self.looks_around = False
+        self.is_check_due = False
         """Whether to check for a version upgrade or a lost store before the next entry. Each tick sets it."""
         self.wants_checkpoint = False
         """Whether the next entry should be a checkpoint (safeguards/digests.py). Each tick updates it."""
-        self.answered: set[int] = set()
+        self.answered_nodes: set[int] = set()
         """The other nodes whose calls were answered by entries applied since send_commit_index() last ran."""
 
-    def follow(self, state: State) -> None:
+    def update_role(self, state: State) -> None:
         """Begins or ends a term of leadership to match the engine's role.
 
         The queue is discarded when a term ends. The nodes whose callers are waiting send their commands again.
         """
-        term, reign = self._journal.term, self.reign
-        if reign and not (self._engine.is_leader and reign.term == term):
-            log.info("no longer leading", term=reign.term)
-            self.reign, self.open = None, Commands(self._judge)
-        if self._engine.is_leader and not self.reign:
-            self.reign = Reign(term, self._settings.timing.election_max)
-            self._members.begin_reign()
+        term, active_term = self._journal.term, self.active_term
+        if active_term and not (self._engine.is_leader and active_term.term == term):
+            log.info("no longer leading", term=active_term.term)
+            self.active_term, self.queue = None, ProposalQueue(self._authorizer)
+        if self._engine.is_leader and not self.active_term:
+            self.active_term = Reign(term, self._settings.timing.election_max)
+            self._members.on_elected()
             log.info("leading", term=term)
             self._engine.append(codec.encode_begin(term, max(state.scalars.version, versions.FIRST)))
 
-    def take(self, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
+    def receive_forwarded(self, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
         """Queues a follower's commands. A former leader drops them, and the follower sends them to the next one."""
-        if self.reign and self._engine.is_leader:
-            self.open.put_from(peer, proposed(commands, peer, state))
+        if self.active_term and self._engine.is_leader:
+            self.queue.put_forwarded(peer, decode_forwarded(commands, peer, state))
 
-    def close_entry(self, state: State) -> None:
+    def append_batch(self, state: State) -> None:
         """Appends the commands that arrived during the last replication round as one entry (group commit).
 
         At most one entry is in flight at a time. A leadership transfer or a version upgrade takes precedence.
         """
-        reign, members, now = self.reign, self._members, self._clock.monotonic()
-        if reign is None or not reign.begun:
+        active_term, members, now = self.active_term, self._members, self._clock.monotonic()
+        if active_term is None or not active_term.begun:
             return
-        stamp_ms, version = reign.read(now), state.scalars.version
-        if reign.in_flight > self._journal.applied:
+        stamp_ms, version = active_term.read(now), state.scalars.version
+        if active_term.in_flight > self._journal.applied:
             return
-        heirs = self.hands_over_to or (now < members.hands_over_until and members.others)
-        if heirs and self._engine.transfer(heirs):
+        transferees = self.transferees or (now < members.transfer_until and members.others)
+        if transferees and self._engine.transfer_leadership(transferees):
             return
-        looks, self.looks_around = self.looks_around, False
-        if looks and (agreed := self._gate.agreed(members.followers)) > version:
+        is_check_due, self.is_check_due = self.is_check_due, False
+        if is_check_due and (agreed := self._version_gate.agreed(members.followers)) > version:
             log.info("a newer machine version takes effect", version=agreed)
-            reign.in_flight = self._engine.append(self._version_entry(reign.term, agreed, state))
+            active_term.in_flight = self._engine.append(self._version_entry(active_term.term, agreed, state))
             return
         # Under load a learner is fully caught up only now and then, so this is checked before every entry.
-        change = members.next_change() if looks or members.roster.learners else None
-        if not (self.open.lanes or change or members.is_due or self.wants_checkpoint or is_due(state, stamp_ms)):
+        change = members.next_change() if is_check_due or members.roster.learners else None
+        if not (
+            self.queue.queues or change or members.is_due or self.wants_checkpoint or needs_clock_entry(state, stamp_ms)
+        ):
             return
-        taken = self._decided(change, self.open.take(BATCH_BYTES, BATCH_WEIGHT))
+        taken = self._decide_member_changes(change, self.queue.take(BATCH_BYTES, BATCH_WEIGHT))
         wall_ms = int(1000 * self._settings.wall())
-        self.closed = entry_of(taken, reign.term, stamp_ms, wall_ms, version, is_checkpoint=self.wants_checkpoint)
+        self.last_appended = entry_of(
+            taken, active_term.term, stamp_ms, wall_ms, version, is_checkpoint=self.wants_checkpoint
+        )
         self.wants_checkpoint = False
-        reign.in_flight = self._engine.append(self.closed[0])
+        active_term.in_flight = self._engine.append(self.last_appended[0])
 
     def _version_entry(self, epoch: int, version: int, state: State) -> bytes:
         """Return the entry that raises the machine version. From version 5 on it gives the cluster its ID."""
@@ -104,36 +114,41 @@ class Leading:
             return codec.encode_begin(epoch, version)
         return codec.encode_begin(epoch, version, self._rng.randrange(1, 2**64), self._journal.last + 1)
 
-    def _decided(self, own: ChangeMember | None, taken: list[Proposal]) -> list[Proposal]:
+    def _decide_member_changes(self, own: ChangeMember | None, taken: list[Proposal]) -> list[Proposal]:
         """Validates the membership changes in a batch, and adds the leader's `own` change. An entry may make only
         one.
         """
         is_busy = own is not None
         for proposal in taken:
-            for place, command in enumerate(proposal.commands):
+            for position, command in enumerate(proposal.commands):
                 if isinstance(command, ChangeMember):
                     decided = self._members.decide(command, is_busy=is_busy)
                     is_busy |= not decided.refused
-                    proposal.commands[place], proposal.encoded[place] = decided, codec.pack(decided)
+                    proposal.commands[position], proposal.encoded[position] = decided, codec.pack(decided)
         return [Proposal(commands=[own], encoded=[codec.pack(own)]), *taken] if own else taken
 
     def note_applied(self, entry: Entry, applied: Applied, state: State) -> None:
         """Starts the leader's clock when its BeginEpoch is applied, and records which nodes' calls were answered."""
-        reign, scalars = self.reign, state.scalars
-        if reign and isinstance(entry, BeginEpoch) and reign.term == entry.epoch == scalars.epoch and not reign.begun:
-            reign.begin(scalars.clock_ms, self._clock.monotonic())
+        active_term, scalars = self.active_term, state.scalars
+        if (
+            active_term
+            and isinstance(entry, BeginEpoch)
+            and active_term.term == entry.epoch == scalars.epoch
+            and not active_term.begun
+        ):
+            active_term.begin(scalars.clock_ms, self._clock.monotonic())
         if self._engine.is_leader:
-            self.answered.update(map(_node_of, applied.answers))
-            self.answered.discard(self._members.me)
+            self.answered_nodes.update(map(_get_node, applied.answers))
+            self.answered_nodes.discard(self._members.me)
 
-    def tell_commit(self, *, is_idle: bool) -> None:
+    def send_commit_index(self, *, is_idle: bool) -> None:
         """Sends the commit index to the followers whose callers are waiting, or to all if the leader is idle.
 
         The other followers learn it from the next entry.
         """
-        answered, self.answered = self.answered, set()
-        if self._engine.told < self._journal.commit:
-            self._engine.tell_commit(self._members.followers if is_idle else answered)
+        answered, self.answered_nodes = self.answered_nodes, set()
+        if self._engine.sent_commit_index < self._journal.commit:
+            self._engine.send_commit_index(self._members.followers if is_idle else answered)
 
 
 def entry_of(

@@ -39,14 +39,14 @@ class Reign:
         return int(self._reading_ms)
 
 
-def is_due(state: State, stamp_ms: int) -> bool:
+def needs_clock_entry(state: State, stamp_ms: int) -> bool:
     """Returns whether an entry is needed only to advance the cluster's clock, for example to expire a lease."""
     if stamp_ms - state.scalars.clock_ms < IDLE_ENTRY_MS and not state.may_end_before(stamp_ms):
         return False
     record_end = state.next_record_end_ms()
     if record_end is not None and stamp_ms > record_end + IDLE_ENTRY_MS:
         return True
-    bound = state.next_bound_ms()
-    if bound is None:
+    next_deadline = state.next_bound_ms()
+    if next_deadline is None:
         return False
-    return stamp_ms > bound or stamp_ms - state.scalars.clock_ms >= IDLE_ENTRY_MS
+    return stamp_ms > next_deadline or stamp_ms - state.scalars.clock_ms >= IDLE_ENTRY_MS

@@ -7,7 +7,7 @@ from lockd.machine.versions import IDENTITY
 from lockd.raft.journal import Journal
 from lockd.raft.peer_messages import Content, Envelope, Origin, PeerStatus, encode
 from lockd.raft.ports import Link
-from lockd.raft.version_gate import Gate
+from lockd.raft.version_gate import VersionGate
 
 
 class Outbox:
@@ -17,7 +17,7 @@ class Outbox:
         self,
         link: Link,
         connected: set[int],
-        gate: Gate,
+        version_gate: VersionGate,
         journal: Journal,
         origin: Callable[[], Origin],
         ignored: set[int],
@@ -26,37 +26,39 @@ class Outbox:
 
         Messages to disconnected peers are dropped, and ignored peers receive only PeerStatus messages.
         """
-        self._link, self._connected, self._gate = link, connected, gate
+        self._link, self._connected, self._version_gate = link, connected, version_gate
         self._journal, self._origin, self._ignored = journal, origin, ignored
-        self.entries: list[tuple[int, int, Content]] = []
+        self.appends: list[tuple[int, int, Content]] = []
         """The buffered AppendEntries messages, including heartbeats. They may leave before the sync."""
-        self.kept: list[tuple[int, int, Content]] = []
+        self.held: list[tuple[int, int, Content]] = []
         self._sequences: defaultdict[int, int] = defaultdict(int)
 
     def put(self, peer: int, term: int, content: Content) -> None:
         """Buffers a message. `term` is this node's term at the time when the content was produced."""
         is_append = type(content) is dict and content["type"] == "append_entries"
-        (self.entries if is_append else self.kept).append((peer, term, content))
+        (self.appends if is_append else self.held).append((peer, term, content))
 
-    def send_entries(self) -> None:
+    def send_appends(self) -> None:
         """Sends the AppendEntries messages, so that followers write in parallel with the leader.
 
         This is safe (Ongaro, Consensus, 10.2.1) because the leader counts its own copy only in a later tick, and
         because its term and vote were on disk before it asked for votes.
         """
-        entries, self.entries = self.entries, []
-        self._send(entries)
+        appends, self.appends = self.appends, []
+        self._send(appends)
 
     def send(self) -> None:
         """Sends all buffered messages. Call this after the sync."""
-        kept, self.entries, self.kept = [*self.entries, *self.kept], [], []
-        self._send(kept)
+        messages, self.appends, self.held = [*self.appends, *self.held], [], []
+        self._send(messages)
 
     def _send(self, messages: list[tuple[int, int, Content]]) -> None:
-        wanted, disk, origin = self._gate.wanted, self._journal.disk, self._origin()
-        knows = self._gate.knows if self._journal.is_id_ready else min(self._gate.knows, IDENTITY - 1)
+        wanted, storage_id, origin = self._version_gate.wanted, self._journal.storage_id, self._origin()
+        supported = (
+            self._version_gate.knows if self._journal.is_id_ready else min(self._version_gate.knows, IDENTITY - 1)
+        )
         for peer, term, content in messages:
             if peer in self._connected and (peer not in self._ignored or type(content) is PeerStatus):
                 self._sequences[peer] += 1
-                envelope = Envelope(term, self._sequences[peer], content, knows, disk, wanted, origin)
+                envelope = Envelope(term, self._sequences[peer], content, supported, storage_id, wanted, origin)
                 self._link.send(peer, encode(envelope))

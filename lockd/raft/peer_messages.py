@@ -29,28 +29,28 @@ class Propose:
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class LogQuery:
     """Asks a peer for a LogReport. It is sent by a node that has an empty store or may no longer be a member."""
 
-    applies: bool = False
+    wants_admission: bool = False
     """Whether the sender is waiting to be added to the cluster by a log entry."""
-    reaches: frozenset[int] = frozenset()
+    connected: frozenset[int] = frozenset()
     """The peers to which the sender is connected."""
-    committed: int = 0
+    commit_index: int = 0
     """The commit index of a sender that may have been removed, and 0 for any other sender."""
-    committed_term: int = 0
+    commit_term: int = 0
     """The term of the entry at the sender's commit index."""
 
 
 @dataclass(frozen=True, slots=True)
-class Gone:
+class RemovalNotice:
     """Tells the node with this storage ID that it was removed and can stop, because its vote is no longer needed."""
 
-    disk: int
+    storage_id: int
 
 
 @dataclass(frozen=True, slots=True)
-class Manifest:
+class SnapshotManifest:
     """Describes a snapshot. A leader sends it as the heartbeat to a follower whose next entry was compacted away."""
 
     index: int = 0
@@ -61,12 +61,12 @@ class Manifest:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class LogReport:
     """Answers a LogQuery with the sender's last log index, and whether it has yet to join (`blank`)."""
 
     blank: bool
     last_index: int
-    restored: Manifest | None = None
+    restored: SnapshotManifest | None = None
     """The start of the sender's log if it was restored from a backup. Its size is 0 until a snapshot is ready."""
     is_listed: bool = False
     """Whether the sender's log contains a list of the members."""
@@ -79,7 +79,7 @@ class PeerStatus:
     """A node sends this to each peer once a second. It is the only message that nodes of two clusters exchange."""
 
     commit: int = 0
-    heard_life: int = 0
+    seen_incarnation: int = 0
     """The incarnation of the receiver that the sender last heard from."""
     is_rolled_back: bool = False
     """Whether that incarnation of the receiver has lost writes that the sender knows of."""
@@ -90,7 +90,7 @@ class PeerStatus:
     voters: frozenset[int] = frozenset()
 
 
-Content = Message | Propose | Ask | Report | Gone | Manifest | PeerStatus
+Content = Message | Propose | LogQuery | LogReport | RemovalNotice | SnapshotManifest | PeerStatus
 
 
 class Origin(NamedTuple):
@@ -100,7 +100,7 @@ class Origin(NamedTuple):
     """The ID in the sender's state, or else the one in its log."""
     cluster_since: int = 0
     """The log index that set the ID. It is 0 until the sender knows that this entry is committed."""
-    life: int = 0
+    incarnation: int = 0
     """The sender's incarnation: a random number that distinguishes its process from earlier and later ones."""
     writes: int = 0
     writes_at_start: int = 0
@@ -115,7 +115,7 @@ class Envelope(Struct, frozen=True):
     content: Content
     machine_version: int = 0
     """The newest state machine version that the sender supports. 0 means the first version."""
-    disk: int = 0
+    storage_id: int = 0
     """The sender's storage ID. 0 means that it equals the node ID."""
     wanted_version: int = 0
     """The state machine version that a caller of the sender is waiting for, or 0."""
@@ -124,33 +124,35 @@ class Envelope(Struct, frozen=True):
 
 def encode(envelope: Envelope) -> bytes:
     message = pb.Envelope()
-    message.term, message.sequence, message.disk = envelope.term, envelope.sequence, envelope.disk
+    message.term, message.sequence, message.disk = envelope.term, envelope.sequence, envelope.storage_id
     message.machine_version, message.wanted_version = envelope.machine_version, envelope.wanted_version
     message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start = envelope.origin
     match envelope.content:
         case dict() as raft:
-            _put_raft(message, raft)
+            _encode_raft(message, raft)
         case Propose(commands):
             for command, credential in commands:
                 message.propose.proposals.add(command=command, credential=credential)
-        case Ask(applies, reaches, committed, term):
-            ask = pb.Ask(applies=applies, reaches=sorted(reaches), committed=committed, committed_term=term)
+        case LogQuery(wants_admission, connected, commit_index, term):
+            ask = pb.Ask(
+                applies=wants_admission, reaches=sorted(connected), committed=commit_index, committed_term=term
+            )
             message.ask.CopyFrom(ask)
-        case Report(blank, last_index, restored, listed, members):
+        case LogReport(blank, last_index, restored, listed, members):
             message.report.CopyFrom(
                 pb.Report(blank=blank, last_index=last_index, listed=listed, members=sorted(members))
             )
             if restored:
-                message.report.restored.CopyFrom(_put_manifest(restored))
-        case Gone(disk):
-            message.gone.CopyFrom(pb.Gone(disk=disk))
-        case Manifest():
-            message.manifest.CopyFrom(_put_manifest(envelope.content))
+                message.report.restored.CopyFrom(_encode_manifest(restored))
+        case RemovalNotice(storage_id):
+            message.gone.CopyFrom(pb.Gone(disk=storage_id))
+        case SnapshotManifest():
+            message.manifest.CopyFrom(_encode_manifest(envelope.content))
         case PeerStatus() as status:
             message.status.CopyFrom(
                 pb.PeerStatus(
                     commit_index=status.commit,
-                    heard_life=status.heard_life,
+                    heard_life=status.seen_incarnation,
                     rolled_back=status.is_rolled_back,
                     restoring=status.is_restoring,
                     digest_index=status.digest_index,
@@ -161,11 +163,11 @@ def encode(envelope: Envelope) -> bytes:
     return message.SerializeToString()
 
 
-def _put_manifest(manifest: Manifest) -> pb.Manifest:
+def _encode_manifest(manifest: SnapshotManifest) -> pb.Manifest:
     return pb.Manifest(index=manifest.index, term=manifest.term, size=manifest.size, sha256=manifest.sha256)
 
 
-def _put_raft(message: pb.Envelope, raft: Message) -> None:
+def _encode_raft(message: pb.Envelope, raft: Message) -> None:
     match raft["type"]:
         case "append_entries":
             append = message.append_entries
@@ -175,8 +177,12 @@ def _put_raft(message: pb.Envelope, raft: Message) -> None:
             for data, index, term in raft["entries"]:
                 append.entries.add(index=index, term=term, data=data)
         case "next_node_idx":
-            answer = message.next_node_idx
-            answer.next_index, answer.reset, answer.success = raft["next_node_idx"], raft["reset"], raft["success"]
+            response = message.next_node_idx
+            response.next_index, response.reset, response.success = (
+                raft["next_node_idx"],
+                raft["reset"],
+                raft["success"],
+            )
         case "request_vote":
             message.request_vote.CopyFrom(
                 pb.RequestVote(last_index=raft["last_log_index"], last_term=raft["last_log_term"])
@@ -199,20 +205,20 @@ def decode(data: bytes) -> Envelope:
         message = pb.Envelope.FromString(data)
     except DecodeError as error:
         raise CodecError(f"an envelope of {len(data)} bytes does not decode: {error}") from error
-    what = message.WhichOneof("what")
-    if what is None:
+    kind = message.WhichOneof("what")
+    if kind is None:
         raise CodecError("an envelope without content")
-    term, sequence, body = message.term, message.sequence, getattr(message, what)
+    term, sequence, body = message.term, message.sequence, getattr(message, kind)
     content: Content
-    if what == "next_node_idx":
+    if kind == "next_node_idx":
         _check_numbers(term, sequence, body.next_index)
-        content = {"type": what, "next_node_idx": body.next_index, "reset": body.reset, "success": body.success}
-    elif what == "append_entries":
+        content = {"type": kind, "next_node_idx": body.next_index, "reset": body.reset, "success": body.success}
+    elif kind == "append_entries":
         _check_numbers(term, sequence, body.commit_index, body.prev_index, body.prev_term)
-        content = _append(term, body)
+        content = _decode_append(term, body)
     else:
         _check_numbers(term, sequence)
-        content = _other(what, term, body)
+        content = _decode_other(kind, term, body)
     origin = Origin(message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start)
     return Envelope(term, sequence, content, message.machine_version, message.disk, message.wanted_version, origin)
 
@@ -222,21 +228,21 @@ def _check_numbers(*numbers: int) -> None:
         raise CodecError(f"an envelope has the number {max(numbers)}; the bound is {NUMBER_MAX}")
 
 
-def _other(what: str, term: int, body: Any) -> Content:
+def _decode_other(kind: str, term: int, body: Any) -> Content:
     """Decode any peer message other than AppendEntries and its response."""
-    match what:
+    match kind:
         case "propose":
             return Propose([(each.command, each.credential) for each in body.proposals])
         case "ask":
-            return Ask(body.applies, frozenset(body.reaches), body.committed, body.committed_term)
+            return LogQuery(body.applies, frozenset(body.reaches), body.committed, body.committed_term)
         case "report":
             _check_numbers(body.last_index)
-            restored = _restored(term, body.restored) if body.HasField("restored") else None
-            return Report(body.blank, body.last_index, restored, body.listed, frozenset(body.members))
+            restored = _decode_restored(term, body.restored) if body.HasField("restored") else None
+            return LogReport(body.blank, body.last_index, restored, body.listed, frozenset(body.members))
         case "gone":
-            return Gone(body.disk)
+            return RemovalNotice(body.disk)
         case "manifest":
-            return _manifest(term, body)
+            return _decode_manifest(term, body)
         case "status":
             return PeerStatus(
                 body.commit_index,
@@ -249,51 +255,51 @@ def _other(what: str, term: int, body: Any) -> Content:
             )
         case "pre_vote":
             return {
-                "type": what,
+                "type": kind,
                 "round": body.round,
                 "last_log_index": body.last_index,
                 "last_log_term": body.last_term,
             }
         case "pre_vote_grant":
-            return {"type": what, "round": body.round}
+            return {"type": kind, "round": body.round}
         case "request_vote":
             _check_numbers(body.last_index, body.last_term)
             return {
-                "type": what,
+                "type": kind,
                 "term": term,
                 "last_log_index": body.last_index,
                 "last_log_term": body.last_term,
             }
         case _:
-            return {"type": what, "term": term}
+            return {"type": kind, "term": term}
 
 
-def _manifest(term: int, body: pb.Manifest) -> Manifest:
+def _decode_manifest(term: int, body: pb.Manifest) -> SnapshotManifest:
     if not body.index:
-        return Manifest()
+        return SnapshotManifest()
     _check_numbers(body.index)
     if len(body.sha256) != _SHA256_BYTES or not 0 < body.size <= SNAPSHOT_BYTES_MAX or body.term > term:
         raise CodecError(
             f"a snapshot of {body.size} bytes, term {body.term} and {len(body.sha256)} bytes of checksum is offered in "
             f"term {term}"
         )
-    return Manifest(body.index, body.term, body.size, body.sha256)
+    return SnapshotManifest(body.index, body.term, body.size, body.sha256)
 
 
-def _restored(term: int, body: pb.Manifest) -> Manifest:
+def _decode_restored(term: int, body: pb.Manifest) -> SnapshotManifest:
     if body.size:
-        return _manifest(term, body)
+        return _decode_manifest(term, body)
     _check_numbers(body.index, body.term)
-    return Manifest(body.index, body.term)
+    return SnapshotManifest(body.index, body.term)
 
 
-def _append(term: int, body: pb.AppendEntries) -> Message:
+def _decode_append(term: int, body: pb.AppendEntries) -> Message:
     entries = []
-    for place, entry in enumerate(body.entries[:], body.prev_index + 1):
+    for expected, entry in enumerate(body.entries[:], body.prev_index + 1):
         data, index, entry_term = entry.data, entry.index, entry.term
         entries.append((data, index, entry_term))
-        if index != place or entry_term > term:
-            raise CodecError(f"entry {index} of term {entry_term} stands at {place} in a message of term {term}")
+        if index != expected or entry_term > term:
+            raise CodecError(f"entry {index} of term {entry_term} stands at {expected} in a message of term {term}")
         if data != NO_OP and data[:1] != b"\x00":
             raise CodecError(f"entry {index} is of a kind that lockd never writes: {data[:1]!r}")
     return {

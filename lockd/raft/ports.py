@@ -59,13 +59,13 @@ class LinkEvents(Protocol):
     def link_refused(self, peer: int) -> None:
         """Reports that the peer's host refused the connection, which means that its process is dead."""
 
-    def duplicate(self, node: int, detail: str) -> None:
+    def on_duplicate(self, node: int, detail: str) -> None:
         """Reports that two running processes claim this node ID. `detail` says where they are."""
 
-    def frame(self, peer: int, connection: int, data: bytes) -> None:
+    def on_frame(self, peer: int, connection: int, data: bytes) -> None:
         """Delivers a frame from a peer. `connection` is higher for each later connection from the same peer."""
 
-    def snapshot(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
+    def open_snapshot(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
         """Returns the bytes of the snapshot that a peer asked for, from `offset`, or None if it does not exist."""
 
 

@@ -13,85 +13,85 @@ from lockd.machine.outcomes import Refusal
 from lockd.machine.state import State
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
-from lockd.raft.proposals import FIRST, Proposal, together
+from lockd.raft.proposals import PRIORITY_QUEUE, Proposal, split_into_proposals
 
 log = structlog.get_logger("lockd.raft.leading")
 
 BATCH_BYTES, BATCH_WEIGHT = 256 * 1024, 256
 """The maximum size and weight of one entry. They limit how long other commands wait for it to be applied."""
 
-OPEN_BYTES_MAX = 32 * 1024 * 1024
+QUEUE_BYTES_MAX = 32 * 1024 * 1024
 """The limit on one caller's queued commands. Forwarded proposals beyond it are dropped, and resent later."""
 
-SHARE, PRESENT_TAKES = 16, 64
+SHARES, CONTENTION_BATCHES = 16, 64
 """If several callers were active within the last CONTENTION_BATCHES entries, each gets 1/SHARES of an entry."""
 
-Judge = Callable[[str, Command | None], Refusal | None]
+Authorizer = Callable[[str, Command | None], Refusal | None]
 """Decides whether a credential may issue a command. It returns UNKNOWN_CALLER, DENIED, or None to allow it.
 
 Without a command it only checks that the credential has not been revoked.
 """
 
-_call_of: Callable[[Command], Call] = attrgetter("call")
+_get_call: Callable[[Command], Call] = attrgetter("call")
 
 
-def allow(_credential: str, _command: Command | None) -> None:
+def allow_all(_credential: str, _command: Command | None) -> None:
     """Authorizes every command. This is the authorizer of a cluster without authentication."""
 
 
-class Commands:
+class ProposalQueue:
     """Holds the proposals that wait for a log entry, in one queue per caller.
 
     The queues are served round-robin. While several callers are active, none may fill an entry, because the others
     would have to wait for it. A command that is resent while it is still queued is not queued twice.
     """
 
-    def __init__(self, judge: Judge = allow) -> None:
+    def __init__(self, authorizer: Authorizer = allow_all) -> None:
         """Creates an empty queue. A command that the authorizer refuses is replaced by a Deny command."""
-        self._judge = judge
-        self.lanes: OrderedDict[str, deque[Proposal]] = OrderedDict()
+        self._authorizer = authorizer
+        self.queues: OrderedDict[str, deque[Proposal]] = OrderedDict()
         """The non-empty queues by key, in the order in which they are served."""
         self._bytes: dict[str, int] = {}
         self._calls: set[Call] = set()
-        self._takes = 0
-        self._last_lane = FIRST
-        self._last_at = self._other_at = -PRESENT_TAKES
+        self._batch_number = 0
+        self._last_key = PRIORITY_QUEUE
+        self._last_at = self._other_at = -CONTENTION_BATCHES
         """The numbers of the last batches in which the most recent caller, and any other caller, had proposals."""
 
     def __len__(self) -> int:
         return len(self._calls)
 
-    def size(self, lane: str) -> int:
+    def size(self, key: str) -> int:
         """Returns the number of bytes in one caller's queue."""
-        return self._bytes.get(lane, 0)
+        return self._bytes.get(key, 0)
 
-    def put(self, proposal: Proposal, *, is_judged: bool = True) -> None:
+    def put(self, proposal: Proposal, *, is_authorized: bool = True) -> None:
         """Queues a proposal. Pass `is_authorized=False` for one from another node, whose state may be out of date."""
-        calls = list(map(_call_of, proposal.commands))
+        calls = list(map(_get_call, proposal.commands))
         if not self._calls.isdisjoint(calls):
             _keep(proposal, [call not in self._calls for call in calls])
             if not proposal.commands:
                 return
-        if not is_judged:
-            _deny(proposal, [self._judge(proposal.credential, command) for command in proposal.commands])
+        if not is_authorized:
+            _deny(proposal, [self._authorizer(proposal.credential, command) for command in proposal.commands])
         self._calls.update(calls)
-        lane = proposal.lane
-        if lane not in self.lanes:
-            self.lanes[lane], self._bytes[lane] = deque((proposal,)), proposal.size
+        key = proposal.queue_key
+        if key not in self.queues:
+            self.queues[key], self._bytes[key] = deque((proposal,)), proposal.size
             return
-        self._bytes[lane] += proposal.size
-        if proposal.keeps:
-            self.lanes[lane].appendleft(proposal)
+        self._bytes[key] += proposal.size
+        if proposal.is_renewal:
+            self.queues[key].appendleft(proposal)
         else:
-            self.lanes[lane].append(proposal)
+            self.queues[key].append(proposal)
 
-    def put_from(self, peer: int, proposals: Iterable[Proposal]) -> None:
+    def put_forwarded(self, peer: int, proposals: Iterable[Proposal]) -> None:
         """Queues a follower's proposals, and drops those whose caller's queue is full."""
         for proposal in proposals:
-            if self.size(proposal.lane) > OPEN_BYTES_MAX:
+            if self.size(proposal.queue_key) > QUEUE_BYTES_MAX:
                 log.warning("proposal dropped: too many wait for the log", peer=peer)
             else:
-                self.put(proposal, is_judged=False)
+                self.put(proposal, is_authorized=False)
 
     def take(self, bytes_max: int, weight_max: int) -> list[Proposal]:
         """Removes and returns the proposals for one entry: as many as fit both limits, but at least one if any wait.
@@ -99,41 +99,41 @@ class Commands:
         Commands whose credential was revoked while they were queued are denied.
         """
         taken: list[Proposal] = []
-        lanes, size, heavy = self.lanes, 0, 0
+        queues, size, weight = self.queues, 0, 0
         share = self._share(weight_max)
-        if FIRST in lanes:
-            lanes.move_to_end(FIRST, last=False)
-        turns = deque(zip(lanes, repeat(share)))
-        while turns:
-            lane, left = turns.popleft()
-            proposal = lanes[lane][0]
-            size, heavy = size + proposal.size, heavy + proposal.weight
-            if taken and (size > bytes_max or heavy > weight_max):
+        if PRIORITY_QUEUE in queues:
+            queues.move_to_end(PRIORITY_QUEUE, last=False)
+        rotation = deque(zip(queues, repeat(share)))
+        while rotation:
+            key, left = rotation.popleft()
+            proposal = queues[key][0]
+            size, weight = size + proposal.size, weight + proposal.weight
+            if taken and (size > bytes_max or weight > weight_max):
                 break
-            if proposal.credential and (refusal := self._judge(proposal.credential, None)):
+            if proposal.credential and (refusal := self._authorizer(proposal.credential, None)):
                 _deny(proposal, [refusal] * len(proposal.commands))
-            taken.append(lanes[lane].popleft())
-            self._calls.difference_update(map(_call_of, proposal.commands))
-            self._bytes[lane] -= proposal.size
-            if not lanes[lane]:
-                del lanes[lane], self._bytes[lane]
-            elif lane == FIRST:
-                turns.appendleft((lane, left))
+            taken.append(queues[key].popleft())
+            self._calls.difference_update(map(_get_call, proposal.commands))
+            self._bytes[key] -= proposal.size
+            if not queues[key]:
+                del queues[key], self._bytes[key]
+            elif key == PRIORITY_QUEUE:
+                rotation.appendleft((key, left))
             else:
-                lanes.move_to_end(lane)
+                queues.move_to_end(key)
                 if left > proposal.weight:
-                    turns.append((lane, left - proposal.weight))
+                    rotation.append((key, left - proposal.weight))
         return taken
 
     def _share(self, weight_max: int) -> int:
         """Returns the weight that each caller may contribute to the next entry."""
-        self._takes += 1
-        for lane in self.lanes:
-            if lane != FIRST:
-                if lane != self._last_lane:
-                    self._last_lane, self._other_at = lane, self._last_at
-                self._last_at = self._takes
-        return weight_max // SHARE if self._other_at > self._takes - PRESENT_TAKES else weight_max
+        self._batch_number += 1
+        for key in self.queues:
+            if key != PRIORITY_QUEUE:
+                if key != self._last_key:
+                    self._last_key, self._other_at = key, self._last_at
+                self._last_at = self._batch_number
+        return weight_max // SHARES if self._other_at > self._batch_number - CONTENTION_BATCHES else weight_max
 
 
 def _keep(proposal: Proposal, chosen: Sequence[bool]) -> None:
@@ -145,23 +145,25 @@ def _keep(proposal: Proposal, chosen: Sequence[bool]) -> None:
 
 def _deny(proposal: Proposal, refusals: Sequence[Refusal | None]) -> None:
     """Replaces each refused command of a proposal with a Deny command."""
-    for place, refusal in enumerate(refusals):
+    for position, refusal in enumerate(refusals):
         if refusal is not None:
-            deny = Deny(call=proposal.commands[place].call, is_known=refusal is not Refusal.UNKNOWN_CALLER)
-            proposal.commands[place], proposal.encoded[place] = deny, codec.pack(deny)
+            deny = Deny(call=proposal.commands[position].call, is_known=refusal is not Refusal.UNKNOWN_CALLER)
+            proposal.commands[position], proposal.encoded[position] = deny, codec.pack(deny)
 
 
-def for_the_leader(proposals: Iterable[Proposal]) -> Iterator[list[tuple[bytes, str]]]:
+def encode_forwarded(proposals: Iterable[Proposal]) -> Iterator[list[tuple[bytes, str]]]:
     """Encodes a follower's proposals for the leader. Each yielded list of (command, credential) fits one entry."""
-    commands = Commands()
+    commands = ProposalQueue()
     for proposal in proposals:
         commands.put(proposal)
     while commands:
         taken = commands.take(BATCH_BYTES, BATCH_WEIGHT)
-        yield [(codec.encode_command(command), each.credential) for each in taken for command in each.commands]
+        yield [
+            (codec.encode_command(command), proposal.credential) for proposal in taken for command in proposal.commands
+        ]
 
 
-def proposed(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> Iterator[Proposal]:
+def decode_forwarded(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> Iterator[Proposal]:
     """Decodes the commands that a follower forwarded, and drops those that the leader's `state` could not apply."""
     by_credential: dict[str, list[Command]] = {}
     for encoded, credential in commands:
@@ -172,5 +174,5 @@ def proposed(commands: Iterable[tuple[bytes, str]], peer: int, state: State) -> 
             continue
         if versions.is_in_force(state, type(command)):  # if not, this leader is behind, and the follower will resend
             by_credential.setdefault(credential, []).append(command)
-    for credential, asked in by_credential.items():
-        yield from together(asked, credential, lane=credential or f"node {peer}")
+    for credential, decoded in by_credential.items():
+        yield from split_into_proposals(decoded, credential, queue_key=credential or f"node {peer}")

@@ -9,15 +9,15 @@ from lockd.machine.commands import Barrier, Command, OpenNode, Withdraw
 from lockd.machine.constants import NAMES_PER_PAGE, QUOTAS_MAX, SET_MAX
 from lockd.raft.codec import pack
 
-FIRST, NODES = "\0first", "\0nodes"
+PRIORITY_QUEUE, NODES = "\0first", "\0nodes"
 """The queue keys for a node's own commands: those that other commands depend on, and the rest."""
 
-_OF_NODES: dict[type, str] = {OpenNode: FIRST, Withdraw: NODES, Barrier: NODES}
+_NODE_QUEUES: dict[type, str] = {OpenNode: PRIORITY_QUEUE, Withdraw: NODES, Barrier: NODES}
 
-_KEEPING = (c.KeepAlive, c.Renew)
+_RENEWALS = (c.KeepAlive, c.Renew)
 
 
-ROWS_A_WEIGHT = 10
+ROWS_PER_WEIGHT = 10
 """Reading and sending this many rows counts as one unit of weight."""
 
 WEIGHT_MAX, BYTES_MAX = 16, 64 * 1024
@@ -29,9 +29,9 @@ class Proposal(Struct):
 
     credential: str = ""
     """The caller's credential. It is empty without authentication, and for a node's own commands."""
-    lane: str = ""
+    queue_key: str = ""
     """The key of the queue in which the proposal waits. Each caller has its own queue."""
-    keeps: bool = False
+    is_renewal: bool = False
     """Whether these commands renew leases. Renewals go to the front of their caller's queue."""
     commands: list[Command] = []
     encoded: list[bytes] = []
@@ -41,22 +41,22 @@ class Proposal(Struct):
     """The total length of the encoded commands, in bytes."""
 
 
-def together(commands: Sequence[Command], credential: str = "", lane: str = "") -> list[Proposal]:
+def split_into_proposals(commands: Sequence[Command], credential: str = "", queue_key: str = "") -> list[Proposal]:
     """Packs the commands that one caller sent together, and splits them into proposals of limited weight and size."""
-    found = []
+    proposals = []
     latest: dict[tuple[str, bool], Proposal] = {}
     for command in commands:
-        data, weighs = pack(command), weight(command)
-        place = _OF_NODES.get(type(command), lane), type(command) in _KEEPING
-        proposal = latest.get(place)
-        if proposal is None or proposal.weight + weighs > WEIGHT_MAX or proposal.size + len(data) > BYTES_MAX:
-            proposal = latest[place] = Proposal(credential, *place)
-            found.append(proposal)
+        data, cost = pack(command), weight(command)
+        group = _NODE_QUEUES.get(type(command), queue_key), type(command) in _RENEWALS
+        proposal = latest.get(group)
+        if proposal is None or proposal.weight + cost > WEIGHT_MAX or proposal.size + len(data) > BYTES_MAX:
+            proposal = latest[group] = Proposal(credential, *group)
+            proposals.append(proposal)
         proposal.commands.append(command)
         proposal.encoded.append(data)
-        proposal.weight += weighs
+        proposal.weight += cost
         proposal.size += len(data)
-    return found
+    return proposals
 
 
 def weight(command: Command) -> int:
@@ -67,14 +67,14 @@ def weight(command: Command) -> int:
         case c.Release():
             return 1
         case c.ListHolds(token=token) if token:
-            return 1 + SET_MAX // ROWS_A_WEIGHT
+            return 1 + SET_MAX // ROWS_PER_WEIGHT
         case c.ListRegistered(name=name, id=id) if name or id:
             return 1
         case c.ListHolds(limit=limit):
             is_filtered = bool(command.owner) or command.mode is not None
-            return 1 + max(limit, NAMES_PER_PAGE if is_filtered else 0) // ROWS_A_WEIGHT
+            return 1 + max(limit, NAMES_PER_PAGE if is_filtered else 0) // ROWS_PER_WEIGHT
         case c.Get(limit=limit) | c.ListRegistered(limit=limit) | c.ListCredentials(limit=limit):
-            return 1 + limit // ROWS_A_WEIGHT
+            return 1 + limit // ROWS_PER_WEIGHT
         case c.ListQuotas():
-            return 1 + QUOTAS_MAX // ROWS_A_WEIGHT
+            return 1 + QUOTAS_MAX // ROWS_PER_WEIGHT
     return 1

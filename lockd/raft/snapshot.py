@@ -16,7 +16,7 @@ import structlog
 from lockd.machine.state import State
 from lockd.raft.codec import STATE, decode_records
 from lockd.raft.errors import CodecError, JournalCorrupt, LinkError
-from lockd.raft.peer_messages import Manifest
+from lockd.raft.peer_messages import SnapshotManifest
 from lockd.raft.ports import Link, Offload, Shelf, Store, View
 
 log = structlog.get_logger("lockd.raft.snapshot")
@@ -27,10 +27,10 @@ _LENGTHS = struct.Struct(">II")
 
 
 @dataclass(frozen=True, slots=True)
-class Body:
+class LoadedSnapshot:
     """Holds a snapshot that has been fetched, verified and decoded, and is ready to install."""
 
-    manifest: Manifest
+    manifest: SnapshotManifest
     state: State
     records: dict[bytes, bytes]
 
@@ -38,39 +38,39 @@ class Body:
 class Snapshots:
     """Manages this node's snapshot files: the newest one that it created, and the one that it is fetching."""
 
-    def __init__(self, shelf: Shelf, offload: Offload) -> None:
-        self._shelf, self._offload = shelf, offload
-        self.newest: Manifest | None = None
-        self.is_making = False
+    def __init__(self, files: Shelf, offload: Offload) -> None:
+        self._files, self._offload = files, offload
+        self.newest: SnapshotManifest | None = None
+        self.is_creating = False
         self.is_fetching = False
-        self._partial: Manifest | None = None
+        self._partial: SnapshotManifest | None = None
         """The snapshot whose fetch was interrupted. Its file is kept so that the next fetch can resume."""
 
-    def tidy(self) -> None:
+    def remove_leftovers(self) -> None:
         """Removes the snapshot files that an earlier process left behind. This blocks."""
-        for name in self._shelf.names():
-            self._shelf.remove(name)
+        for name in self._files.names():
+            self._files.remove(name)
 
     # -- creating
 
-    def make(self, view: View, index: int, term: int) -> Coroutine[None, None, None]:
+    def create(self, view: View, index: int, term: int) -> Coroutine[None, None, None]:
         """Returns a coroutine that writes the state after entry `index` to a snapshot, and then closes the view."""
-        assert not self.is_making
-        self.is_making = True  # set here because the task starts later
-        return self._make(view, index, term)
+        assert not self.is_creating
+        self.is_creating = True  # set here because the task starts later
+        return self._create(view, index, term)
 
-    async def _make(self, view: View, index: int, term: int) -> None:
+    async def _create(self, view: View, index: int, term: int) -> None:
         try:
-            made = await self._offload(lambda: self._write(view, index, term))
-            assert isinstance(made, Manifest)
-            self.newest = made
-            await self._offload(lambda: self._remove_made(but=_made_name(index, term)))
-            log.info("snapshot made", index=index, term=term, bytes=made.size)
+            manifest = await self._offload(lambda: self._write(view, index, term))
+            assert isinstance(manifest, SnapshotManifest)
+            self.newest = manifest
+            await self._offload(lambda: self._remove_created(but=_created_name(index, term)))
+            log.info("snapshot made", index=index, term=term, bytes=manifest.size)
         finally:
-            self.is_making = False
+            self.is_creating = False
 
-    def _write(self, view: View, index: int, term: int) -> Manifest:
-        name, digest, size = _made_name(index, term), hashlib.sha256(), 0
+    def _write(self, view: View, index: int, term: int) -> SnapshotManifest:
+        name, digest, size = _created_name(index, term), hashlib.sha256(), 0
 
         def measured() -> Iterator[bytes]:
             nonlocal size
@@ -80,36 +80,36 @@ class Snapshots:
                 yield chunk
 
         try:
-            self._shelf.put(name, measured())
+            self._files.put(name, measured())
         finally:
             view.close()
-        return Manifest(index, term, size, digest.digest())
+        return SnapshotManifest(index, term, size, digest.digest())
 
-    def _remove_made(self, *, but: str) -> None:
-        for name in self._shelf.names():
+    def _remove_created(self, *, but: str) -> None:
+        for name in self._files.names():
             if name.startswith("made-") and name != but:
-                self._shelf.remove(name)
+                self._files.remove(name)
 
-    async def body(self, manifest: Manifest, offset: int) -> AsyncIterator[bytes]:
+    async def stream(self, manifest: SnapshotManifest, offset: int) -> AsyncIterator[bytes]:
         """Yields a snapshot's bytes from `offset`. It stops early if a newer one replaces it, and the peer asks again.
 
         The single worker thread runs jobs in order, so a read that was submitted while the snapshot was the newest runs
         before its file is removed.
         """
-        name = _made_name(manifest.index, manifest.term)
+        name = _created_name(manifest.index, manifest.term)
         while offset < manifest.size and self.newest == manifest:
-            chunk = await self._offload(partial(self._shelf.read, name, offset, CHUNK_BYTES))
+            chunk = await self._offload(partial(self._files.read, name, offset, CHUNK_BYTES))
             assert isinstance(chunk, bytes)
             offset += len(chunk)
             yield chunk
 
     def serve(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
         manifest = self.newest
-        return self.body(manifest, offset) if manifest and manifest.sha256 == sha256 else None
+        return self.stream(manifest, offset) if manifest and manifest.sha256 == sha256 else None
 
     # -- fetching
 
-    def fetch(self, link: Link, peer: int, manifest: Manifest) -> Coroutine[None, None, Body | None]:
+    def fetch(self, link: Link, peer: int, manifest: SnapshotManifest) -> Coroutine[None, None, LoadedSnapshot | None]:
         """Returns a coroutine that downloads and verifies a snapshot.
 
         Its result is None if the download failed. The next call resumes an interrupted download.
@@ -118,16 +118,16 @@ class Snapshots:
         self.is_fetching = True
         return self._fetch(link, peer, manifest)
 
-    async def _fetch(self, link: Link, peer: int, manifest: Manifest) -> Body | None:
+    async def _fetch(self, link: Link, peer: int, manifest: SnapshotManifest) -> LoadedSnapshot | None:
         name = _fetched_name(manifest)
         abandoned, self._partial = self._partial, None
         try:
             if abandoned and abandoned.sha256 != manifest.sha256:
                 await self._remove_fetched(abandoned)
             await self._receive(link, peer, manifest, name)
-            body = await self._offload(lambda: self._read(manifest, name))
-            assert isinstance(body, Body)
-            return body
+            snapshot = await self._offload(lambda: self._read(manifest, name))
+            assert isinstance(snapshot, LoadedSnapshot)
+            return snapshot
         except LinkError as error:
             self._partial = manifest
             log.info("snapshot fetch broke off", peer=peer, error=str(error))
@@ -145,37 +145,37 @@ class Snapshots:
         obsolete, self._partial = self._partial, None
         return self._remove_fetched(obsolete)
 
-    async def _remove_fetched(self, manifest: Manifest) -> None:
-        await self._offload(lambda: self._shelf.remove(_fetched_name(manifest)))
+    async def _remove_fetched(self, manifest: SnapshotManifest) -> None:
+        await self._offload(lambda: self._files.remove(_fetched_name(manifest)))
 
-    async def _receive(self, link: Link, peer: int, manifest: Manifest, name: str) -> None:
-        offset = await self._offload(lambda: self._shelf.size(name))
+    async def _receive(self, link: Link, peer: int, manifest: SnapshotManifest, name: str) -> None:
+        offset = await self._offload(lambda: self._files.size(name))
         assert isinstance(offset, int)
         if offset >= manifest.size:
             return
         async for chunk in link.fetch(peer, manifest.sha256, offset):
             if offset + len(chunk) > manifest.size:
                 raise CodecError(f"more than its {manifest.size} bytes came")
-            await self._offload(partial(self._shelf.append, name, offset, chunk))
+            await self._offload(partial(self._files.append, name, offset, chunk))
             offset += len(chunk)
         if offset < manifest.size:
             raise LinkError(f"{offset} of {manifest.size} bytes came")
 
-    def _read(self, manifest: Manifest, name: str) -> Body:
+    def _read(self, manifest: SnapshotManifest, name: str) -> LoadedSnapshot:
         """Decodes a fetched file and removes it. Raises CodecError if it does not match its manifest."""
-        data = self._shelf.read(name, 0, manifest.size + 1)
-        self._shelf.remove(name)
+        data = self._files.read(name, 0, manifest.size + 1)
+        self._files.remove(name)
         if len(data) != manifest.size or hashlib.sha256(data).digest() != manifest.sha256:
             raise CodecError("the fetched file does not match its checksum")
-        records = dict(unframed(data))
+        records = dict(unpack_records(data))
         try:
             state = State.restored(decode_records(iter(records.items())))
         except ValueError as error:
             raise CodecError(f"the snapshot contradicts itself: {error}") from error
-        return Body(manifest, state, records)
+        return LoadedSnapshot(manifest, state, records)
 
 
-def stored_state(store: Store) -> State:
+def load_state(store: Store) -> State:
     """Loads the state from the store. Raises JournalCorrupt if it is damaged."""
     try:
         return State.restored(decode_records(store.scan(STATE)))
@@ -183,16 +183,16 @@ def stored_state(store: Store) -> State:
         raise JournalCorrupt(f"the stored state is damaged: {error}") from error
 
 
-def framed(records: Iterable[tuple[bytes, bytes]]) -> bytes:
+def pack_records(records: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encodes records in the snapshot format."""
     return b"".join(chunks(iter(records)))
 
 
-def _fetched_name(manifest: Manifest) -> str:
+def _fetched_name(manifest: SnapshotManifest) -> str:
     return f"fetched-{manifest.sha256.hex()}"
 
 
-def _made_name(index: int, term: int) -> str:
+def _created_name(index: int, term: int) -> str:
     return f"made-{index}-{term}"
 
 
@@ -208,7 +208,7 @@ def chunks(records: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
         yield bytes(buffer)
 
 
-def unframed(data: bytes) -> Iterator[tuple[bytes, bytes]]:
+def unpack_records(data: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yields the records of data in the snapshot format. Raises CodecError if it is malformed."""
     if not data.startswith(_MAGIC):
         raise CodecError("not a snapshot of this format")

@@ -7,7 +7,7 @@ from typing import Any
 
 from lockd.raft.settings import Timing
 
-PULSE_TIMEOUTS = 3
+HEARTBEAT_TIMEOUTS = 3
 """A leader that is waiting for its disk keeps sending heartbeats for this many maximum election timeouts."""
 
 
@@ -32,13 +32,13 @@ class Tasks:
 
 
 @contextmanager
-def pulse(beat: Callable[[], None], timing: Timing) -> Iterator[None]:
+def keep_heartbeating(beat: Callable[[], None], timing: Timing) -> Iterator[None]:
     """Calls `beat` at every heartbeat interval while the block runs.
 
     The heartbeats stop after a while, so that a leader whose disk hangs is replaced.
     """
     loop = asyncio.get_running_loop()
-    end = loop.time() + PULSE_TIMEOUTS * timing.election_max
+    end = loop.time() + HEARTBEAT_TIMEOUTS * timing.election_max
     timer: asyncio.TimerHandle
 
     def again() -> None:

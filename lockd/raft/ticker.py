@@ -9,67 +9,67 @@ from lockd.clock import Clock
 TICK_S = 0.02
 """The interval between full iterations. Elections and heartbeats are late by at most this time."""
 
-GATHER_TURNS = 4
+GATHER_ITERATIONS = 4
 """A busy leader waits this many iterations before it appends the next batch, so that replies leave first and more
 commands join the batch.
 """
 
 
-class Pace:
+class Ticker:
     """Decides when the replica runs its next iteration, and whether that is a quick or a full one.
 
     A quick iteration only moves commands and entries along. A full one also does the periodic work.
     """
 
-    def __init__(self, clock: Clock, still_after_s: float) -> None:
+    def __init__(self, clock: Clock, stall_after_s: float) -> None:
         """Creates a ticker that reports a stall when two iterations are more than `stall_after_s` apart."""
-        self._clock, self._still_after_s = clock, max(TICK_S, still_after_s)
-        self.is_woken = False
+        self._clock, self._stall_after_s = clock, max(TICK_S, stall_after_s)
+        self.is_requested = False
         self.is_idle = False
         """Whether the last tick found that no quick iteration had run for TICK_S."""
-        self.still_from: float | None = None
+        self.stalled_from: float | None = None
         """The time by which the next iteration is expected. Any delay beyond it counts as a stall."""
-        self.stood_still_s = 0.0
+        self.stalled_s = 0.0
         """The length of the stall that preceded the current iteration, or 0."""
-        self._wants_full, self._gathers = True, 0
+        self._wants_full, self._gather_left = True, 0
         self._busy_at = clock.monotonic()
-        self._alarm: asyncio.Future[None] | None = None
+        self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle
 
-    def wake(self) -> None:
+    def request_full(self) -> None:
         """Requests a full iteration."""
         self._wants_full = True
-        self.nudge()
+        self.request_quick()
 
-    def nudge(self) -> None:
+    def request_quick(self) -> None:
         """Requests an iteration, which may be a quick one."""
-        self.is_woken = True
-        if self._alarm is not None and not self._alarm.done():
-            self._alarm.set_result(None)
+        self.is_requested = True
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
 
     def begin(self, now: float) -> bool:
         """Records the start of an iteration, and returns whether it must be a full one."""
-        self.stood_still_s = now - self.still_from if self.still_from is not None and now > self.still_from else 0.0
-        self.still_from = now + self._still_after_s
-        is_full, self.is_woken, self._wants_full = self._wants_full or self.stood_still_s > 0, False, False
+        self.stalled_s = now - self.stalled_from if self.stalled_from is not None and now > self.stalled_from else 0.0
+        self.stalled_from = now + self._stall_after_s
+        is_full, self.is_requested, self._wants_full = self._wants_full or self.stalled_s > 0, False, False
         if not is_full:
             self._busy_at = now
         return is_full
 
-    def gathers(self, *, has_answers: bool) -> bool:
+    def should_gather(self, *, has_answers: bool) -> bool:
         """Returns whether the leader should wait another iteration before it appends the next batch.
 
         Waiting lets replies leave that would otherwise be held up by the batch's write, and lets more commands arrive.
         A busy leader therefore makes fewer entries without waiting for a timer.
         """
-        self._gathers = GATHER_TURNS if has_answers else max(0, self._gathers - 1)
-        self.is_woken |= self._gathers > 0
-        return self._gathers > 0
+        self._gather_left = GATHER_ITERATIONS if has_answers else max(0, self._gather_left - 1)
+        self.is_requested |= self._gather_left > 0
+        return self._gather_left > 0
 
-    def rest(self, loop: asyncio.AbstractEventLoop) -> "asyncio.Future[None]":
+    def wait(self, loop: asyncio.AbstractEventLoop) -> "asyncio.Future[None]":
         """Returns a future that completes when the next iteration is requested."""
-        self._alarm = loop.create_future()
-        return self._alarm
+        self._wakeup = loop.create_future()
+        return self._wakeup
 
     @contextmanager
     def ticking(self, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
@@ -84,4 +84,4 @@ class Pace:
         left_s = self._busy_at + TICK_S - self._clock.monotonic()
         self.is_idle = left_s < TICK_S / 20  # allows for the timer's imprecision
         self._timer = loop.call_later(TICK_S if self.is_idle else left_s, self._tick, loop)
-        self.wake()
+        self.request_full()

@@ -17,13 +17,13 @@ from lockd.machine.versions import FIRST, ON_DEMAND
 from lockd.raft.errors import Fatal
 
 
-class Gate:
+class VersionGate:
     """Tracks which state machine versions this node and its peers support and need."""
 
-    def __init__(self, knows: int) -> None:
-        self.knows = knows
+    def __init__(self, supported: int) -> None:
+        self.knows = supported
         """The newest version that this node supports."""
-        self.said: dict[int, tuple[int, int]] = {}
+        self.announced: dict[int, tuple[int, int]] = {}
         """The (supported, wanted) versions that each connected peer has announced.
 
         A supported version of 0 means the first one, and a wanted version of 0 means none.
@@ -34,11 +34,11 @@ class Gate:
 
     def forget(self, peer: int) -> None:
         """Forgets a disconnected peer's versions, because it may come back with another release."""
-        self.said.pop(peer, None)
+        self.announced.pop(peer, None)
 
     def known_by(self, peer: int) -> int:
         """Returns the newest version that a peer supports, or 0 if it has not announced one since it connected."""
-        return (self.said[peer][0] or FIRST) if peer in self.said else 0
+        return (self.announced[peer][0] or FIRST) if peer in self.announced else 0
 
     def older(self, version: int, others: Iterable[int]) -> list[int]:
         """Returns the peers that have announced that they do not support this version."""
@@ -60,22 +60,22 @@ class Gate:
 
         The result is 0 while any member has not announced its version.
         """
-        known = min([self.knows, *map(self.known_by, others)])
-        wanted = max([self.wanted, *[wanted for _, wanted in self.said.values()]])
-        while known in ON_DEMAND and known > wanted:
-            known -= 1
-        return known
+        supported = min([self.knows, *map(self.known_by, others)])
+        wanted = max([self.wanted, *[wanted for _, wanted in self.announced.values()]])
+        while supported in ON_DEMAND and supported > wanted:
+            supported -= 1
+        return supported
 
     def check_entry(self, index: int, entry: c.Entry) -> None:
         """Raises Fatal if the entry enables a version that this node does not support."""
         if isinstance(entry, c.BeginEpoch) and entry.version > self.knows:
-            raise Fatal(f"log entry {index} begins an epoch of machine version {entry.version}; {self._knows_up_to}")
+            raise Fatal(f"log entry {index} begins an epoch of machine version {entry.version}; {self._upgrade_advice}")
 
     def check_state(self, state: State) -> None:
         """Raises Fatal if the state uses a version that this node does not support."""
         if state.scalars.version > self.knows:
-            raise Fatal(f"this state is of machine version {state.scalars.version}; {self._knows_up_to}")
+            raise Fatal(f"this state is of machine version {state.scalars.version}; {self._upgrade_advice}")
 
     @property
-    def _knows_up_to(self) -> str:
+    def _upgrade_advice(self) -> str:
         return f"this lockd knows up to {self.knows}. Upgrade this node."

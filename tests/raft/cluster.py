@@ -14,10 +14,10 @@ from lockd.machine.outcomes import Applied, Outcome
 from lockd.persistence.memory import MemoryShelf, MemoryView
 from lockd.raft import peer_messages
 from lockd.raft.errors import LinkError, RaftError
-from lockd.raft.journal import Journal, OpenBatch
+from lockd.raft.journal import Journal, WriteBatch
 from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.ports import LinkEvents
-from lockd.raft.proposal_queue import Judge, allow
+from lockd.raft.proposal_queue import Authorizer, allow_all
 from lockd.raft.replica import Replica, Settings
 from lockd.raft.settings import Timing
 from tests.simulation.world import Process, World
@@ -54,7 +54,7 @@ class Disk:
     @property
     def journal(self) -> Journal:
         """The journal that a node would load from this disk."""
-        return Journal(self, OpenBatch())
+        return Journal(self, WriteBatch())
 
 
 def land(records: dict[bytes, bytes], batch: Mapping[bytes, bytes | None]) -> None:
@@ -92,7 +92,7 @@ class Member:
         self.process.alive = False
         self.replica: Watched
         self.failure: Exception | None = None
-        self.judge: Judge = allow
+        self.judge: Authorizer = allow_all
         self.machine_version = VERSION
         """The newest state machine version that the node supports after its next start."""
         self.file = frozenset[int]()
@@ -156,7 +156,7 @@ class Member:
         self.cluster.carry(self.id, peer, data)
 
     async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncIterator[bytes]:
-        body = self.cluster.members[peer].replica.snapshot(sha256, offset)
+        body = self.cluster.members[peer].replica.open_snapshot(sha256, offset)
         if body is None:
             raise LinkError("no such snapshot")
         async for chunk in body:
@@ -269,7 +269,7 @@ class Cluster:
         connection = self._connections
         if self.is_cut(source, target) or not process.alive:
             return
-        deliver = member.replica.frame
+        deliver = member.replica.on_frame
         changed = peer_messages.encode(envelope)
         self.world.later(HOP_S, lambda: process.call(deliver, source, connection, changed))
 

@@ -4,13 +4,13 @@ import pytest
 
 from lockd.raft.engine import patches
 from tests.raft.cluster import worlds
-from tests.raft.rig import HandClock, running
+from tests.raft.rig import ManualClock, running
 
 
 @pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> HandClock:
-    hand = HandClock()
-    monkeypatch.setitem(patches._plain, "monotonicTime", hand.monotonic)
+def clock(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
+    hand = ManualClock()
+    monkeypatch.setitem(patches._originals, "monotonicTime", hand.monotonic)
     return hand
 
 

@@ -17,13 +17,13 @@ from pysyncobj.transport import Transport
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.engine.filters import Message
-from lockd.raft.journal import Journal, LogEntry, OpenBatch
+from lockd.raft.journal import Journal, LogEntry, WriteBatch
 from lockd.raft.settings import Timing
 
 PEERS = (2, 3)
 
 
-class HandClock:
+class ManualClock:
     """A clock that advances only when a test moves it."""
 
     def __init__(self) -> None:
@@ -119,12 +119,12 @@ class Plain(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def receives(self, peer: int, message: Message) -> None:
         self.mail._onMessageReceived(Node(peer), message)
 
-    def ticks(self, clock: HandClock, times: int = 1) -> None:
+    def ticks(self, clock: ManualClock, times: int = 1) -> None:
         for _ in range(times):
             clock.go(0.001)
             self.doTick(0.0)
 
-    def wins(self, clock: HandClock, *voters: int) -> None:
+    def wins(self, clock: ManualClock, *voters: int) -> None:
         clock.go(5.0)
         self.doTick(0.0)
         for voter in voters:
@@ -155,7 +155,7 @@ class Ours:
 
     def __init__(
         self,
-        clock: HandClock,
+        clock: ManualClock,
         me: int = 1,
         others: tuple[int, ...] = PEERS,
         *,
@@ -165,7 +165,7 @@ class Ours:
         timing: Timing | None = None,
     ) -> None:
         self.store = MemoryStore(records)
-        self.batch = OpenBatch()
+        self.batch = WriteBatch()
         self.journal = Journal(self.store, self.batch)
         self.applied: list[tuple[int, int, bytes]] = []
         self._clock, self._fails_at = clock, fails_at

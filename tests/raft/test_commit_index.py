@@ -65,9 +65,9 @@ def test_a_peer_that_knows_more_is_believed_where_both_have_the_entry(cluster: C
     last, term, known = late.journal.last, late.journal.term_of(late.journal.last), late.journal.getRaftCommitIndex()
     assert known < last
     for index, other_term in ((last, term + 1), (last + 1, term)):
-        late.engine.hear_committed(index, other_term)
+        late.engine.observe_commit(index, other_term)
         assert late.journal.getRaftCommitIndex() == known
-    late.engine.hear_committed(last, term)
+    late.engine.observe_commit(last, term)
     assert late.journal.getRaftCommitIndex() == last
 
 
@@ -96,7 +96,7 @@ def test_a_follower_applies_small_entries_together_and_within_a_tick(cluster: Cl
 
 def test_a_follower_acknowledges_before_it_applies(cluster: Cluster, monkeypatch: pytest.MonkeyPatch):
     """The leader's next entry waits for the acknowledgement, but not for the follower to apply."""
-    monkeypatch.setattr("lockd.raft.replica.SMALL_BYTES", 0)
+    monkeypatch.setattr("lockd.raft.replica.DEFER_APPLY_BYTES", 0)
     leader, follower = cluster.leader, cluster.followers[0]
     seen: list[tuple[int, int]] = []
 

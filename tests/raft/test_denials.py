@@ -11,7 +11,7 @@ from lockd.raft.errors import OutcomeUnknown
 from tests.raft.cluster import Cluster, Member
 
 
-class Court:
+class FakeAuthorizer:
     """The authorizer of every member. It accepts each caller until a test revokes it."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -31,8 +31,8 @@ def cluster() -> Cluster:
 
 
 @pytest.fixture
-def court(cluster: Cluster) -> Court:
-    return Court(cluster)
+def court(cluster: Cluster) -> FakeAuthorizer:
+    return FakeAuthorizer(cluster)
 
 
 def open_session(member: Member) -> "asyncio.Task[Any]":
@@ -67,7 +67,7 @@ def wait_in_line(cluster: Cluster, member: Member) -> list[Any]:
     return told
 
 
-def test_what_a_follower_lets_through_the_leader_denies(cluster: Cluster, court: Court):
+def test_what_a_follower_lets_through_the_leader_denies(cluster: Cluster, court: FakeAuthorizer):
     follower, leader = cluster.followers[0], cluster.leader
     assert isinstance(ended(cluster, start(follower, 1)), Granted)
     assert (leader.id, "token:1", c.Acquire) in court.asked, "the command itself is judged"
@@ -77,24 +77,24 @@ def test_what_a_follower_lets_through_the_leader_denies(cluster: Cluster, court:
     assert len(leader.replica.state.holds) == 1
 
 
-def test_the_nodes_own_commands_need_no_credential(cluster: Cluster, court: Court):
+def test_the_nodes_own_commands_need_no_credential(cluster: Cluster, court: FakeAuthorizer):
     follower = cluster.followers[0]
     assert isinstance(ended(cluster, start(follower, 1)), Granted)
     assert {credential for _, credential, kind in court.asked if kind is c.OpenNode} == {""}
 
 
-def test_a_wait_that_is_asked_for_again_and_denied_then_leaves_the_queue(cluster: Cluster, court: Court):
+def test_a_wait_that_is_asked_for_again_and_denied_then_leaves_the_queue(cluster: Cluster, court: FakeAuthorizer):
     """The node has reported the denial, so nobody would be waiting for the grant."""
     follower = cluster.followers[0]
     told = wait_in_line(cluster, follower)
     court.shut_out.add("token:1")
-    follower.process.call(follower.replica.calls.send_all_again)
+    follower.process.call(follower.replica.calls.resend_all)
     cluster.until(lambda: len(told) == 2)
     assert isinstance(told[1], OutcomeUnknown), "what was skipped may have granted it"
     cluster.until(lambda: not cluster.leader.replica.state.waiters)
 
 
-def test_a_wait_goes_on_when_its_caller_is_shut_out_meanwhile(cluster: Cluster, court: Court):
+def test_a_wait_goes_on_when_its_caller_is_shut_out_meanwhile(cluster: Cluster, court: FakeAuthorizer):
     """The front end closes the caller's connection, and that is what withdraws its earlier requests."""
     told = wait_in_line(cluster, cluster.followers[0])
     court.shut_out.add("token:1")
@@ -102,7 +102,7 @@ def test_a_wait_goes_on_when_its_caller_is_shut_out_meanwhile(cluster: Cluster, 
     assert len(told) == 1
 
 
-def test_a_denial_of_a_wait_in_a_session_does_not_say_that_nothing_was_done(cluster: Cluster, court: Court):
+def test_a_denial_of_a_wait_in_a_session_does_not_say_that_nothing_was_done(cluster: Cluster, court: FakeAuthorizer):
     """The first copy is still in the queue, because a request in a session is not withdrawn."""
     follower = cluster.followers[0]
     opened = ended(cluster, open_session(follower))
@@ -112,7 +112,7 @@ def test_a_denial_of_a_wait_in_a_session_does_not_say_that_nothing_was_done(clus
     follower.process.call(lambda: follower.replica.calls.submit(waits, told.append, None, "token:1"))
     cluster.until(lambda: told)
     court.shut_out.add("token:1")
-    (parked,) = follower.replica.calls.errands.values()
-    follower.process.call(lambda: follower.replica.calls._send_again(parked))
+    (parked,) = follower.replica.calls.batches.values()
+    follower.process.call(lambda: follower.replica.calls._resend(parked))
     cluster.until(lambda: len(told) == 2)
     assert isinstance(told[1], OutcomeUnknown)

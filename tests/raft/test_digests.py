@@ -32,7 +32,7 @@ def test_equal_states_have_equal_digests_however_much_of_them_is_stored(monkeypa
     attach(cluster.followers[0], {})  # it gets a snapshot
     cluster.do(range(30, 35))
     compared(cluster)
-    assert len({member.replica.journal.stored for member in cluster.alive}) > 1
+    assert len({member.replica.journal.state_index for member in cluster.alive}) > 1
     assert len({member.replica.digests.latest for member in cluster.alive}) == 1
     assert not any(map(problems, cluster.alive))
 

@@ -20,11 +20,21 @@ from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec, journal
 from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import JournalCorrupt
-from lockd.raft.journal import Journal, OpenBatch
-from lockd.raft.peer_messages import Content, Envelope, Manifest
-from lockd.raft.snapshot import _records
+from lockd.raft.journal import Journal, WriteBatch
+from lockd.raft.peer_messages import Content, Envelope, SnapshotManifest
+from lockd.raft.snapshot import unpack_records
 from tests.raft.cluster import Cluster, Member, land
-from tests.raft.rig import HandClock, Ours, Plain, acknowledgement, append, entries, entry, refuse_call, snapshot_chunk
+from tests.raft.rig import (
+    ManualClock,
+    Ours,
+    Plain,
+    acknowledgement,
+    append,
+    entries,
+    entry,
+    refuse_call,
+    snapshot_chunk,
+)
 
 # PySyncObj does not close the file that it reads its term and vote from.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
@@ -32,7 +42,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 # -- 2: nothing is ever synced, checked or refused
 
 
-def test_02_the_plain_library_syncs_nothing(clock: HandClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_02_the_plain_library_syncs_nothing(clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, refuse_call(f"os.{name}"))
     for kind in (FileJournal, ResizableFile):
@@ -61,7 +71,7 @@ def test_02_ours_promises_what_its_disk_has():
         match message["type"]:
             case "append_entries":
                 for data, index, term in message["entries"]:
-                    assert not disk.holds(index) or disk.entry(index) == (data, index, term)
+                    assert not disk.contains(index) or disk.entry(index) == (data, index, term)
                 assert message["commit_index"] <= disk.last
             case "next_node_idx" if message["success"]:
                 assert message["next_node_idx"] - 1 <= disk.last
@@ -83,7 +93,7 @@ def test_02_ours_promises_what_its_disk_has():
     assert seen == {"append_entries", "next_node_idx", "pre_vote", "pre_vote_grant", "request_vote", "response_vote"}
 
 
-def test_02_a_damaged_vote_is_forgotten_by_the_plain_library(clock: HandClock, tmp_path: Path):
+def test_02_a_damaged_vote_is_forgotten_by_the_plain_library(clock: ManualClock, tmp_path: Path):
     file = str(tmp_path / "journal")
     plain = Plain(journalFile=file)
     plain.receives(2, {"type": "request_vote", "term": 7, "last_log_index": 9, "last_log_term": 0})
@@ -93,7 +103,7 @@ def test_02_a_damaged_vote_is_forgotten_by_the_plain_library(clock: HandClock, t
     assert (again.raftCurrentTerm, again.private("votedForNodeId")) == (0, None)
 
 
-def test_02_a_damaged_vote_is_refused_by_ours(clock: HandClock):
+def test_02_a_damaged_vote_is_refused_by_ours(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, {"type": "request_vote", "term": 7, "last_log_index": 9, "last_log_term": 0})
     ours.writes()
@@ -101,7 +111,7 @@ def test_02_a_damaged_vote_is_refused_by_ours(clock: HandClock):
         Ours(clock, records={**ours.records(), b"h/vote": b"damaged"})
 
 
-def test_02_a_damaged_entry_is_read_by_the_plain_library_and_refused_by_ours(clock: HandClock, tmp_path: Path):
+def test_02_a_damaged_entry_is_read_by_the_plain_library_and_refused_by_ours(clock: ManualClock, tmp_path: Path):
     file = tmp_path / "journal"
     plain, ours = Plain(journalFile=str(file)), Ours(clock)
     for node in (plain, ours):
@@ -135,7 +145,7 @@ def send_snapshot(plain: Plain, peer: int, term: int, *, chunks: tuple[bytes, ..
         plain.receives(peer, snapshot_chunk(term, 1, (chunk, place == 0, place == len(chunks))))
 
 
-def test_05_a_damaged_snapshot_makes_an_empty_leader_of_the_plain_library(clock: HandClock, tmp_path: Path):
+def test_05_a_damaged_snapshot_makes_an_empty_leader_of_the_plain_library(clock: ManualClock, tmp_path: Path):
     (tmp_path / "dump").write_bytes(b"damaged")
     plain = Plain(1, (), fullDumpFile=str(tmp_path / "dump"), **snapshot_hooks(None, None))
     plain.wins(clock)  # not even SystemExit gets out of the hook
@@ -157,7 +167,7 @@ def test_05_a_damaged_state_is_refused_by_ours(monkeypatch: pytest.MonkeyPatch):
         member.boot()
 
 
-def test_05_a_failed_load_is_acknowledged_with_the_own_end_by_the_plain_library(clock: HandClock, tmp_path: Path):
+def test_05_a_failed_load_is_acknowledged_with_the_own_end_by_the_plain_library(clock: ManualClock, tmp_path: Path):
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **snapshot_hooks(None, None))
     plain.receives(2, append(1, 1, 0, entries(2, 7, 1)))
     plain.sends()
@@ -191,7 +201,7 @@ def test_05_an_offer_is_acknowledged_by_ours_with_what_is_committed():
         return message
 
     def offer(source: int, target: int, envelope: Envelope) -> Content | None:
-        return Manifest(1_000, 1, 10, bytes(32)) if target == follower.id else envelope.content
+        return SnapshotManifest(1_000, 1, 10, bytes(32)) if target == follower.id else envelope.content
 
     cluster.taps[:] = [listen, offer]
     cluster.run(0.5)
@@ -200,7 +210,7 @@ def test_05_an_offer_is_acknowledged_by_ours_with_what_is_committed():
     assert leader.replica.engine.is_leader
 
 
-def test_05_an_older_snapshot_takes_the_plain_library_back(clock: HandClock, tmp_path: Path):
+def test_05_an_older_snapshot_takes_the_plain_library_back(clock: ManualClock, tmp_path: Path):
     hooks = snapshot_hooks(entry(4, 1), entry(5, 1))
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **hooks)
     plain.receives(2, append(1, 1, 0, entries(2, 11, 1), commit=9))
@@ -210,7 +220,7 @@ def test_05_an_older_snapshot_takes_the_plain_library_back(clock: HandClock, tmp
     assert (plain.end, plain.raftLastApplied) == (5, 5)
 
 
-def test_05_a_lost_chunk_leaves_a_hole_in_the_plain_librarys_dump(clock: HandClock, tmp_path: Path):
+def test_05_a_lost_chunk_leaves_a_hole_in_the_plain_librarys_dump(clock: ManualClock, tmp_path: Path):
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **snapshot_hooks(None, None))
     for chunk in ((b"begin", True, False), (b"end", False, False), (b"", False, True)):  # "middle" was lost
         plain.receives(2, snapshot_chunk(1, 1, chunk))
@@ -223,7 +233,7 @@ def test_05_a_lost_chunk_leaves_a_hole_in_the_plain_librarys_dump(clock: HandClo
 # -- 7: a crash between the dump and the log's truncation
 
 
-def test_07_a_crash_between_dump_and_cut_wipes_the_plain_librarys_tail(clock: HandClock, tmp_path: Path):
+def test_07_a_crash_between_dump_and_cut_wipes_the_plain_librarys_tail(clock: ManualClock, tmp_path: Path):
     files: Any = {"journalFile": str(tmp_path / "journal"), "fullDumpFile": str(tmp_path / "dump")}
     plain = Plain(**files)
     plain.receives(2, append(1, 1, 0, entries(2, 11, 1), commit=6))
@@ -237,7 +247,7 @@ def test_07_a_crash_between_dump_and_cut_wipes_the_plain_librarys_tail(clock: Ha
     assert again.end == 6
 
 
-def test_07_a_compacted_journal_without_its_dump_leads_and_never_applies_in_the_plain_library(clock: HandClock):
+def test_07_a_compacted_journal_without_its_dump_leads_and_never_applies_in_the_plain_library(clock: ManualClock):
     journal = MemoryJournal()
     for index in range(50, 60):
         journal.add(*entry(index, 1))
@@ -250,7 +260,7 @@ def test_07_a_compacted_journal_without_its_dump_leads_and_never_applies_in_the_
     assert plain.applied == []
 
 
-def test_07_a_compacted_log_without_its_applied_index_is_refused_by_ours(clock: HandClock):
+def test_07_a_compacted_log_without_its_applied_index_is_refused_by_ours(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 59, 1), commit=50))
     ours.ticks()
@@ -283,7 +293,7 @@ def test_07_ours_loses_nothing_to_a_crash_between_any_two_writes():
 def check_stored(records: Mapping[bytes, bytes], member: Member) -> None:
     """Checks that the store loads, and that its state matches its applied index."""
     store = MemoryStore(records)
-    journal = Journal(store, OpenBatch())
+    journal = Journal(store, WriteBatch())
     state = State.restored(codec.decode_records(store.scan(codec.STATE)))
     known = [index for index in member.states if index <= journal.applied]
     assert not known or list(state.all_records()) == member.states[max(known)]
@@ -292,7 +302,7 @@ def check_stored(records: Mapping[bytes, bytes], member: Member) -> None:
 def replayed(records: Mapping[bytes, bytes]) -> State:
     """Returns the state that a node started from these records has after applying its log."""
     store = MemoryStore(records)
-    journal = Journal(store, OpenBatch())
+    journal = Journal(store, WriteBatch())
     state = State.restored(codec.decode_records(store.scan(codec.STATE)))
     for data, index, term in journal:
         if data[:1] == REGULAR and index > journal.applied:
@@ -303,7 +313,7 @@ def replayed(records: Mapping[bytes, bytes]) -> State:
 # -- 8: the dump hook
 
 
-def test_08_the_plain_library_renames_half_a_dump_over_the_last_good_one(clock: HandClock, tmp_path: Path):
+def test_08_the_plain_library_renames_half_a_dump_over_the_last_good_one(clock: ManualClock, tmp_path: Path):
     dump = tmp_path / "dump"
     hooks = snapshot_hooks(None, None) | {"serializer": lambda file, data: Path(file).write_text("half")}
     plain = Plain(1, (), fullDumpFile=str(dump), **hooks)  # a thread would go on writing
@@ -316,7 +326,7 @@ def test_08_the_plain_library_renames_half_a_dump_over_the_last_good_one(clock: 
     assert dump.read_text() == "half"
 
 
-def test_08_the_plain_library_labels_a_dump_ahead_of_what_is_written(clock: HandClock, tmp_path: Path):
+def test_08_the_plain_library_labels_a_dump_ahead_of_what_is_written(clock: ManualClock, tmp_path: Path):
     labels = []
     hooks = snapshot_hooks(None, None) | {"serializer": lambda file, data: labels.append(data[0][1])}
     plain = Plain(1, (), fullDumpFile=str(tmp_path / "dump"), **hooks)
@@ -330,7 +340,7 @@ def test_08_the_plain_library_labels_a_dump_ahead_of_what_is_written(clock: Hand
     assert labels == [written + 1]
 
 
-def test_08_the_plain_library_forks(clock: HandClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_08_the_plain_library_forks(clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     forks: list[int] = []
 
     def fork() -> int:
@@ -359,7 +369,7 @@ def test_08_a_snapshot_of_ours_holds_the_state_of_its_label(monkeypatch: pytest.
     made = leader.replica.snapshots.newest
     assert made is not None
     name = f"made-{made.index}-{made.term}"
-    body = dict(_records(leader.disk.shelf.read(name, 0, made.size)))
+    body = dict(unpack_records(leader.disk.shelf.read(name, 0, made.size)))
     state = State.restored(codec.decode_records(iter(body.items())))
     assert list(state.all_records()) == leader.states[made.index]
     cluster.settle()
@@ -370,7 +380,7 @@ def test_08_a_snapshot_of_ours_holds_the_state_of_its_label(monkeypatch: pytest.
 # -- 9: the leader counts itself before its own sync
 
 
-def test_09_a_single_plain_node_commits_in_the_next_tick(clock: HandClock):
+def test_09_a_single_plain_node_commits_in_the_next_tick(clock: ManualClock):
     plain = Plain(1, ())
     plain.wins(clock)
     plain.command(b"x")
@@ -380,7 +390,7 @@ def test_09_a_single_plain_node_commits_in_the_next_tick(clock: HandClock):
     assert plain.applied == [(3, b"x")]
 
 
-def test_09_a_plain_leader_counts_its_own_unwritten_copy(clock: HandClock):
+def test_09_a_plain_leader_counts_its_own_unwritten_copy(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     plain.command(b"x")
@@ -410,7 +420,7 @@ def test_09_ours_counts_its_own_copy_after_its_own_write(size: int):
     cluster.until(lambda: proposal.outcome is not None)
 
 
-def test_09_a_commit_index_beyond_the_end_makes_a_lone_committer_of_the_plain_library(clock: HandClock):
+def test_09_a_commit_index_beyond_the_end_makes_a_lone_committer_of_the_plain_library(clock: ManualClock):
     journal = MemoryJournal()
     journal.getRaftCommitIndex = lambda: 50
     plain = Plain(journal=journal)
@@ -421,7 +431,7 @@ def test_09_a_commit_index_beyond_the_end_makes_a_lone_committer_of_the_plain_li
     assert set(plain.private("raftMatchIndex").values()) == {0}
 
 
-def test_09_a_commit_index_beyond_the_end_is_refused_by_ours(clock: HandClock):
+def test_09_a_commit_index_beyond_the_end_is_refused_by_ours(clock: ManualClock):
     ours = Ours(clock)
     ours.writes()
     with pytest.raises(JournalCorrupt, match="the commit index 50 lies beyond the log's end, 1"):

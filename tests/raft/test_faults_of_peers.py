@@ -22,7 +22,7 @@ from lockd.raft.engine import adapter
 from lockd.raft.errors import CodecError, Fatal
 from tests.raft.cluster import Cluster
 from tests.raft.rig import (
-    HandClock,
+    ManualClock,
     Ours,
     Plain,
     acknowledgement,
@@ -64,7 +64,7 @@ class Poller:
 # -- 1: unauthenticated pickles
 
 
-def test_01_a_frame_from_anyone_runs_code_in_the_plain_library(clock: HandClock, is_owned):
+def test_01_a_frame_from_anyone_runs_code_in_the_plain_library(clock: ManualClock, is_owned):
     here, there = socket.socketpair()
     here.setblocking(False)
     poller = Poller()
@@ -76,10 +76,10 @@ def test_01_a_frame_from_anyone_runs_code_in_the_plain_library(clock: HandClock,
     assert receiver.recvRandKey is None  # without any authentication
 
 
-def test_01_a_frame_with_a_pickle_is_dropped_by_ours(clock: HandClock, is_owned):
+def test_01_a_frame_with_a_pickle_is_dropped_by_ours(clock: ManualClock, is_owned):
     cluster = Cluster()
     follower = cluster.followers[0]
-    follower.process.call(follower.replica.frame, cluster.leader.id, 99, pickle.dumps(Evil()))
+    follower.process.call(follower.replica.on_frame, cluster.leader.id, 99, pickle.dumps(Evil()))
     cluster.do(range(2))
     assert not is_owned()
     assert follower.process.alive
@@ -108,7 +108,7 @@ def test_01_strangers_are_served_by_the_plain_library():
     assert len(node.readonlyNodes) == 1  # it gets the whole log from now on
 
 
-def test_01_a_log_entry_runs_code_in_the_plain_library(clock: HandClock, is_owned):
+def test_01_a_log_entry_runs_code_in_the_plain_library(clock: ManualClock, is_owned):
     plain = Plain()
     forged = b"\x00" + pickle.dumps((0, (Evil(),)), 2)
     plain.receives(2, append(1, 1, 0, [(forged, 2, 1)], commit=2))
@@ -116,7 +116,7 @@ def test_01_a_log_entry_runs_code_in_the_plain_library(clock: HandClock, is_owne
     assert is_owned()
 
 
-def test_01_a_log_entry_is_bytes_to_ours(clock: HandClock, is_owned):
+def test_01_a_log_entry_is_bytes_to_ours(clock: ManualClock, is_owned):
     ours = Ours(clock)
     forged = pickle.dumps((0, (Evil(),)), 2)
     ours.receives(2, append(1, 1, 0, [(b"\x00" + forged, 2, 1)], commit=2))
@@ -125,14 +125,14 @@ def test_01_a_log_entry_is_bytes_to_ours(clock: HandClock, is_owned):
     assert not is_owned()
 
 
-def test_01_a_forged_entry_adds_a_member_to_the_plain_library(clock: HandClock):
+def test_01_a_forged_entry_adds_a_member_to_the_plain_library(clock: ManualClock):
     plain = Plain(dynamicMembershipChange=False)
     plain.receives(2, append(1, 1, 0, [(MEMBERSHIP, 2, 1)], commit=2))
     plain.ticks(clock)
     assert Node(9) in plain.otherNodes
 
 
-def test_01_a_forged_version_wedges_the_plain_library(clock: HandClock):
+def test_01_a_forged_version_wedges_the_plain_library(clock: ManualClock):
     plain = Plain()
     plain.receives(2, append(1, 1, 0, [(VERSION, 2, 1), entry(3, 1)], commit=3))
     plain.ticks(clock, 5)
@@ -140,7 +140,7 @@ def test_01_a_forged_version_wedges_the_plain_library(clock: HandClock):
 
 
 @pytest.mark.parametrize("forged", [MEMBERSHIP, VERSION, b"", b"\x01more"])
-def test_01_other_kinds_of_entries_do_not_reach_ours(clock: HandClock, forged: bytes):
+def test_01_other_kinds_of_entries_do_not_reach_ours(clock: ManualClock, forged: bytes):
     frame = pb.Envelope(term=1, sequence=1)
     frame.append_entries.CopyFrom(pb.AppendEntries(prev_index=1, commit_index=2))
     frame.append_entries.entries.add(index=2, term=1, data=forged)
@@ -148,7 +148,7 @@ def test_01_other_kinds_of_entries_do_not_reach_ours(clock: HandClock, forged: b
         peer_messages.decode(frame.SerializeToString())
 
 
-def test_01_other_kinds_of_entries_in_the_log_stop_ours(clock: HandClock):
+def test_01_other_kinds_of_entries_in_the_log_stop_ours(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, [(MEMBERSHIP, 2, 1)], commit=2))
     with pytest.raises(Fatal, match="entry 2 is of a kind that lockd never writes"):
@@ -169,8 +169,8 @@ def test_01_ours_never_pickles(monkeypatch: pytest.MonkeyPatch):
     cluster.settle()
 
 
-def test_01_a_call_of_pickle_with_an_engine_seated_is_fatal(clock: HandClock):
-    with Ours(clock).engine._seat, pytest.raises(Fatal, match="reached for pickle"):
+def test_01_a_call_of_pickle_with_an_engine_seated_is_fatal(clock: ManualClock):
+    with Ours(clock).engine._context, pytest.raises(Fatal, match="reached for pickle"):
         library.pickle.loads(b"")
 
 
@@ -178,7 +178,7 @@ def test_01_a_call_of_pickle_with_an_engine_seated_is_fatal(clock: HandClock):
 
 
 @pytest.mark.parametrize("message", [append(1, 4, 1, []), append(1, 1, 0, entries(2, 2, 1))])
-def test_03_a_heartbeat_or_a_resend_below_the_end_cuts_nothing(clock: HandClock, message):
+def test_03_a_heartbeat_or_a_resend_below_the_end_cuts_nothing(clock: ManualClock, message):
     plain, ours = Plain(), Ours(clock)
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, 7, 1)))
@@ -188,7 +188,7 @@ def test_03_a_heartbeat_or_a_resend_below_the_end_cuts_nothing(clock: HandClock,
     assert ours.end == 7
 
 
-def test_03_what_a_later_leader_contradicts_is_cut_from_there(clock: HandClock):
+def test_03_what_a_later_leader_contradicts_is_cut_from_there(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 7, 1), commit=3))
     ours.receives(3, append(2, 3, 1, entries(4, 4, 1) + entries(5, 6, 2), commit=3))
@@ -199,7 +199,7 @@ def test_03_what_a_later_leader_contradicts_is_cut_from_there(clock: HandClock):
 # -- 4: acknowledgements carry no term
 
 
-def test_04_an_acknowledgement_of_an_earlier_term_commits_nothing(clock: HandClock):
+def test_04_an_acknowledgement_of_an_earlier_term_commits_nothing(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     plain.wins(clock, 3)
     ours.wins(3)
@@ -216,7 +216,7 @@ def test_04_an_acknowledgement_of_an_earlier_term_commits_nothing(clock: HandClo
     assert ours.commit == 2
 
 
-def test_04_an_acknowledgement_beyond_the_end_counts_for_nothing(clock: HandClock):
+def test_04_an_acknowledgement_beyond_the_end_counts_for_nothing(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     plain.wins(clock, 3)
     ours.wins(3)
@@ -229,7 +229,7 @@ def test_04_an_acknowledgement_beyond_the_end_counts_for_nothing(clock: HandCloc
 # -- 6: a message without a position
 
 
-def test_06_a_message_without_a_position_commits_no_tail(clock: HandClock):
+def test_06_a_message_without_a_position_commits_no_tail(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, 7, 1)))
@@ -259,7 +259,7 @@ def test_06_a_leader_that_compacted_does_not_commit_a_followers_stale_tail():
 # -- 10: votes are counted, not attributed; two changes of membership at once
 
 
-def test_10_one_voter_is_one_vote(clock: HandClock):
+def test_10_one_voter_is_one_vote(clock: ManualClock):
     plain, ours = Plain(1, (2, 3, 4, 5)), Ours(clock, 1, (2, 3, 4, 5))
     plain.wins(clock, 2, 2)
     ours.wins(2, 2)
@@ -269,7 +269,7 @@ def test_10_one_voter_is_one_vote(clock: HandClock):
     assert ours.engine.is_leader
 
 
-def test_10_a_vote_of_another_term_is_none(clock: HandClock):
+def test_10_a_vote_of_another_term_is_none(clock: ManualClock):
     ours = Ours(clock, 1, (2, 3, 4, 5))
     ours.wins(2)
     ours.receives(3, vote(ours.engine.term - 1))
@@ -277,7 +277,7 @@ def test_10_a_vote_of_another_term_is_none(clock: HandClock):
     assert not ours.engine.is_leader
 
 
-def test_10_two_members_are_added_at_once_by_the_plain_library_and_none_by_ours(clock: HandClock):
+def test_10_two_members_are_added_at_once_by_the_plain_library_and_none_by_ours(clock: ManualClock):
     plain, ours = Plain(dynamicMembershipChange=True), Ours(clock)
     plain.wins(clock, 2)
     plain.receives(2, acknowledgement(plain.end))
@@ -294,7 +294,7 @@ def test_10_two_members_are_added_at_once_by_the_plain_library_and_none_by_ours(
 # -- 14: chunks, resets, backlogs
 
 
-def chunks_that_raise(clock: HandClock, size: int) -> list[str]:
+def chunks_that_raise(clock: ManualClock, size: int) -> list[str]:
     leader, follower = Plain(1, (2,)), Plain(2, (1,))
     leader.wins(clock, 2)
     leader._applyCommand(b"\x00" + b"z" * (size - 1), None)
@@ -308,13 +308,13 @@ def chunks_that_raise(clock: HandClock, size: int) -> list[str]:
     return raised
 
 
-def test_14_an_entry_of_about_128_kib_raises_on_the_plain_receiver(clock: HandClock):
+def test_14_an_entry_of_about_128_kib_raises_on_the_plain_receiver(clock: ManualClock):
     assert chunks_that_raise(clock, 131_000) == []
     assert chunks_that_raise(clock, 131_072) != []
 
 
 @pytest.mark.parametrize("size", [65_535, 65_536, 131_072, adapter.ENTRY_BYTES_MAX - 1])
-def test_14_an_entry_goes_in_one_message(clock: HandClock, size: int):
+def test_14_an_entry_goes_in_one_message(clock: ManualClock, size: int):
     leader, follower = Ours(clock, 1, (2,)), Ours(clock, 2, (1,))
     leader.wins(2)
     leader.sends()
@@ -326,7 +326,7 @@ def test_14_an_entry_goes_in_one_message(clock: HandClock, size: int):
     assert follower.log == leader.log
 
 
-def test_14_a_larger_entry_is_refused_before_it_is_in_the_log(clock: HandClock):
+def test_14_a_larger_entry_is_refused_before_it_is_in_the_log(clock: ManualClock):
     leader = Ours(clock)
     leader.wins(2)
     with pytest.raises(Fatal, match="the bound is"):
@@ -334,7 +334,7 @@ def test_14_a_larger_entry_is_refused_before_it_is_in_the_log(clock: HandClock):
     assert leader.end == 2
 
 
-def test_14_a_longer_compacted_follower_is_asked_for_ever_by_the_plain_library(clock: HandClock):
+def test_14_a_longer_compacted_follower_is_asked_for_ever_by_the_plain_library(clock: ManualClock):
     """The follower's log begins above the leader's position and ends above the leader's end."""
     journal = MemoryJournal()
     for index in range(6, 13):
@@ -349,7 +349,7 @@ def test_14_a_longer_compacted_follower_is_asked_for_ever_by_the_plain_library(c
     assert follower.log[-1] == (12, 1)
 
 
-def test_14_a_longer_compacted_follower_agrees_with_its_leader(clock: HandClock):
+def test_14_a_longer_compacted_follower_agrees_with_its_leader(clock: ManualClock):
     leader, follower = Ours(clock, 3, (1, 2)), Ours(clock, 2, (1, 3))
     follower.receives(1, append(1, 1, 0, entries(2, 12, 1), commit=7))
     follower.ticks()
@@ -366,7 +366,7 @@ def test_14_a_longer_compacted_follower_agrees_with_its_leader(clock: HandClock)
     assert leader.engine.match_index(2) == leader.end
 
 
-def test_14_a_leader_goes_to_no_position_beyond_its_end(clock: HandClock):
+def test_14_a_leader_goes_to_no_position_beyond_its_end(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.sends()
@@ -376,7 +376,7 @@ def test_14_a_leader_goes_to_no_position_beyond_its_end(clock: HandClock):
     assert [message["prevLogIdx"] for peer, message in ours.sends() if peer == 2] == [ours.end]
 
 
-def exchange(leader: Plain | Ours, follower: Plain | Ours, clock: HandClock) -> int | None:
+def exchange(leader: Plain | Ours, follower: Plain | Ours, clock: ManualClock) -> int | None:
     """Delivers one heartbeat and its response, and returns the position that the leader sent."""
     clock.go(0.2)
     (leader.doTick if isinstance(leader, Plain) else leader.engine.tick)()
@@ -391,7 +391,7 @@ def exchange(leader: Plain | Ours, follower: Plain | Ours, clock: HandClock) -> 
     return positions[-1]
 
 
-def test_14_a_backlog_is_applied_in_parts(clock: HandClock):
+def test_14_a_backlog_is_applied_in_parts(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     backlog = 1 + 3 * adapter.APPLY_PER_TICK
     for node in (plain, ours):
@@ -405,7 +405,7 @@ def test_14_a_backlog_is_applied_in_parts(clock: HandClock):
     assert len(ours.applied) == backlog - 1
 
 
-def test_14_small_entries_that_take_long_are_applied_in_parts_too(clock: HandClock, monkeypatch: pytest.MonkeyPatch):
+def test_14_small_entries_that_take_long_are_applied_in_parts_too(clock: ManualClock, monkeypatch: pytest.MonkeyPatch):
     ours = Ours(clock)
     monkeypatch.setattr(ours.engine, "_apply", lambda *_: clock.go(0.6 * adapter.APPLY_S_PER_TICK))
     ours.receives(2, append(1, 1, 0, entries(2, 20, 1), commit=20))

@@ -21,7 +21,7 @@ from lockd.raft.errors import NoLeader, OutcomeUnknown
 from lockd.raft.peer_messages import Content, Envelope, Propose
 from lockd.raft.settings import Timing
 from tests.raft.cluster import Cluster, Member, Proposal
-from tests.raft.rig import HandClock, Ours, Plain, acknowledgement, append, entries, entry, vote
+from tests.raft.rig import ManualClock, Ours, Plain, acknowledgement, append, entries, entry, vote
 from tests.raft.test_faults_of_disks import send_snapshot, snapshot_hooks
 
 # -- 11: what is raised while an entry is applied
@@ -31,7 +31,7 @@ def fail(*args: object, **kwargs: object) -> None:
     raise ZeroDivisionError
 
 
-def test_11_an_exception_in_apply_wedges_the_plain_library(clock: HandClock):
+def test_11_an_exception_in_apply_wedges_the_plain_library(clock: ManualClock):
     plain = Plain(1, ())
     plain.wins(clock)
     plain.ticks(clock)
@@ -78,7 +78,7 @@ def test_11_an_exception_in_apply_stops_ours_before_anything_leaves(monkeypatch:
     assert follower.replica.state.lock("lock7").holders
 
 
-def test_11_an_exception_in_a_callback_applies_twice_in_the_plain_library(clock: HandClock):
+def test_11_an_exception_in_a_callback_applies_twice_in_the_plain_library(clock: ManualClock):
     plain = Plain(1, ())
     plain.wins(clock)
     plain.command(b"once", callback=fail)
@@ -89,7 +89,7 @@ def test_11_an_exception_in_a_callback_applies_twice_in_the_plain_library(clock:
     assert [data for _, data in plain.applied] == [b"once", b"once"]
 
 
-def test_11_callbacks_of_entries_in_a_snapshot_never_fire_in_the_plain_library(clock: HandClock, tmp_path: Path):
+def test_11_callbacks_of_entries_in_a_snapshot_never_fire_in_the_plain_library(clock: ManualClock, tmp_path: Path):
     fired: list[object] = []
     hooks = snapshot_hooks((b"\x01", 49, 2), (b"\x01", 50, 2))
     plain = Plain(fullDumpFile=str(tmp_path / "dump"), **hooks)
@@ -125,7 +125,7 @@ def test_11_a_call_whose_entry_came_in_a_snapshot_is_answered_by_ours():
 # -- 12: forwarding
 
 
-def test_12_what_a_deposed_plain_leader_queued_goes_to_the_next_one(clock: HandClock):
+def test_12_what_a_deposed_plain_leader_queued_goes_to_the_next_one(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     plain.command(b"stamped in term 1")
@@ -135,7 +135,7 @@ def test_12_what_a_deposed_plain_leader_queued_goes_to_the_next_one(clock: HandC
     assert [(peer, message["type"]) for peer, message in plain.sends()] == [(2, "apply_command")]
 
 
-def test_12_what_a_plain_leader_queued_enters_the_log_in_a_later_term(clock: HandClock):
+def test_12_what_a_plain_leader_queued_enters_the_log_in_a_later_term(clock: ManualClock):
     plain = Plain(leaderFallbackTimeout=1.0)
     plain.wins(clock, 2)
     plain.command(b"stamped in term 1")
@@ -151,7 +151,7 @@ def test_12_what_a_plain_leader_queued_enters_the_log_in_a_later_term(clock: Han
     ]
 
 
-def test_12_apply_command_is_dropped_both_ways_by_ours(clock: HandClock):
+def test_12_apply_command_is_dropped_both_ways_by_ours(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.sends()
@@ -218,7 +218,7 @@ def test_12_a_command_that_was_lost_on_its_way_is_sent_again():
     assert len(lost) == 1
 
 
-def test_12_a_command_without_a_leader_waits_for_ever_in_the_plain_library(clock: HandClock):
+def test_12_a_command_without_a_leader_waits_for_ever_in_the_plain_library(clock: ManualClock):
     ended: list[object] = []
     plain = Plain(commandsWaitLeader=True)
     plain.command(b"x", callback=lambda result, error: ended.append(error))
@@ -244,7 +244,7 @@ def test_12_a_command_without_a_leader_is_refused_by_ours_in_time():
 # -- 13: latency is polling
 
 
-def test_13_a_command_waits_for_the_next_period_in_the_plain_library(clock: HandClock):
+def test_13_a_command_waits_for_the_next_period_in_the_plain_library(clock: ManualClock):
     plain = Plain(appendEntriesUseBatch=True)
     plain.wins(clock, 2)
     plain.ticks(clock)
@@ -256,7 +256,7 @@ def test_13_a_command_waits_for_the_next_period_in_the_plain_library(clock: Hand
     assert plain.sends() != []
 
 
-def test_13_a_command_goes_out_at_once(clock: HandClock):
+def test_13_a_command_goes_out_at_once(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
     ours.ticks()
@@ -279,7 +279,7 @@ def test_13_commands_that_come_together_share_an_entry():
 # -- 15: a leader that is cut off
 
 
-def test_15_a_cut_off_leader_lays_down_in_time(clock: HandClock):
+def test_15_a_cut_off_leader_lays_down_in_time(clock: ManualClock):
     plain, ours = Plain(), Ours(clock)
     plain.wins(clock, 2)
     ours.wins(2)
@@ -306,7 +306,7 @@ def test_15_a_cut_off_leader_answers_no_read():
     assert isinstance(read.outcome, OutcomeUnknown)
 
 
-def test_15_a_restarted_plain_node_applies_again(clock: HandClock, tmp_path: Path):
+def test_15_a_restarted_plain_node_applies_again(clock: ManualClock, tmp_path: Path):
     journal = MemoryJournal()
     journal.getRaftCommitIndex = lambda: 3
     for each in [(b"\x01", 1, 0), *entries(2, 3, 1)]:
@@ -318,7 +318,7 @@ def test_15_a_restarted_plain_node_applies_again(clock: HandClock, tmp_path: Pat
     assert len(plain.applied) == len(again.applied) == 2
 
 
-def test_15_ours_applies_an_entry_once_in_all_its_lives(clock: HandClock):
+def test_15_ours_applies_an_entry_once_in_all_its_lives(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, entries(2, 4, 1), commit=3))
     ours.ticks()
@@ -330,7 +330,7 @@ def test_15_ours_applies_an_entry_once_in_all_its_lives(clock: HandClock):
     assert [index for index, _, _ in again.applied] == [4, 5]
 
 
-def test_15_nothing_of_ours_is_numbered_by_its_name(clock: HandClock):
+def test_15_nothing_of_ours_is_numbered_by_its_name(clock: ManualClock):
     """A method added in an upgrade would renumber the plain library's commands."""
     assert Plain()._methodToID
     assert Ours(clock).engine._raft._methodToID == {}
@@ -339,7 +339,7 @@ def test_15_nothing_of_ours_is_numbered_by_its_name(clock: HandClock):
 # -- 16: leadership transfer
 
 
-def test_16_a_transfer_is_refused_while_an_entry_is_in_flight(clock: HandClock):
+def test_16_a_transfer_is_refused_while_an_entry_is_in_flight(clock: ManualClock):
     plain, told = Plain(), []
     plain.wins(clock, 2)
     plain.receives(2, acknowledgement(plain.end))
@@ -375,13 +375,13 @@ def _busy(member: Member, number: int) -> Proposal:
     return member.propose(_acquiring(number), timeout_s=30.0)
 
 
-def test_16_a_transfer_goes_to_the_node_that_holds_everything(clock: HandClock):
+def test_16_a_transfer_goes_to_the_node_that_holds_everything(clock: ManualClock):
     ours = Ours(clock)
     ours.wins(2)
-    assert not ours.engine.transfer(frozenset({2, 3}))
+    assert not ours.engine.transfer_leadership(frozenset({2, 3}))
     ours.receives(3, acknowledgement(ours.end))
     ours.sends()
-    assert ours.engine.transfer(frozenset({2, 3}))
+    assert ours.engine.transfer_leadership(frozenset({2, 3}))
     assert ours.sends() == [(3, {"type": "timeout_now", "term": 1})]
     assert Node(3) in ours.engine._raft.otherNodes
 
@@ -389,7 +389,7 @@ def test_16_a_transfer_goes_to_the_node_that_holds_everything(clock: HandClock):
 # -- 17: another candidate overtakes a transfer
 
 
-def heartbeats_keep_it_still(node: Plain | Ours, clock: HandClock, seconds: int) -> bool:
+def heartbeats_keep_it_still(node: Plain | Ours, clock: ManualClock, seconds: int) -> bool:
     """Returns whether the node keeps following node 3, the leader of term 2, for this long."""
     tick = node.engine.tick if isinstance(node, Ours) else lambda: node.doTick(0.0)
     for _ in range(10 * seconds):
@@ -402,7 +402,7 @@ def heartbeats_keep_it_still(node: Plain | Ours, clock: HandClock, seconds: int)
 
 
 @pytest.mark.parametrize("kind", [Plain, Ours])
-def test_17_a_node_that_voted_instead_of_taking_over_follows_whom_it_voted_for(clock: HandClock, kind: type):
+def test_17_a_node_that_voted_instead_of_taking_over_follows_whom_it_voted_for(clock: ManualClock, kind: type):
     node: Plain | Ours = Plain() if kind is Plain else Ours(clock)
     node.receives(2, append(1, 1, 0, []))
     node.receives(2, {"type": "timeout_now", "term": 1})
@@ -411,7 +411,7 @@ def test_17_a_node_that_voted_instead_of_taking_over_follows_whom_it_voted_for(c
     assert heartbeats_keep_it_still(node, clock, seconds=10) == (kind is Ours)
 
 
-def test_17_heartbeats_of_the_leader_that_hands_over_postpone_nothing(clock: HandClock):
+def test_17_heartbeats_of_the_leader_that_hands_over_postpone_nothing(clock: ManualClock):
     ours = Ours(clock)
     ours.receives(2, append(1, 1, 0, []))
     ours.receives(2, {"type": "timeout_now", "term": 1})
@@ -423,7 +423,7 @@ def test_17_heartbeats_of_the_leader_that_hands_over_postpone_nothing(clock: Han
 # -- 19: a stalled follower
 
 
-def test_19_the_plain_library_stands_for_election_as_soon_as_it_goes_on(clock: HandClock):
+def test_19_the_plain_library_stands_for_election_as_soon_as_it_goes_on(clock: ManualClock):
     plain = Plain()
     assert heartbeats_keep_it_still(plain, clock, 1)
     clock.go(5.0)

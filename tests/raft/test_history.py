@@ -14,9 +14,9 @@ from lockd.machine.state import State
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import journal
 from lockd.raft.history import pruning, query
-from lockd.raft.history.backfill import handed_on, inherit
+from lockd.raft.history.backfill import backfill, export
 from lockd.raft.history.pruning import Bounds
-from lockd.raft.history.query import Ask, Page, Past, read
+from lockd.raft.history.query import Ask, HistoryPage, Past, read
 from lockd.raft.history.recorder import History
 from lockd.raft.history.records import HEAD, Head, decode_time
 from lockd.raft.ports import Link
@@ -60,7 +60,7 @@ class Locks:
         return tokens
 
 
-def page(member: Member, name: str = "", **asked: Any) -> Page:
+def page(member: Member, name: str = "", **asked: Any) -> HistoryPage:
     async def at_once(work: Callable[[], object]) -> object:
         return work()
 
@@ -117,7 +117,7 @@ def test_a_row_can_be_read_before_the_next_tick(locks, monkeypatch):
     leader = locks.cluster.leader
     monkeypatch.setattr(leader.replica, "_look_around", lambda _now: None)
     tokens = locks.churn("b", 2)
-    assert leader.replica.history.noted
+    assert leader.replica.history.pending
     assert [row.token for row in history(leader, "b")] == tokens[::-1]
 
 
@@ -183,7 +183,7 @@ def test_pages_together_have_every_row_once(locks, monkeypatch):
     assert [row.token for row in whole if row.end is None] == [held[1], held[0], held[2], held[3]]
 
     for limit, looked_at in ((1, 5000), (2, 5000), (5, 5000), (100, 1), (100, 3)):
-        monkeypatch.setattr(query, "LOOKED_AT_MAX", looked_at)
+        monkeypatch.setattr(query, "EXAMINED_MAX", looked_at)
         rows, after = [], None
         while True:
             found = page(leader, limit=limit, after=after)
@@ -259,12 +259,12 @@ def test_it_is_complete_from_the_last_state_that_came_as_a_whole():
 
     class Peer:
         async def fetch(self, *_: object) -> AsyncIterator[bytes]:
-            async for part in handed_on(theirs):
+            async for part in export(theirs):
                 yield part
-            mine.begin_again(state(9))
+            mine.restart_at(state(9))
 
     async def take() -> None:
-        async for _ in inherit(mine, cast(Link, Peer()), 2):
+        async for _ in backfill(mine, cast(Link, Peer()), 2):
             pass
 
     asyncio.run(take())
@@ -305,7 +305,7 @@ def small(**bounds: int) -> Locks:
 
 
 def test_a_busy_lock_does_not_push_out_a_quiet_one():
-    locks = small(window=40, recent=1, a_name=2, rows=30)
+    locks = small(window=40, recent=1, rows_per_name=2, rows=30)
     quiet = locks.churn("quiet", 1)
     busy = locks.churn("busy", 200)
     locks.cluster.run(1.0)
@@ -319,7 +319,7 @@ def test_a_busy_lock_does_not_push_out_a_quiet_one():
 
 
 def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
-    locks = small(window=40, recent=1, a_name=2, rows=30)
+    locks = small(window=40, recent=1, rows_per_name=2, rows=30)
     for number in range(200):
         locks.churn(f"lock{number}", 1)
     locks.cluster.run(1.0)
@@ -328,9 +328,9 @@ def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
         assert sum(key.startswith(b"p/") for key in member.disk.records) < 3 * 70
 
 
-@pytest.mark.parametrize("bounds", [{"a_name": 1}, {"a_name": 100, "rows": 1}], ids=["thinned", "forgotten"])
+@pytest.mark.parametrize("bounds", [{"rows_per_name": 1}, {"a_name": 100, "rows": 1}], ids=["thinned", "forgotten"])
 def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds):
-    monkeypatch.setattr(pruning, "AT_ONCE", 20)
+    monkeypatch.setattr(pruning, "STEP_RECORDS", 20)
     locks, names = small(window=40, recent=1, **bounds), [f"lock{number}" for number in range(10)]
     for _ in range(70):
         locks.free(locks.take(*names))
@@ -344,8 +344,8 @@ def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds
 
 
 def test_the_worker_thins_a_window_in_short_steps(monkeypatch):
-    monkeypatch.setattr(pruning, "AT_ONCE", 20)
-    locks, names = small(window=40, recent=1, a_name=100), [f"lock{number}" for number in range(10)]
+    monkeypatch.setattr(pruning, "STEP_RECORDS", 20)
+    locks, names = small(window=40, recent=1, rows_per_name=100), [f"lock{number}" for number in range(10)]
     history, decode, steps = locks.cluster.leader.replica.history, Mock(wraps=decode_time), []
     monkeypatch.setattr(pruning, "decode_time", decode)
 
@@ -379,7 +379,7 @@ def test_what_is_old_goes(locks, monkeypatch):
 
 
 def test_sets_are_thinned_whole():
-    locks = small(window=40, recent=0, a_name=1, rows=30)
+    locks = small(window=40, recent=0, rows_per_name=1, rows=30)
     for _ in range(30):
         locks.free(locks.take("x", "y"))
     seldom = locks.take("y", "x", "z")

@@ -11,7 +11,7 @@ from pysyncobj.journal import MemoryJournal
 
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.errors import JournalCorrupt
-from lockd.raft.journal import Journal, OpenBatch
+from lockd.raft.journal import Journal, WriteBatch
 
 terms = st.integers(0, 3)
 data = st.binary(max_size=8)
@@ -21,7 +21,7 @@ class Kept:
     """Holds a journal and the store that its batches are written to."""
 
     def __init__(self) -> None:
-        self.store, self.batch = MemoryStore(), OpenBatch()
+        self.store, self.batch = MemoryStore(), WriteBatch()
         self.journal = Journal(self.store, self.batch)
 
     def write(self) -> None:
@@ -29,7 +29,7 @@ class Kept:
         asyncio.run(self.store.write(self.batch.take()))
 
     def reloaded(self) -> Journal:
-        return Journal(self.store, OpenBatch())
+        return Journal(self.store, WriteBatch())
 
 
 def three() -> Kept:
@@ -213,9 +213,9 @@ def test_a_restart_at_a_snapshot_keeps_what_belongs_to_it(index: int, term: int,
 
 def test_a_part_of_the_log_has_at_least_one_entry():
     journal = three().journal
-    assert [index for _, index, _ in journal.from_index(2, 1)] == [2]
-    assert [index for _, index, _ in journal.from_index(2, 1_000)] == [2, 3]
-    assert journal.from_index(4, 1_000) == []
+    assert [index for _, index, _ in journal.entries_from(2, 1)] == [2]
+    assert [index for _, index, _ in journal.entries_from(2, 1_000)] == [2, 3]
+    assert journal.entries_from(4, 1_000) == []
 
 
 def test_a_log_that_restarts_at_a_snapshot_in_its_middle_can_be_reloaded():

@@ -52,4 +52,4 @@ def test_an_offer_that_cannot_be_a_snapshot_is_refused(manifest: pb.Manifest):
 
 
 def test_an_offer_of_none_is_a_heartbeat():
-    assert peer_messages.decode(envelope(manifest=pb.Manifest())).content == peer_messages.Manifest()
+    assert peer_messages.decode(envelope(manifest=pb.Manifest())).content == peer_messages.SnapshotManifest()

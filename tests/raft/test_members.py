@@ -14,8 +14,8 @@ from lockd.raft.membership.members import REPLACED_AFTER_S
 from lockd.raft.peer_messages import Content, Envelope
 from lockd.raft.settings import Timing
 from tests.raft.cluster import Cluster, Member
-from tests.raft.rig import HandClock, Ours, vote
-from tests.simulation.mutants_of_members import a_number_is_enough
+from tests.raft.rig import ManualClock, Ours, vote
+from tests.simulation.mutants_of_members import storage_ids_are_ignored
 
 
 def ask(cluster: Cluster, part: int, node: int, through: Member | None = None) -> str:
@@ -236,7 +236,7 @@ def test_a_lost_disk_is_replaced_while_another_member_is_down():
     assert not lost.replica.journal.joined
     cluster.until(lambda: lost.replica.journal.joined)
     cluster.until(lambda: voters(cluster) == [1, 2, 3, 4, 5])
-    assert cluster.leader.replica.members.roster.voters[lost.id] == lost.replica.members.disk
+    assert cluster.leader.replica.members.roster.voters[lost.id] == lost.replica.members.storage_id
 
 
 # -- before the log lists the members
@@ -290,7 +290,7 @@ def test_a_store_of_an_earlier_release_does_not_know_that_it_was_alone():
 @pytest.mark.parametrize("rule", ["a disk", "a number"])
 def test_a_new_disk_under_an_old_number_acknowledges_nothing_for_a_deposed_leader(rule: str):
     """If the node ID alone counted, the deposed leader would grant a lock that the others know nothing about."""
-    with a_number_is_enough() if rule == "a number" else nullcontext():
+    with storage_ids_are_ignored() if rule == "a number" else nullcontext():
         assert is_granted_by_a_deposed_leader() == (rule == "a number")
 
 
@@ -313,7 +313,7 @@ def is_granted_by_a_deposed_leader() -> bool:
     return isinstance(proposal.outcome, Granted)
 
 
-class GoesOn(HandClock):
+class AdvancingClock(ManualClock):
     """A clock that advances with every reading, as a real one does."""
 
     def monotonic(self) -> float:
@@ -322,13 +322,13 @@ class GoesOn(HandClock):
 
 
 def test_who_is_no_voter_does_not_stand_however_long_there_is_no_leader():
-    learner = Ours(GoesOn())
-    learner.engine.may_stand = False
+    learner = Ours(AdvancingClock())
+    learner.engine.is_voter = False
     for _ in range(5):
         learner._clock.go(2 * Timing().election_max)
         learner.engine.tick()
     assert (learner.engine.role, learner.engine.term) == ("follower", 0)
-    learner.engine.may_stand = True
+    learner.engine.is_voter = True
     learner.engine.tick()
     assert learner.engine.role == "candidate"
 
@@ -373,7 +373,7 @@ def test_a_candidate_that_hears_of_a_removal_does_not_win_by_the_removed_vote(is
     cluster.until(lambda: engine.role == "candidate")
     assert removed.id in candidate.replica.members.roster.voters
     engine.deliver(first.id, engine.term, vote(engine.term))
-    engine.hear_committed(journal.last, journal.term_of(journal.last))
+    engine.observe_commit(journal.last, journal.term_of(journal.last))
     cluster.until(lambda: removed.id not in candidate.replica.members.roster.voters)
     engine.deliver(second.id, engine.term, vote(engine.term))
     assert not engine.is_leader, "it has the votes of two of the four that remain"

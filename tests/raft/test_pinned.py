@@ -21,7 +21,7 @@ from pysyncobj.transport import Transport
 
 from lockd.raft.engine import adapter, patches
 from lockd.raft.settings import Timing
-from tests.raft.rig import HandClock, Ours, Plain, append, entries
+from tests.raft.rig import ManualClock, Ours, Plain, append, entries
 
 SOURCE = inspect.getsource(adapter)
 ROOT = Path(__file__).resolve().parents[2]
@@ -36,17 +36,17 @@ def test_the_version_is_the_pinned_one():
 
 
 @pytest.mark.parametrize("timing", [(0.05, 0.051, 0.016), (599.999, 600.0, 60.0), (60.0, 600.0, 0.01)])
-def test_the_library_takes_every_timing_that_a_cluster_may_have(timing: tuple[float, float, float], clock: HandClock):
+def test_the_library_takes_every_timing_that_a_cluster_may_have(timing: tuple[float, float, float], clock: ManualClock):
     Ours(clock, timing=Timing(*timing))
 
 
 @pytest.mark.parametrize("name", names(r"_SyncObj__\w+"))
-def test_the_library_has_the_private_name(name: str, clock: HandClock):
+def test_the_library_has_the_private_name(name: str, clock: ManualClock):
     assert hasattr(Plain(), name)
 
 
 @pytest.mark.parametrize("name", names(r"_raft\.([a-zA-Z]\w*|_[a-z]\w*)"))
-def test_the_library_or_our_subclass_has_the_name(name: str, clock: HandClock):
+def test_the_library_or_our_subclass_has_the_name(name: str, clock: ManualClock):
     assert hasattr(Plain(), name) or name in vars(adapter._Raft)
 
 
@@ -81,7 +81,7 @@ def test_the_library_reads_the_module_global(name: str):
 
 
 def test_with_no_engine_seated_the_library_is_as_it_was(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setitem(patches._plain, "monotonicTime", lambda: 7.0)
+    monkeypatch.setitem(patches._originals, "monotonicTime", lambda: 7.0)
     assert library.monotonicTime() == 7.0
     random.seed(5)
     expected = random.random()
@@ -91,13 +91,13 @@ def test_with_no_engine_seated_the_library_is_as_it_was(monkeypatch: pytest.Monk
     poller = library.createPoller("auto")
     assert isinstance(poller, pysyncobj.poller.Poller)
     notifier = library.PipeNotifier(poller)
-    assert isinstance(notifier, patches._plain["PipeNotifier"])
+    assert isinstance(notifier, patches._originals["PipeNotifier"])
     assert library.pickle.loads(library.pickle.dumps((0, b"x"))) == (0, b"x")
-    assert patches._plain["pickle"] is pysyncobj.pickle
+    assert patches._originals["pickle"] is pysyncobj.pickle
 
 
-def test_engines_and_plain_nodes_do_not_mix(clock: HandClock):
-    plain, ours, other = Plain(), Ours(HandClock()), Ours(HandClock())
+def test_engines_and_plain_nodes_do_not_mix(clock: ManualClock):
+    plain, ours, other = Plain(), Ours(ManualClock()), Ours(ManualClock())
     for node in (plain, ours):
         node.receives(2, append(1, 1, 0, entries(2, 4, 1)))
     clock.go(5.0)
@@ -107,15 +107,15 @@ def test_engines_and_plain_nodes_do_not_mix(clock: HandClock):
     assert plain.private("raftState") == 1  # its clock alone was moved
     assert (ours.engine.role, other.engine.role) == ("follower", "follower")
     assert (ours.end, other.end) == (4, 1)
-    assert patches._seated == []
+    assert patches._active == []
 
 
-def test_nobody_is_seated_after_a_failure(clock: HandClock):
+def test_nobody_is_seated_after_a_failure(clock: ManualClock):
     ours = Ours(clock, fails_at=2)
     ours.receives(2, append(1, 1, 0, entries(2, 2, 1), commit=2))
     with pytest.raises(ZeroDivisionError):
         ours.ticks()
-    assert patches._seated == []
+    assert patches._active == []
 
 
 TRACE = """

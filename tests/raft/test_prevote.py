@@ -62,7 +62,7 @@ def test_two_nodes_that_ask_at_the_same_moment_do_not_split_the_vote():
     dead.kill()
     cluster.run(0.01)
     for member in followers:
-        member.process.call(member.replica.engine.stand_at, 0.0)
+        member.process.call(member.replica.engine.campaign_in, 0.0)
         member.process.call(member.replica.wake)
     cluster.run(0.05)
     assert any(member.replica.engine.is_leader for member in followers)
@@ -75,7 +75,7 @@ def test_the_node_with_the_longest_log_wins_although_its_term_is_behind():
     cluster.isolate(behind)
     cluster.do(range(3, 5))
     leader.kill()
-    behind.process.call(behind.replica.engine.hear_of, 50)
+    behind.process.call(behind.replica.engine.observe_term, 50)
     cluster.heal()
     assert cluster.leader is ahead
     assert terms(cluster) == {51}

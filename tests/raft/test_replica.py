@@ -7,9 +7,9 @@ from lockd.machine.constants import RECORD_KEEP_MS
 from lockd.machine.outcomes import HeldByOther, Refusal
 from lockd.machine.state import State
 from lockd.raft import codec
-from lockd.raft.proposal_queue import PRESENT_TAKES, Commands
-from lockd.raft.proposal_queue import proposed as from_follower
-from lockd.raft.proposals import BYTES_MAX, FIRST, NODES, WEIGHT_MAX, Proposal, together, weight
+from lockd.raft.proposal_queue import CONTENTION_BATCHES, ProposalQueue
+from lockd.raft.proposal_queue import decode_forwarded as from_follower
+from lockd.raft.proposals import BYTES_MAX, NODES, PRIORITY_QUEUE, WEIGHT_MAX, Proposal, split_into_proposals, weight
 from tests.raft.cluster import Cluster
 
 
@@ -58,8 +58,8 @@ def test_a_leader_of_an_older_term_learns_of_a_later_one_and_stands_again():
     cluster.settle()
     ahead = cluster.followers[0]
     later = cluster.leader.replica.engine.term + 5
-    ahead.process.call(ahead.replica.engine.hear_of, later)
-    ahead.replica.engine.may_stand = False
+    ahead.process.call(ahead.replica.engine.observe_term, later)
+    ahead.replica.engine.is_voter = False
     cluster.until(lambda: cluster.leader.replica.engine.term > later)
     cluster.do(range(2, 4))
     cluster.settle()
@@ -68,11 +68,11 @@ def test_a_leader_of_an_older_term_learns_of_a_later_one_and_stands_again():
 def proposed(number: int, encoded: bytes, lane: str = "", *, weight: int = 1) -> Proposal:
     """Returns a proposal of one command with this call number."""
     command = c.IsLocked(call=c.Call(1, 1, number), name="a")
-    return Proposal(lane=lane, commands=[command], encoded=[encoded], weight=weight, size=len(encoded))
+    return Proposal(queue_key=lane, commands=[command], encoded=[encoded], weight=weight, size=len(encoded))
 
 
 def of_eve(command: c.Command) -> Proposal:
-    (proposal,) = together([command], "eve")
+    (proposal,) = split_into_proposals([command], "eve")
     return proposal
 
 
@@ -82,7 +82,7 @@ def encoded(proposals: list[Proposal]) -> list[bytes]:
 
 
 def test_a_command_that_is_sent_again_while_it_waits_takes_no_second_place():
-    commands = Commands()
+    commands = ProposalQueue()
     for _ in range(3):
         commands.put(proposed(1, b"one"))
         commands.put(proposed(2, b"two"))
@@ -92,7 +92,7 @@ def test_a_command_that_is_sent_again_while_it_waits_takes_no_second_place():
 
 
 def test_a_batch_takes_what_stays_within_its_bytes_and_at_least_one():
-    commands = Commands()
+    commands = ProposalQueue()
     for number in range(4):
         commands.put(proposed(number, b"x" * 10))
     assert [
@@ -113,10 +113,10 @@ def waiting_for(commands, lane, count, *, first):
 
 
 def test_a_caller_with_many_commands_does_not_stand_before_one_with_few():
-    commands = Commands()
+    commands = ProposalQueue()
     waiting_for(commands, "greedy", 50, first=0)
     waiting_for(commands, "modest", 2, first=100)
-    waiting_for(commands, FIRST, 2, first=200)
+    waiting_for(commands, PRIORITY_QUEUE, 2, first=200)
     taken = encoded(commands.take(bytes_max=8 * 3, weight_max=1000))
     assert taken == [b"200", b"201", b"000", b"100", b"001", b"101", b"002", b"003"], "what others rest on comes first"
     waiting_for(commands, "late", 1, first=300)
@@ -132,8 +132,8 @@ def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands(
         c.IsLocked(call=c.Call(1, 1, 3), name="a"),
         c.Renew(call=c.Call(1, 1, 4), caller="ann", token=1, ttl_ms=5_000),
     ]
-    commands = Commands()
-    for each in together(asked, "", "ann"):
+    commands = ProposalQueue()
+    for each in split_into_proposals(asked, "", "ann"):
         commands.put(each)
     taken = [codec.unpack(each).call.number for each in encoded(commands.take(10**6, weight_max=1000))]
     assert sorted(taken[:2]) == [2, 4]
@@ -143,50 +143,52 @@ def test_what_keeps_a_session_or_a_lease_goes_before_its_callers_other_commands(
 def test_what_was_asked_for_at_a_time_stays_together():
     """A proposal is split only when it reaches the limit of weight or size."""
     locks = [c.IsLocked(call=c.Call(1, 1, number), name="a") for number in range(WEIGHT_MAX + 1)]
-    pieces = together(locks, "token:1", "ann")
-    assert [(each.lane, len(each.commands), each.weight) for each in pieces] == [
+    pieces = split_into_proposals(locks, "token:1", "ann")
+    assert [(each.queue_key, len(each.commands), each.weight) for each in pieces] == [
         ("ann", WEIGHT_MAX, WEIGHT_MAX),
         ("ann", 1, 1),
     ]
     kept = c.KeepAlive(call=c.Call(1, 1, 99), caller="ann", session=1)
-    assert together([*locks, kept], "token:1", "ann")[:-1] == pieces, "the same where each command is looked at"
+    assert split_into_proposals([*locks, kept], "token:1", "ann")[:-1] == pieces, (
+        "the same where each command is looked at"
+    )
     long = [c.IsLocked(call=command.call, name="a" * (BYTES_MAX // 2 - 20)) for command in locks[:3]]
-    assert [len(each.commands) for each in together(long, "token:1", "ann")] == [2, 1]
+    assert [len(each.commands) for each in split_into_proposals(long, "token:1", "ann")] == [2, 1]
 
 
 def test_what_a_follower_proposes_stays_together_for_each_caller():
     asked = [(c.IsLocked(call=c.Call(2, 1, number), name="a"), who) for number, who in enumerate(["ann", "bob", "ann"])]
     found = from_follower([(codec.encode_command(command), who) for command, who in asked], 2, State())
-    assert [(each.lane, [command.call.number for command in each.commands]) for each in found] == [
+    assert [(each.queue_key, [command.call.number for command in each.commands]) for each in found] == [
         ("ann", [0, 2]),
         ("bob", [1]),
     ]
 
 
 def test_a_piece_of_which_some_waits_already_adds_the_rest():
-    commands = Commands()
+    commands = ProposalQueue()
     asked = [c.IsLocked(call=c.Call(1, 1, number), name="a") for number in range(4)]
     for part in (asked[:2], asked[1:], asked):
-        for each in together(part):
+        for each in split_into_proposals(part):
             commands.put(each)
     assert list(map(codec.unpack, encoded(commands.take(10**6, weight_max=1000)))) == asked
 
 
 def test_a_caller_fills_an_entry_only_while_it_is_the_only_one():
-    commands = Commands()
+    commands = ProposalQueue()
     waiting_for(commands, "greedy", 1200, first=0)
     assert len(commands.take(bytes_max=10**6, weight_max=160)) == 160
     waiting_for(commands, "modest", 1, first=2000)
-    assert [each.lane for each in commands.take(10**6, weight_max=160)] == ["greedy", "modest", *["greedy"] * 9]
-    sizes = [len(commands.take(bytes_max=10**6, weight_max=160)) for _ in range(PRESENT_TAKES)]
-    assert sizes == [10] * (PRESENT_TAKES - 1) + [160], "until the other one has been away for a while"
+    assert [each.queue_key for each in commands.take(10**6, weight_max=160)] == ["greedy", "modest", *["greedy"] * 9]
+    sizes = [len(commands.take(bytes_max=10**6, weight_max=160)) for _ in range(CONTENTION_BATCHES)]
+    assert sizes == [10] * (CONTENTION_BATCHES - 1) + [160], "until the other one has been away for a while"
 
 
 @pytest.mark.parametrize(("refusal", "is_known"), [(Refusal.DENIED, True), (Refusal.UNKNOWN_CALLER, False)])
 def test_in_place_of_what_its_caller_may_not_give_the_log_takes_a_denial(refusal, is_known):
     asked = c.IsLocked(call=c.Call(1, 1, 1), name="jobs")
-    commands = Commands(lambda credential, command: refusal if (credential, command) == ("eve", asked) else None)
-    commands.put(of_eve(asked), is_judged=False)
+    commands = ProposalQueue(lambda credential, command: refusal if (credential, command) == ("eve", asked) else None)
+    commands.put(of_eve(asked), is_authorized=False)
     commands.put(proposed(2, b"of the node itself"))
     denied, own = encoded(commands.take(bytes_max=1000, weight_max=1000))
     assert own == b"of the node itself"
@@ -196,10 +198,10 @@ def test_in_place_of_what_its_caller_may_not_give_the_log_takes_a_denial(refusal
 def test_who_is_shut_out_while_a_command_waits_for_its_entry_is_denied():
     """The revocation may be in an earlier entry that has already been answered."""
     shut_out: set[str] = set()
-    commands = Commands(lambda credential, _command: Refusal.UNKNOWN_CALLER if credential in shut_out else None)
+    commands = ProposalQueue(lambda credential, _command: Refusal.UNKNOWN_CALLER if credential in shut_out else None)
     waiting = [c.IsLocked(call=c.Call(1, 1, number), name="jobs") for number in (1, 2)]
     for each in waiting:
-        commands.put(of_eve(each), is_judged=False)
+        commands.put(of_eve(each), is_authorized=False)
     assert [codec.unpack(each) for each in encoded(commands.take(10**6, weight_max=1))] == waiting[:1]
     shut_out.add("eve")
     (denied,) = encoded(commands.take(10**6, weight_max=1))
@@ -208,7 +210,7 @@ def test_who_is_shut_out_while_a_command_waits_for_its_entry_is_denied():
 
 
 def test_a_batch_takes_what_stays_within_its_weight():
-    commands = Commands()
+    commands = ProposalQueue()
     for number, heavy in enumerate((100, 100, 100, 1, 500, 1)):
         commands.put(proposed(number, b"x", weight=heavy))
     taken = [len(commands.take(bytes_max=100, weight_max=250)) for _ in range(4)]
@@ -236,12 +238,12 @@ def test_what_reads_much_weighs_much(command, expected):
 @pytest.mark.parametrize(
     ("command", "lane"),
     [
-        (c.OpenNode(call=c.Call(1, 1, 1)), FIRST),
+        (c.OpenNode(call=c.Call(1, 1, 1)), PRIORITY_QUEUE),
         (c.Withdraw(call=c.Call(1, 1, 1), key=c.Key("", b"k"), ended=c.Call(1, 1, 0)), NODES),
         (c.Barrier(call=c.Call(1, 1, 1)), NODES),
         (c.IsLocked(call=c.Call(1, 1, 1), name="a"), "token:1"),
     ],
 )
 def test_what_a_node_does_for_those_who_left_takes_turns_with_callers(command, lane):
-    (proposal,) = together([command], "token:1", "token:1")
-    assert proposal.lane == lane
+    (proposal,) = split_into_proposals([command], "token:1", "token:1")
+    assert proposal.queue_key == lane

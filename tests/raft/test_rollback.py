@@ -91,7 +91,7 @@ def test_a_process_that_was_resumed_from_a_memory_snapshot_stays_rolled_back():
     detector = RollbackDetector()
     verdicts = []
     for writes in (10, 50, 20, 60):
-        detector.note(2, 7, Origin(life=1, writes=writes, writes_at_start=5), is_member=True)
+        detector.note(2, 7, Origin(incarnation=1, writes=writes, writes_at_start=5), is_member=True)
         verdicts.append(2 in detector.rolled_back)
     assert verdicts == [False, False, True, True]
 
@@ -109,13 +109,13 @@ def test_a_clone_that_a_peer_hears_first_does_not_discredit_the_original():
     cluster = started()
     original, peer = cluster.followers
     journal = original.replica.journal
-    origin = original.replica.monitor.origin()._replace(life=777, writes_at_start=journal.writes)
+    origin = original.replica.monitor.origin()._replace(incarnation=777, writes_at_start=journal.writes)
     cluster.do(range(3, 6))
     peer.kill()
     cluster.cut.add((original.id, peer.id))
     peer.boot()
-    from_clone = Envelope(0, 1, PeerStatus(commit=journal.commit), IDENTITY, journal.disk, origin=origin)
-    peer.process.call(peer.replica.frame, original.id, 0, encode(from_clone))
+    from_clone = Envelope(0, 1, PeerStatus(commit=journal.commit), IDENTITY, journal.storage_id, origin=origin)
+    peer.process.call(peer.replica.on_frame, original.id, 0, encode(from_clone))
     cluster.run(0.05)
     cluster.heal()
     cluster.run(3.0)

@@ -7,10 +7,10 @@ import pytest
 from lockd.machine.outcomes import Granted
 from lockd.persistence.memory import MemoryStore
 from lockd.raft.engine.filters import Message
-from lockd.raft.snapshot import stored_state
+from lockd.raft.snapshot import load_state
 from lockd.raft.ticker import TICK_S
 from tests.raft.cluster import Cluster, Member
-from tests.raft.rig import HandClock, Ours, Plain, acknowledgement
+from tests.raft.rig import ManualClock, Ours, Plain, acknowledgement
 
 
 def indices(sent: list[tuple[int, Message]], to: int) -> list[int]:
@@ -18,7 +18,7 @@ def indices(sent: list[tuple[int, Message]], to: int) -> list[int]:
 
 
 @pytest.fixture
-def ahead(clock: HandClock) -> Ours:
+def ahead(clock: ManualClock) -> Ours:
     """Returns a leader that has sent the entries up to 6 and has no response yet."""
     ours = Ours(clock)
     ours.wins(2)
@@ -28,7 +28,7 @@ def ahead(clock: HandClock) -> Ours:
     return ours
 
 
-def test_20_the_plain_library_sends_again_what_is_on_its_way(clock: HandClock):
+def test_20_the_plain_library_sends_again_what_is_on_its_way(clock: ManualClock):
     plain = Plain()
     plain.wins(clock, 2)
     for _ in range(4):
@@ -57,7 +57,7 @@ def stalled_leader(cluster: Cluster) -> Member:
     """Returns a leader that is waiting for a write of its state."""
     leader = cluster.leader
     cluster.settle()
-    leader.disk.held = leader.replica.history.is_pressing = True
+    leader.disk.held = leader.replica.history.needs_write = True
     return leader
 
 
@@ -90,15 +90,15 @@ def test_a_backup_that_is_asked_for_during_a_write_has_all_that_is_applied():
     cluster.acquire(3, leader)
     cluster.run(0.05)
     asked = []
-    leader.process.call(lambda: asked.append(leader.replica.compaction.whole()))
+    leader.process.call(lambda: asked.append(leader.replica.compaction.request_view()))
     cluster.run(0.05)
     leader.disk.held = False
     cluster.until(asked[0].done)
     backup = MemoryStore(dict(asked[0].result().view.scan(b"")))
-    assert len(stored_state(backup).holds) >= 3
+    assert len(load_state(backup).holds) >= 3
 
 
-@pytest.mark.parametrize("step", ["installed", "apply"])
+@pytest.mark.parametrize("step", ["on_snapshot_installed", "apply"])
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_a_follower_that_is_busy_inside_a_turn_deposes_no_leader(seed: int, step: str, monkeypatch: pytest.MonkeyPatch):
     """This is fault 19 for a snapshot or an entry that takes seconds to process."""

@@ -12,10 +12,10 @@ from lockd.persistence.memory import MemoryShelf, MemoryStore
 from lockd.raft import codec, journal, peer_messages
 from lockd.raft import snapshot as snapshot_module
 from lockd.raft.errors import LinkError
-from lockd.raft.history.backfill import ASKED_FOR
-from lockd.raft.peer_messages import Envelope, Manifest
+from lockd.raft.history.backfill import HISTORY_ID
+from lockd.raft.peer_messages import Envelope, SnapshotManifest
 from lockd.raft.ports import LinkEvents
-from lockd.raft.snapshot import Body, Snapshots
+from lockd.raft.snapshot import LoadedSnapshot, Snapshots
 from tests.raft.cluster import Cluster
 
 
@@ -56,15 +56,17 @@ def records() -> dict[bytes, bytes]:
 
 
 @pytest.fixture
-def made(records) -> tuple[Manifest, bytes]:
+def made(records) -> tuple[SnapshotManifest, bytes]:
     shelf = MemoryShelf()
     snapshots = Snapshots(shelf, offload)
-    asyncio.run(snapshots.make(MemoryStore(records).view(), 12, 1))
+    asyncio.run(snapshots.create(MemoryStore(records).view(), 12, 1))
     assert snapshots.newest
     return snapshots.newest, shelf.read(shelf.names()[0], 0, snapshots.newest.size)
 
 
-def fetch_each(source: Source, manifest: Manifest, times: int) -> tuple[list[Body | None], MemoryShelf]:
+def fetch_each(
+    source: Source, manifest: SnapshotManifest, times: int
+) -> tuple[list[LoadedSnapshot | None], MemoryShelf]:
     shelf = MemoryShelf()
     snapshots = Snapshots(shelf, offload)
     return [asyncio.run(snapshots.fetch(source, 2, manifest)) for _ in range(times)], shelf
@@ -74,7 +76,7 @@ def stored_state(records: dict[bytes, bytes]) -> State:
     return State.restored(codec.decode_records(MemoryStore(records).scan(codec.STATE)))
 
 
-def test_a_whole_body_is_the_state_it_was_made_from(records, made: tuple[Manifest, bytes]):
+def test_a_whole_body_is_the_state_it_was_made_from(records, made: tuple[SnapshotManifest, bytes]):
     manifest, body = made
     (fetched,), shelf = fetch_each(Source(body), manifest, 1)
     assert fetched
@@ -112,7 +114,7 @@ def test_a_partial_file_is_removed_when_another_snapshot_is_fetched(made):
     shelf = MemoryShelf()
     snapshots = Snapshots(shelf, offload)
     for number in range(3):
-        superseded = Manifest(number + 1, 1, manifest.size, hashlib.sha256(bytes(number)).digest())
+        superseded = SnapshotManifest(number + 1, 1, manifest.size, hashlib.sha256(bytes(number)).digest())
         assert asyncio.run(snapshots.fetch(Source(body[:130]), 2, superseded)) is None
         assert shelf.names() == [f"fetched-{superseded.sha256.hex()}"]
     assert asyncio.run(snapshots.fetch(Source(body), 2, manifest))
@@ -121,7 +123,7 @@ def test_a_partial_file_is_removed_when_another_snapshot_is_fetched(made):
 
 def test_a_body_of_another_checksum_is_refused(made):
     manifest, body = made
-    lie = Manifest(manifest.index, manifest.term, manifest.size, hashlib.sha256(b"other").digest())
+    lie = SnapshotManifest(manifest.index, manifest.term, manifest.size, hashlib.sha256(b"other").digest())
     (fetched,), shelf = fetch_each(Source(body), lie, 1)
     assert fetched is None
     assert shelf.names() == []
@@ -139,7 +141,7 @@ def test_a_body_of_another_checksum_is_refused(made):
     ids=["another format", "half a length", "half a record", "an unknown table", "a record that does not decode"],
 )
 def test_a_body_that_matches_its_manifest_and_is_no_snapshot_is_refused(body: bytes):
-    manifest = Manifest(5, 1, len(body), hashlib.sha256(body).digest())
+    manifest = SnapshotManifest(5, 1, len(body), hashlib.sha256(body).digest())
     (fetched,), _ = fetch_each(Source(body), manifest, 1)
     assert fetched is None
 
@@ -147,12 +149,12 @@ def test_a_body_that_matches_its_manifest_and_is_no_snapshot_is_refused(body: by
 def test_a_node_serves_the_newest_only_and_ends_short_when_it_is_replaced(records):
     async def serve() -> None:
         snapshots = Snapshots(MemoryShelf(), offload)
-        await snapshots.make(MemoryStore(records).view(), 12, 1)
+        await snapshots.create(MemoryStore(records).view(), 12, 1)
         manifest = snapshots.newest
         assert manifest
         body = snapshots.serve(manifest.sha256, 10)
         assert body
-        await snapshots.make(MemoryStore({}).view(), 13, 1)
+        await snapshots.create(MemoryStore({}).view(), 13, 1)
         assert b"".join([chunk async for chunk in body]) == b""
         assert snapshots.serve(manifest.sha256, 0) is None
 
@@ -179,7 +181,7 @@ def test_a_follower_installs_no_garbled_snapshot_and_asks_again(monkeypatch: pyt
     plain = follower.fetch
 
     async def garbling(peer: int, sha256: bytes, offset: int) -> AsyncIterator[bytes]:
-        if sha256 == ASKED_FOR:
+        if sha256 == HISTORY_ID:
             raise LinkError("no history")
         fetches.append(follower.replica.journal.applied)
         async for chunk in plain(peer, sha256, offset):
@@ -199,10 +201,10 @@ def test_a_partial_file_is_removed_when_the_node_catches_up_from_the_log(made):
     cluster.do(range(3))
     cluster.run(0.5)
     replica = cluster.followers[0].replica
-    ahead = Manifest(replica.journal.applied + 3, 1, manifest.size, manifest.sha256)
-    shelf = replica.snapshots._shelf
+    ahead = SnapshotManifest(replica.journal.applied + 3, 1, manifest.size, manifest.sha256)
+    shelf = replica.snapshots._files
     fetching = replica.snapshots.fetch(Source(body[:130]), 2, ahead)
-    cluster.followers[0].process.call(replica._tasks.start, replica.catching_up._keep(fetching))
+    cluster.followers[0].process.call(replica._tasks.start, replica.catch_up._finish_fetch(fetching))
     cluster.run(0.1)
     assert shelf.names() == [f"fetched-{ahead.sha256.hex()}"]
     cluster.do(range(3, 8))
@@ -216,8 +218,8 @@ def test_a_snapshot_that_is_not_ahead_is_not_even_fetched():
     cluster.settle()
     leader, follower = cluster.leader, cluster.followers[0]
     term, commit = leader.replica.engine.term, follower.replica.journal.getRaftCommitIndex()
-    offer = Envelope(term, 1_000_000, Manifest(commit, term, 10, bytes(32)))
-    follower.process.call(follower.replica.frame, leader.id, 0, peer_messages.encode(offer))
+    offer = Envelope(term, 1_000_000, SnapshotManifest(commit, term, 10, bytes(32)))
+    follower.process.call(follower.replica.on_frame, leader.id, 0, peer_messages.encode(offer))
     cluster.run(0.01)
     assert not follower.replica.snapshots.is_fetching
     assert follower.replica.journal.applied >= commit
@@ -230,7 +232,7 @@ def test_a_snapshot_that_was_overtaken_while_it_came_is_not_installed():
     follower = cluster.followers[0]
     before, first = list(follower.replica.state.all_records()), follower.replica.journal.first
     applied = follower.replica.journal.applied
-    follower.replica.catching_up.fetched = Body(Manifest(applied - 1, 1, 0, b"?"), State(), {})
+    follower.replica.catch_up.fetched = LoadedSnapshot(SnapshotManifest(applied - 1, 1, 0, b"?"), State(), {})
     cluster.run(0.1)
     assert follower.replica.journal.applied == applied
     assert follower.replica.journal.first == first

@@ -61,12 +61,12 @@ def test_it_is_stored_after_so_many_entries_or_changes(node: Member, monkeypatch
     behind = []
     for number in range(2 * ENTRIES_MAX):
         node.cluster.do(range(number, number + 1))
-        behind.append(journal.applied - journal.stored)
+        behind.append(journal.applied - journal.state_index)
     assert ENTRIES_MAX / 2 < max(behind) <= ENTRIES_MAX + 1
     monkeypatch.setattr("lockd.raft.journal.CHANGES_MAX", 5)
     for number in range(1000, 1010):
         node.cluster.do(range(number, number + 1))
-        assert journal.applied - journal.stored <= 5
+        assert journal.applied - journal.state_index <= 5
 
 
 @pytest.mark.parametrize("size", [1, 3])

@@ -16,7 +16,7 @@ from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
 from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import RolledBack, VotersDropped
-from lockd.raft.journal import NO_OP, Journal, OpenBatch
+from lockd.raft.journal import NO_OP, Journal, WriteBatch
 from tests.simulation.node import SimNode
 from tests.simulation.referee import Violation
 
@@ -77,13 +77,13 @@ class Mistakes:
         self._sim.quiet_until = 0.0
         self._sim._heal()
         if not self._sim.calm:
-            self._sim.bring_weather()
+            self._sim.enable_faults()
 
     def _in_truce(self, mistake: Callable[[SimNode], object]) -> None:
         """Stops all other faults, and calls the mistake with the leader once the cluster has recovered."""
         sim = self._sim
         sim.is_truce, sim.quiet_until = True, float("inf")
-        sim.clear_weather()
+        sim.clear_faults()
 
         def begin() -> None:
             leader = sim._leader()
@@ -96,7 +96,7 @@ class Mistakes:
             else:
                 self._world.later(0.3, begin)
 
-        self._world.later(sim.weather.late_s + STRAGGLERS_S, begin)
+        self._world.later(sim.fault_mix.late_s + STRAGGLERS_S, begin)
 
     # -- the directory of another cluster
 
@@ -114,7 +114,7 @@ class Mistakes:
         cluster_id = self._rng.choice((0, self._rng.randrange(1, 2**64)))
         begin = codec.encode_begin(term, IDENTITY if cluster_id else IDENTITY - 2, cluster_id, 2 if cluster_id else 0)
         last = self._rng.choice((3, self._sim.referee.last_index + 100))
-        batch = OpenBatch()
+        batch = WriteBatch()
         journal = Journal(MemoryStore(), batch)
         for index in range(1, last + 1):
             journal.add(REGULAR + begin if index == 2 else NO_OP, index, term if index > 1 else 0)
@@ -122,8 +122,8 @@ class Mistakes:
         journal.setRaftCommitIndex(last)
         journal.note_state(is_stored=True)
         journal.set_joined()
-        journal.set_founders(voters)
-        journal.set_disk(self._rng.getrandbits(60))
+        journal.set_known_voters(voters)
+        journal.set_storage_id(self._rng.getrandbits(60))
         return {key: value for key, value in batch.take().items() if value is not None}
 
     def _attach(self, node: SimNode, records: dict[bytes, bytes]) -> None:
@@ -238,7 +238,7 @@ class Mistakes:
 
 
 def _journal(records: dict[bytes, bytes]) -> Journal:
-    return Journal(MemoryStore(records), OpenBatch())
+    return Journal(MemoryStore(records), WriteBatch())
 
 
 def _has_id_on_disk(node: SimNode) -> bool:

@@ -17,15 +17,15 @@ from lockd.machine.commands import Batch, Entry
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.raft.engine.adapter import _SENT, REGULAR, Engine
-from lockd.raft.engine.filters import Ballot, Inbox, Message, Shaped
+from lockd.raft.engine.filters import FilteredAppend, Message, SequenceFilter, VoteTracker
 from lockd.raft.journal import LOG, Journal
-from lockd.raft.leader import Leading
+from lockd.raft.leader import Leader
 from lockd.raft.leader_term import Reign
-from lockd.raft.membership.catch_up import CatchingUp
-from lockd.raft.membership.join import Entering
-from lockd.raft.peer_messages import Content, Manifest, Propose
+from lockd.raft.membership.catch_up import CatchUp
+from lockd.raft.membership.join import Joiner
+from lockd.raft.peer_messages import Content, Propose, SnapshotManifest
 from lockd.raft.replica import Replica
-from lockd.raft.snapshot import Body
+from lockd.raft.snapshot import LoadedSnapshot
 from tests.simulation.disk import CarelessDisk
 from tests.simulation.mutants_of_mistakes import MISTAKES, writes_are_not_compared
 from tests.simulation.mutants_of_rules import RULES
@@ -41,7 +41,7 @@ def _in_any_order() -> Off:
     """Accepts reordered envelopes. They look like a rollback, so that check is disabled too, or it would hide the
     bug.
     """
-    with patch.object(Inbox, "is_fresh", lambda *_: True), writes_are_not_compared():
+    with patch.object(SequenceFilter, "is_fresh", lambda *_: True), writes_are_not_compared():
         yield
 
 
@@ -59,13 +59,13 @@ def nothing_is_synced() -> Off:
 
 
 @contextlib.contextmanager
-def an_append_cuts() -> Off:
+def appends_are_not_filtered() -> Off:
     """Fault 3: PySyncObj receives AppendEntries messages unfiltered and in any order."""
 
-    def as_it_comes(message: Message, _journal: Journal) -> Shaped:
-        return Shaped(message, None)
+    def as_it_comes(message: Message, _journal: Journal) -> FilteredAppend:
+        return FilteredAppend(message, None)
 
-    with _in_any_order(), patch("lockd.raft.engine.filters.shape_append", as_it_comes):
+    with _in_any_order(), patch("lockd.raft.engine.filters.filter_append", as_it_comes):
         yield
 
 
@@ -76,7 +76,7 @@ def acknowledgements_of_any_term() -> Off:
     def as_it_comes(message: Message, **_: Any) -> Message:
         return message
 
-    with _in_any_order(), patch("lockd.raft.engine.filters.admits_acknowledgement", as_it_comes):
+    with _in_any_order(), patch("lockd.raft.engine.filters.filter_acknowledgement", as_it_comes):
         yield
 
 
@@ -85,16 +85,16 @@ def older_snapshots_are_installed() -> Off:
     """Fault 5: a snapshot is installed whenever it is offered, even if the node has applied more."""
     install = Replica._install
 
-    def whenever(self: CatchingUp, peer: int, term: int, manifest: Manifest) -> None:
+    def whenever(self: CatchUp, peer: int, term: int, manifest: SnapshotManifest) -> None:
         self._engine.deliver(peer, term, {"type": "append_entries", "term": term, "serialized": None})
         if manifest.index and not self._snapshots.is_fetching and self.fetched is None:
             self._fetch(peer, manifest)
 
-    def anyway(self: Replica, body: Body) -> None:
+    def anyway(self: Replica, body: LoadedSnapshot) -> None:
         self.journal.applied = 0
         install(self, body)
 
-    with patch.object(CatchingUp, "_consider", whenever), patch.object(Replica, "_install", anyway):
+    with patch.object(CatchUp, "_on_manifest", whenever), patch.object(Replica, "_install", anyway):
         yield
 
 
@@ -131,7 +131,7 @@ def a_snapshot_is_labelled_ahead() -> Off:
     write = Replica._write
 
     async def too_soon(self: Replica) -> None:
-        if self.compaction.wanted:
+        if self.compaction.wants_state:
             self.compaction.start(self._store, self._tasks.start)
         await write(self)
 
@@ -156,14 +156,14 @@ def messages_overtake_the_sync() -> Off:
 @contextlib.contextmanager
 def votes_are_counted_not_attributed() -> Off:
     """Fault 10: a vote that comes twice counts twice. This shows with five nodes."""
-    with _in_any_order(), patch.object(Ballot, "admits", lambda *_: True):
+    with _in_any_order(), patch.object(VoteTracker, "admits", lambda *_: True):
         yield
 
 
 @contextlib.contextmanager
-def _queue_let_loose() -> Off:
+def _library_queue_enabled() -> Off:
     """Sends entries through PySyncObj's own queue, which forwards them to whichever node leads at the time."""
-    send, take, wire = Engine._send, Leading.take, Replica._on_the_wire
+    send, take, wire = Engine._send, Leader.receive_forwarded, Replica._to_content
 
     def queued(self: Engine, data: bytes) -> int:
         self._raft._applyCommand(data, None, 0)
@@ -179,7 +179,7 @@ def _queue_let_loose() -> Off:
     def wrapped(self: Replica, message: Message) -> Content:
         return message["content"] if message["type"] == "forwarded" else wire(self, message)
 
-    def taking(self: Leading, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
+    def taking(self: Leader, peer: int, commands: Sequence[tuple[bytes, str]], state: State) -> None:
         if commands[0][0][:1] == REGULAR:  # an entry; a proposed command begins otherwise
             self._engine._raft._applyCommand(commands[0][0], None)
         else:
@@ -192,17 +192,17 @@ def _queue_let_loose() -> Off:
         patch("lockd.raft.engine.adapter.SyncObjConf", waiting),
         patch.object(Engine, "append", queued),
         patch.object(Engine, "_send", forwarding),
-        patch.object(Replica, "_on_the_wire", wrapped),
-        patch.object(Leading, "take", taking),
+        patch.object(Replica, "_to_content", wrapped),
+        patch.object(Leader, "receive_forwarded", taking),
         patch("lockd.raft.engine.adapter._SENT", _SENT | {"apply_command"}),
     ):
         yield
 
 
 @contextlib.contextmanager
-def what_was_queued_goes_to_the_next_leader() -> Off:
+def queued_entries_go_to_the_next_leader() -> Off:
     """Fault 12: a deposed leader's queued entries go to the next leader, and take effect in its term."""
-    with _queue_let_loose(), _counting(lambda *_: True):
+    with _library_queue_enabled(), _counting(lambda *_: True):
         yield
 
 
@@ -216,23 +216,23 @@ def a_stale_entry_moves_the_clock() -> Off:
             state.set_scalars(clock_ms=entry.stamp_ms)
         return apply(state, entry, term)
 
-    with _queue_let_loose(), patch("lockd.raft.replica.apply", moved):
+    with _library_queue_enabled(), patch("lockd.raft.replica.apply", moved):
         yield
 
 
 @contextlib.contextmanager
-def _a_beginning_waits_to_be_appended() -> Off:
+def _begin_epoch_is_delayed() -> Off:
     """Delays BeginEpoch, so that entries queued by deposed leaders can be appended before it.
 
     Those entries take effect until the next epoch begins, in whichever term they are appended. That alone is harmless.
     """
-    follow = Leading.follow
+    follow = Leader.update_role
     held: dict[int, tuple[int, float, bytes]] = {}
 
     def by_epoch(state: State, entry: Batch, _term: int) -> bool:
         return entry.epoch == state.scalars.epoch
 
-    def holding(self: Leading, state: State) -> None:
+    def holding(self: Leader, state: State) -> None:
         me, engine, now = self._members.me, self._engine, self._clock.monotonic()
         with patch.object(Engine, "append", lambda _, data: held.update({me: (engine.term, now + 0.8, data)})):
             follow(self, state)
@@ -242,15 +242,15 @@ def _a_beginning_waits_to_be_appended() -> Off:
             engine.append(data)
 
     with (
-        _queue_let_loose(),
+        _library_queue_enabled(),
         _counting(by_epoch),
-        patch.object(Leading, "follow", holding),
+        patch.object(Leader, "update_role", holding),
     ):
         yield
 
 
 @contextlib.contextmanager
-def the_base_is_taken_at_propose() -> Off:
+def the_clock_starts_at_propose() -> Off:
     """A leader's clock runs from when BeginEpoch was proposed, instead of from when it was applied.
 
     This is harmless in lockd, which appends BeginEpoch immediately. It matters only if other leaders' entries can come
@@ -263,35 +263,35 @@ def the_base_is_taken_at_propose() -> Off:
         begin(self, clock_ms, proposed.get(self.term, now))
         self.cap_s = float("inf")
 
-    with _a_beginning_waits_to_be_appended():
-        follow = Leading.follow
+    with _begin_epoch_is_delayed():
+        follow = Leader.update_role
 
-        def noting(self: Leading, state: State) -> None:
+        def noting(self: Leader, state: State) -> None:
             follow(self, state)
-            if self.reign:
-                proposed.setdefault(self.reign.term, self._clock.monotonic())
+            if self.active_term:
+                proposed.setdefault(self.active_term.term, self._clock.monotonic())
 
-        with patch.object(Leading, "follow", noting), patch.object(Reign, "begin", earlier):
+        with patch.object(Leader, "update_role", noting), patch.object(Reign, "begin", earlier):
             yield
 
 
 @contextlib.contextmanager
-def a_blank_node_votes() -> Off:
+def an_empty_node_votes() -> Off:
     """A node that lost its store votes at once."""
-    step = Entering.step
+    step = Joiner.step
 
-    def at_once(self: Entering, now: float, connected: set[int]) -> None:
+    def at_once(self: Joiner, now: float, connected: set[int]) -> None:
         if not self._journal.joined:
-            self._members.found(self._members.file)
+            self._members.join_by_node_id(self._members.configured_nodes)
         step(self, now, connected)
 
-    with patch.object(Entering, "step", at_once):
+    with patch.object(Joiner, "step", at_once):
         yield
 
 
 MUTANTS: Mutants = {
     "2": (nothing_is_synced, 3),
-    "3": (an_append_cuts, 3),
+    "3": (appends_are_not_filtered, 3),
     "4": (acknowledgements_of_any_term, 3),
     "5": (older_snapshots_are_installed, 3),
     "6": (a_message_without_position_commits, 3),
@@ -299,13 +299,13 @@ MUTANTS: Mutants = {
     "8": (a_snapshot_is_labelled_ahead, 3),
     "9": (messages_overtake_the_sync, 3),
     "10": (votes_are_counted_not_attributed, 5),
-    "12": (what_was_queued_goes_to_the_next_leader, 3),
-    "lost": (a_blank_node_votes, 3),
+    "12": (queued_entries_go_to_the_next_leader, 3),
+    "lost": (an_empty_node_votes, 3),
     "stale": (a_stale_entry_moves_the_clock, 3),
-    "propose": (the_base_is_taken_at_propose, 3),
+    "propose": (the_clock_starts_at_propose, 3),
     **RULES,
     **MISTAKES,
 }
 
-HARMLESS: Mutants = {"late": (_a_beginning_waits_to_be_appended, 3)}
+HARMLESS: Mutants = {"late": (_begin_epoch_is_delayed, 3)}
 """A patch that other mutants build on, but that is harmless alone. Run it with --mutant."""

@@ -76,12 +76,12 @@ class _Zero:
 @contextlib.contextmanager
 def _voters_by_file(*, only_a_minority: bool) -> Off:
     def by_file(journal: Journal, file: frozenset[int]) -> frozenset[int]:
-        is_refused = only_a_minority and 2 * len(file) <= len(journal.founders)
-        return journal.founders if is_refused else file
+        is_refused = only_a_minority and 2 * len(file) <= len(journal.known_voters)
+        return journal.known_voters if is_refused else file
 
     with (
-        patch("lockd.raft.membership.members.voters_at_first", by_file),
-        patch("lockd.raft.replica.voters_at_first", by_file),
+        patch("lockd.raft.membership.members.initial_voters", by_file),
+        patch("lockd.raft.replica.initial_voters", by_file),
     ):
         yield
 

@@ -56,18 +56,20 @@ def a_withdrawal_names_no_call() -> Off:
 
 
 @contextlib.contextmanager
-def a_reign_keeps_its_first_base() -> Off:
+def a_reelected_leader_keeps_its_clock() -> Off:
     """A re-elected leader reuses the clock of its first term, which also counted the time without a leader."""
     begin = Reign.begin
     bases: dict[int, tuple[int, float]] = {}
     note = Replica._note_applied
 
     def noting(self: Replica, index: int, term: int, entry: c.Entry, applied: Applied) -> None:
-        reign = self.leading.reign
+        reign = self.leadership.active_term
         before = reign.begun if reign else True
         note(self, index, term, entry, applied)
         if reign and reign.begun and not before:
-            clock_ms, now = bases.setdefault(self.calls.life, (self.state.scalars.clock_ms, self._clock.monotonic()))
+            clock_ms, now = bases.setdefault(
+                self.calls.incarnation, (self.state.scalars.clock_ms, self._clock.monotonic())
+            )
             begin(reign, clock_ms, now)
             reign.cap_s = float("inf")
 
@@ -91,7 +93,7 @@ def the_stamp_is_read_before_the_commands_arrive() -> Off:
 
 
 @contextlib.contextmanager
-def a_request_goes_past_the_head() -> Off:
+def a_request_jumps_the_queue() -> Off:
     """A new request is granted whenever the current holds allow it, ahead of waiting requests."""
 
     def barging(state: State, ask: c.Acquire) -> bool:
@@ -102,7 +104,7 @@ def a_request_goes_past_the_head() -> Off:
 
 
 @contextlib.contextmanager
-def a_set_has_no_place() -> Off:
+def a_waiting_set_is_overtaken() -> Off:
     """A waiting set has no place in the queues of free names, so later requests pass it."""
 
     def alone(self: Turn, want: c.Want, waiter: Waiter) -> bool:
@@ -143,7 +145,7 @@ def a_cancel_of_the_unseen_is_forgotten() -> Off:
 
 
 @contextlib.contextmanager
-def quotas_are_not_looked_at() -> Off:
+def quotas_are_ignored() -> Off:
     """A new request is granted whatever the quotas say."""
     with patch.object(locking, "refused", lambda *_: None):
         yield
@@ -164,13 +166,13 @@ def the_client_counts_from_the_answer() -> Off:
 RULES = {
     "remaining": (a_repeated_grant_tells_the_whole_ttl, 3),
     "triple": (a_withdrawal_names_no_call, 3),
-    "base": (a_reign_keeps_its_first_base, 3),
+    "base": (a_reelected_leader_keeps_its_clock, 3),
     "stamp": (the_stamp_is_read_before_the_commands_arrive, 3),
-    "head": (a_request_goes_past_the_head, 3),
-    "set": (a_set_has_no_place, 3),
+    "head": (a_request_jumps_the_queue, 3),
+    "set": (a_waiting_set_is_overtaken, 3),
     "record": (records_of_grants_are_dropped, 3),
     "unseen": (a_cancel_of_the_unseen_is_forgotten, 3),
-    "quota": (quotas_are_not_looked_at, 3),
+    "quota": (quotas_are_ignored, 3),
     "sent": (the_client_counts_from_the_answer, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

@@ -143,7 +143,7 @@ class SimLink:
     async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncIterator[bytes]:
         target = self._network.nodes[peer]
         process = target.process
-        body = target.replica.snapshot(sha256, offset)
+        body = target.replica.open_snapshot(sha256, offset)
         if body is None:
             raise LinkError("no such snapshot")
         while True:

@@ -10,7 +10,7 @@ from lockd.machine.tables import GONE, LEARNS
 from lockd.persistence.memory import MemoryStore
 from lockd.raft import codec
 from lockd.raft.errors import RaftError
-from lockd.raft.journal import NO_OP, Journal, OpenBatch
+from lockd.raft.journal import NO_OP, Journal, WriteBatch
 from tests.simulation.node import SimNode, disk_of
 from tests.simulation.referee import Violation
 from tests.simulation.run import Simulation
@@ -30,7 +30,7 @@ class OperatedSimulation(Simulation):
         self.all = list(self.nodes)
         for id in range(nodes + 1, MOST + 1):
             file = self.originals | {id}
-            node = SimNode(self.world, self.network, self.referee, id, file, self.weather.compact_entries)
+            node = SimNode(self.world, self.network, self.referee, id, file, self.fault_mix.compact_entries)
             node.disk.on_death = partial(self._crash_node, node)
             self.all.append(node)
         for node in self.all:
@@ -47,16 +47,16 @@ class OperatedSimulation(Simulation):
         self.unanswered: set[tuple[int, float]] = set()
         """The changes that were requested and may still take effect."""
 
-    def _begin_trouble(self) -> None:
+    def _begin_faults(self) -> None:
         """Starts the operator and the faults. In half of the seeds, faults wait until the log lists the members."""
         self._operate()
         if self.rng.random() < 0.5:
-            self._begin_all_trouble()
+            self._begin_all_faults()
         else:
-            self._when(lambda: self.roster.is_listed or self.world.now > 8.0, self._begin_all_trouble, 10.0)
+            self._when(lambda: self.roster.is_listed or self.world.now > 8.0, self._begin_all_faults, 10.0)
 
-    def _begin_all_trouble(self) -> None:
-        super()._begin_trouble()
+    def _begin_all_faults(self) -> None:
+        super()._begin_faults()
 
     # -- the operator
 
@@ -136,11 +136,11 @@ class OperatedSimulation(Simulation):
         if node.in_service and node.id not in self.lost_hosts:
             super()._reboot(node)
 
-    def _end_trouble(self) -> None:
+    def _end_faults(self) -> None:
         for node in self.all:
             node.disk.slowness, node.disk.deadly = 1.0, 0.0
         nodes, self.nodes = self.nodes, [node for node in self.nodes if node.id not in self.lost_hosts]
-        super()._end_trouble()
+        super()._end_faults()
         self.nodes = nodes
 
     def _is_intact(self) -> bool:
@@ -159,13 +159,13 @@ class OperatedSimulation(Simulation):
         """Returns whether all voters know of the last change. Until then the previous members may be needed."""
         changed_at = self.referee.rosters[-1][0] if self.referee.rosters else 0
         voters = [node for node in self.nodes if node.id in self.roster.voters]
-        journals = [Journal(MemoryStore(node.disk.records), OpenBatch()) for node in voters]
+        journals = [Journal(MemoryStore(node.disk.records), WriteBatch()) for node in voters]
         return all(journal.getRaftCommitIndex() >= changed_at for journal in journals)
 
     def _is_changing(self, node: SimNode) -> bool:
         """Returns whether the node's log has a membership change that no node has applied yet."""
         alive = node.process.alive
-        journal = node.replica.journal if alive else Journal(MemoryStore(node.disk.records), OpenBatch())
+        journal = node.replica.journal if alive else Journal(MemoryStore(node.disk.records), WriteBatch())
         for index in range(max(self.referee.last_index + 1, journal.first), journal.last + 1) if len(journal) else ():
             data, _, _ = journal.entry(index)
             entry = codec.decode_entry(data[1:]) if data != NO_OP else BeginEpoch(epoch=0, version=0)
@@ -219,8 +219,8 @@ class OperatedSimulation(Simulation):
     def _was_replaced(self, node: SimNode) -> bool:
         if not node.old_disk or not self.roster.is_listed:
             return False
-        old = Journal(MemoryStore(node.old_disk), OpenBatch())
-        return old.joined and (old.disk or node.id) in self.roster.gone
+        old = Journal(MemoryStore(node.old_disk), WriteBatch())
+        return old.joined and (old.storage_id or node.id) in self.roster.gone
 
     def _replace_disk(self, node: SimNode) -> None:
         if self._is_intact():

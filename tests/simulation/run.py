@@ -45,7 +45,7 @@ Pre-vote prevents many of the elections that expose such a fault.
 
 
 @dataclass(frozen=True)
-class Weather:
+class FaultMix:
     """Sets which faults a seed has, and how often they occur. Each seed draws its own mix.
 
     Some bugs show only if certain faults are absent (Groce et al., Swarm Testing, ISSTA 2012).
@@ -61,11 +61,11 @@ class Weather:
     deadly_writes: float
     unlucky_leaders: float
     """The share of leaders that suffer a fault just after their election, before they commit anything."""
-    between_troubles_s: float
-    troubles: tuple[str, ...]
+    between_faults_s: float
+    faults: tuple[str, ...]
 
     @classmethod
-    def drawn(cls, rng: Random) -> "Weather":
+    def drawn(cls, rng: Random) -> "FaultMix":
         return cls(
             clients=rng.choice((2, 4, 6)),
             compact_entries=rng.choice((8, 20, 60)),
@@ -76,12 +76,12 @@ class Weather:
             late_kind=rng.choice(("", "", "next_node_idx", "response_vote", "append_entries")),
             unlucky_leaders=rng.choice((0.0, 0.0, 0.4, 0.9)),
             deadly_writes=rng.choice((0.0, 0.0, 0.005)),
-            between_troubles_s=rng.choice((0.2, 0.7, 2.0)),
-            troubles=tuple(sorted(rng.sample(TROUBLES, rng.randint(2, len(TROUBLES))))),
+            between_faults_s=rng.choice((0.2, 0.7, 2.0)),
+            faults=tuple(sorted(rng.sample(FAULTS, rng.randint(2, len(FAULTS))))),
         )
 
 
-TROUBLES = (
+FAULTS = (
     "crash", "crash_leader", "crash_all", "restart", "pause", "pause_leader", "cut", "cut_off_leader", "cut_off",
     "heal", "slow_disk", "lose_disk",
     "lose_only_witness", "stall", "depose_leader", "overtake_leader", "client_dies", "client_sleeps",
@@ -91,18 +91,18 @@ TROUBLES = (
 class Simulation:
     """Simulates a cluster with its clients and faults, all derived from one seed."""
 
-    trouble_s = 25.0
+    faults_s = 25.0
 
     def __init__(self, seed: int, nodes: int = 3) -> None:
         self.seed, self.world = seed, World(seed)
         self.rng = self.world.rng
-        self.weather = Weather.drawn(self.rng)
+        self.fault_mix = FaultMix.drawn(self.rng)
         self.network = Network(self.world)
-        self._trouble_network()
+        self._degrade_network()
         self.referee = Referee(self.world)
         members = frozenset(range(1, nodes + 1))
         self.nodes = [
-            SimNode(self.world, self.network, self.referee, id, members, self.weather.compact_entries)
+            SimNode(self.world, self.network, self.referee, id, members, self.fault_mix.compact_entries)
             for id in sorted(members)
         ]
         for node in self.nodes:
@@ -121,15 +121,15 @@ class Simulation:
         """Runs the simulation. Returns how often each thing happened. Raises Violation, or what a node failed with."""
         for node in self.nodes:
             self.world.later(self.rng.uniform(0, 0.5), node.boot)
-        for _ in range(self.weather.clients):
+        for _ in range(self.fault_mix.clients):
             self._new_client()
         operators: list[SimClient] = [Operator(self.world, self.network, self.referee, self.dead)]
         if self.seed % WITH_QUOTAS == 0:
             operators.append(QuotaOperator(self.world, self.network, self.referee))
-        self.world.later(2.0, self._begin_trouble)
-        self.world.run(self.trouble_s)
-        self._end_trouble()
-        self.world.run(self.trouble_s + SETTLE_S / 2)
+        self.world.later(2.0, self._begin_faults)
+        self.world.run(self.faults_s)
+        self._end_faults()
+        self.world.run(self.faults_s + SETTLE_S / 2)
         for client in [*self.clients, *operators]:
             client.stopping = True
         self._await_clients([*self.clients, *operators])
@@ -141,18 +141,18 @@ class Simulation:
         client = SimClient(self.world, self.network, self.referee, f"client{len(self.clients) + 1}")
         self.clients.append(client)
 
-    def _trouble_network(self) -> None:
-        self.network.loss, self.network.repeats = self.weather.loss, self.weather.repeats
-        self.network.lateness, self.network.late_s = self.weather.lateness, self.weather.late_s
-        self.network.late_kind = self.weather.late_kind
+    def _degrade_network(self) -> None:
+        self.network.loss, self.network.repeats = self.fault_mix.loss, self.fault_mix.repeats
+        self.network.lateness, self.network.late_s = self.fault_mix.lateness, self.fault_mix.late_s
+        self.network.late_kind = self.fault_mix.late_kind
 
-    def bring_weather(self) -> None:
+    def enable_faults(self) -> None:
         """Makes the network and the disks fail at this seed's rates."""
-        self._trouble_network()
+        self._degrade_network()
         for node in self.nodes:
-            node.disk.deadly = self.weather.deadly_writes
+            node.disk.deadly = self.fault_mix.deadly_writes
 
-    def clear_weather(self) -> None:
+    def clear_faults(self) -> None:
         """Repair the network and the disks, and start the nodes that are down."""
         self.network.cut.clear()
         self.network.loss = self.network.repeats = self.network.lateness = 0.0
@@ -162,15 +162,15 @@ class Simulation:
             if not node.process.alive:
                 node.boot()
 
-    def _begin_trouble(self) -> None:
-        self.bring_weather()
-        self._trouble()
-        if self.weather.unlucky_leaders:
+    def _begin_faults(self) -> None:
+        self.enable_faults()
+        self._inject_fault()
+        if self.fault_mix.unlucky_leaders:
             self._watch_leaders(0)
 
-    def _end_trouble(self) -> None:
+    def _end_faults(self) -> None:
         self.calm = True
-        self.clear_weather()
+        self.clear_faults()
 
     def _await_clients(self, clients: list[SimClient]) -> None:
         """Waits until each client has released what it holds. What remains has no TTL, or no living client."""
@@ -193,20 +193,20 @@ class Simulation:
 
     # -- faults
 
-    def _trouble(self) -> None:
+    def _inject_fault(self) -> None:
         if self.calm:
             return
         if self.world.now >= self.quiet_until:
-            kind = self.rng.choice(self.weather.troubles)
+            kind = self.rng.choice(self.fault_mix.faults)
             self.referee.counts[kind] += 1
             getattr(self, f"_{kind}")()
-        self.world.later(self.rng.expovariate(1 / self.weather.between_troubles_s), self._trouble)
+        self.world.later(self.rng.expovariate(1 / self.fault_mix.between_faults_s), self._inject_fault)
 
     def _watch_leaders(self, term: int) -> None:
         leader = self._leader()
         if leader and leader.replica.engine.term > term:
             term = leader.replica.engine.term
-            if self.rng.random() < self.weather.unlucky_leaders:
+            if self.rng.random() < self.fault_mix.unlucky_leaders:
                 unlucky = self.rng.choice((self._crash_node, self._pause, lambda node: self._cut_off(node.name)))
                 self.world.later(self.rng.choice((0.0, 0.004, 0.02)) * self.rng.random(), unlucky, leader)
         if not self.calm:
@@ -351,20 +351,20 @@ class Simulation:
             self.quiet_until = self.world.now + 4.0
         others = [node.name for node in self.nodes if node is not leader]
         self.network.cut |= set(permutations([leader.name, *others], 2))
-        self.world.later(self.rng.uniform(0.3, 0.9), self._pause_at_close, leader)
+        self.world.later(self.rng.uniform(0.3, 0.9), self._pause_at_append, leader)
         others_meet_in = self.rng.uniform(0.5, 1.5)
         self.world.later(others_meet_in, self.network.cut.difference_update, set(permutations(others, 2)))
         self.world.later(others_meet_in, self._await_successor, leader.replica.engine.term)
 
-    def _pause_at_close(self, leader: SimNode) -> None:
+    def _pause_at_append(self, leader: SimNode) -> None:
         replica = leader.replica
 
         def pause() -> None:
-            replica.on_close = None
+            replica.on_append = None
             if not self.is_truce:
                 leader.process.pause(self.rng.uniform(0.7, 1.5))
 
-        replica.on_close = pause
+        replica.on_append = pause
 
     def _await_successor(self, term: int) -> None:
         """Waits for the next leader. Later the old one comes back, the new one hands over, and clients sleep."""
@@ -435,7 +435,7 @@ def is_granting(node: SimNode) -> bool:
 class SimulationWithMistakes(Simulation):
     """Adds an operator who makes mistakes. It runs longer, because other faults pause for some of them."""
 
-    trouble_s = 35.0
+    faults_s = 35.0
 
     def __init__(self, seed: int, nodes: int = 3) -> None:
         super().__init__(seed, nodes)
@@ -457,11 +457,11 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "") -> Result:
     off = {**MUTANTS, **HARMLESS}[mutant][0]() if mutant else contextlib.nullcontext()
     with off:
         if mutant and mutant not in MISTAKES:
-            return played(Simulation, seed, nodes, WITHOUT_PRE_VOTE)
-        return played(SimulationWithMistakes, seed, nodes)
+            return run_simulation(Simulation, seed, nodes, WITHOUT_PRE_VOTE)
+        return run_simulation(SimulationWithMistakes, seed, nodes)
 
 
-def played(kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0) -> Result:
+def run_simulation(kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0) -> Result:
     """Run one simulation. If a machine version is given, its nodes know no newer one."""
     simulation = kind(seed, nodes)
     for node in simulation.network.nodes.values():

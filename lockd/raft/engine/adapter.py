@@ -16,8 +16,8 @@ from structlog import get_logger
 
 from lockd.clock import Clock
 from lockd.raft.engine import filters
-from lockd.raft.engine.filters import Ballot, Message
-from lockd.raft.engine.patches import Seat
+from lockd.raft.engine.filters import Message, VoteTracker
+from lockd.raft.engine.patches import EngineContext
 from lockd.raft.engine.prevote import PreVote
 from lockd.raft.errors import Fatal
 from lockd.raft.journal import NO_OP, Journal
@@ -78,28 +78,28 @@ class Engine:
         self.outbox: list[tuple[int, int, Message]] = []
         """The messages to send, in order, as (peer, this node's term at the time, message)."""
         self._clock, self._apply = clock, apply
-        self._ballot = Ballot()
-        self._complaints = Complaints(log)
-        self.hears_leaders = journal.joined
+        self._votes = VoteTracker()
+        self._limited_log = Complaints(log)
+        self.accepts_leaders = journal.joined
         """Whether AppendEntries messages are accepted. A node with an empty store must first learn the highest term."""
-        self.may_stand = True
+        self.is_voter = True
         """Whether this node is a voter, according to the entries that it has applied."""
         self.abstains = False
         """While this is true, the node neither campaigns nor votes."""
         self.uses_pre_vote = False
         """Whether all members are known to answer a pre-vote."""
         self._pre_vote, self._timing = PreVote(me, journal, timing), timing
-        self._vouched: int | None = None
+        self._ack_index: int | None = None
         """The index to acknowledge for the AppendEntries message that is being delivered."""
         self.is_leader = False
-        self.told = 0
+        self.sent_commit_index = 0
         """The commit index that this leader last sent to all followers."""
         self._transfer_asked_at, self._transfers = -math.inf, 0
-        self._asked_to_stand_in = 0
+        self._transfer_term = 0
         """The term of the leader that last asked this node to take over from it."""
         self.mailbox = _Mailbox(self)
-        self._seat = Seat(clock, rng, journal)
-        with self._seat:
+        self._context = EngineContext(clock, rng, journal)
+        with self._context:
             self._raft = _Raft(self, _Peer(me), [_Peer(other) for other in sorted(others)], timing)
 
     # -- state
@@ -126,7 +126,7 @@ class Engine:
         return self.journal.commit > self.journal.applied
 
     @property
-    def is_due_to_stand(self) -> bool:
+    def is_election_due(self) -> bool:
         """Whether the election timeout has passed, and no backlog keeps this node from campaigning."""
         if self.is_leader or self.has_backlog or self.abstains:
             return False
@@ -143,19 +143,19 @@ class Engine:
         raft = self._raft
         if not self.is_leader and self.journal.joined and not self.abstains:
             self._grant_pre_votes()
-        is_kept_back = not self.is_leader and not self._may_campaign()
-        stands_at = raft._SyncObj__raftElectionDeadline
-        if is_kept_back:
+        is_held_back = not self.is_leader and not self._may_campaign()
+        deadline = raft._SyncObj__raftElectionDeadline
+        if is_held_back:
             raft._SyncObj__raftElectionDeadline = math.inf  # a finite deadline could pass during the tick
-        with self._seat:
+        with self._context:
             raft.doTick(0.0)
-        if is_kept_back:
-            raft._SyncObj__raftElectionDeadline = stands_at
+        if is_held_back:
+            raft._SyncObj__raftElectionDeadline = deadline
 
     def _may_campaign(self) -> bool:
         """Return whether the library may start an election. If a pre-vote must come first, start it when due."""
         raft, pre_vote, now = self._raft, self._pre_vote, self._clock.monotonic()
-        if not self.journal.joined or not self.may_stand or self.abstains or self._may_lag():
+        if not self.journal.joined or not self.is_voter or self.abstains or self._must_apply_first():
             pre_vote.is_running = False
             return False
         was_asked = raft._SyncObj__transferInProgress  # the leader itself wants this election
@@ -166,8 +166,8 @@ class Engine:
             pre_vote.is_running = False
             raft._SyncObj__raftElectionDeadline = -math.inf
             return True
-        if raft._SyncObj__raftElectionDeadline <= now and raft.reached:
-            with self._seat:
+        if raft._SyncObj__raftElectionDeadline <= now and raft.connected_members:
+            with self._context:
                 raft._SyncObj__raftElectionDeadline = now + raft._SyncObj__generateRaftTimeout()
             raft._SyncObj__raftLeader = None
             request = pre_vote.start()
@@ -197,41 +197,41 @@ class Engine:
                 raise Fatal(f"log entry {index} is of a kind that lockd never writes: {data[:1]!r}")
             journal.applied = self._raft._SyncObj__raftLastApplied = index
 
-    def _may_lag(self) -> bool:
+    def _must_apply_first(self) -> bool:
         """Returns whether committed entries must be applied before campaigning, since they may change the voters."""
         return self.has_backlog
 
-    def set_members(self, voters: Iterable[int], learners: Iterable[int], renewed: Iterable[int]) -> None:
+    def set_members(self, voters: Iterable[int], learners: Iterable[int], replaced: Iterable[int]) -> None:
         """Sets the voters and the learners. `replaced` lists the nodes whose storage ID has changed."""
         raft, now = self._raft, self._clock.monotonic()
         others = {_Peer(node) for node in voters} - {raft.selfNode}
-        learning = {_Peer(node) for node in learners} - {raft.selfNode}
-        known = raft._SyncObj__raftMatchIndex.keys() - set(renewed)
-        for node in (others | learning) - known:
+        learner_peers = {_Peer(node) for node in learners} - {raft.selfNode}
+        known = raft._SyncObj__raftMatchIndex.keys() - set(replaced)
+        for node in (others | learner_peers) - known:
             raft._SyncObj__raftNextIndex[node] = self.journal.last + 1
             raft._SyncObj__raftMatchIndex[node] = 0
             raft._SyncObj__lastResponseTime[node] = now
-        raft._SyncObj__otherNodes, raft._SyncObj__readonlyNodes = others, learning
+        raft._SyncObj__otherNodes, raft._SyncObj__readonlyNodes = others, learner_peers
 
-    def forget(self, peer: int) -> None:
+    def reset_match_index(self, peer: int) -> None:
         """Discards what a peer has acknowledged, so that it no longer counts towards a commit."""
         if peer in self._raft._SyncObj__raftMatchIndex:
             self._raft._SyncObj__raftMatchIndex[peer] = 0
 
-    def lay_down(self) -> None:
+    def step_down(self) -> None:
         """Makes this node a follower, so that it stops counting the vote of a node that is no longer a voter."""
-        with self._seat:
+        with self._context:
             self._raft._SyncObj__setState(_FOLLOWER)
         self._raft._SyncObj__raftLeader = None
 
-    def tell_commit(self, peers: Iterable[int]) -> None:
+    def send_commit_index(self, peers: Iterable[int]) -> None:
         """Sends the leader's commit index to these peers now, instead of with the next entry or heartbeat."""
-        connected = self._raft.reached
-        told = [peer for peer in sorted(peers) if peer in connected]
-        if len(told) == len(connected):
+        connected = self._raft.connected_members
+        recipients = [peer for peer in sorted(peers) if peer in connected]
+        if len(recipients) == len(connected):
             self._raft._SyncObj__sendAppendEntries()
         else:
-            for peer in told:
+            for peer in recipients:
                 self._raft._send_entries(_Peer(peer))
 
     def append(self, data: bytes) -> int:
@@ -251,7 +251,7 @@ class Engine:
     def deliver(self, peer: int, term: int, message: Message) -> None:
         """Handles a message that a peer sent in `term`. Raises Diverged if it contradicts a committed entry."""
         if term - self.journal.term > TERM_JUMP_MAX:
-            self._complaints.say(
+            self._limited_log.say(
                 "peer ignored: its term is too far ahead. It belongs to a cluster that was restored from a backup, and "
                 "this node does not. Check which data directory each node was started with",
                 peer=peer,
@@ -260,63 +260,63 @@ class Engine:
         admitted = self._admit(peer, term, message)
         if admitted is None:
             return
-        with self._seat:
+        with self._context:
             if admitted["type"] == "next_node_idx" and self.is_leader:
-                self._raft.hear_position(_Peer(peer), admitted)
+                self._raft.on_append_response(_Peer(peer), admitted)
             else:
                 self.mailbox._onMessageReceived(_Peer(peer), admitted)
-        self._vouched = None
+        self._ack_index = None
 
     def _admit(self, peer: int, term: int, message: Message) -> Message | None:
         """Returns the message in a form that is safe for PySyncObj, or None if PySyncObj must not see it."""
-        if message["type"] == "append_entries" and message["term"] > self._asked_to_stand_in:
+        if message["type"] == "append_entries" and message["term"] > self._transfer_term:
             self._raft._SyncObj__transferInProgress = False  # fault 17
         match message["type"]:
-            case "append_entries" if message["term"] < self.journal.term or not self.hears_leaders:
+            case "append_entries" if message["term"] < self.journal.term or not self.accepts_leaders:
                 return None
             case "append_entries" if "prevLogIdx" not in message:
                 self._pre_vote.note_leader(self._clock.monotonic())
                 return filters.without_position(message, self.journal)
             case "append_entries":
                 self._pre_vote.note_leader(self._clock.monotonic())
-                shaped = filters.shape_append(message, self.journal)
-                self._vouched = shaped.vouched
-                return shaped.message
+                filtered = filters.filter_append(message, self.journal)
+                self._ack_index = filtered.match_index
+                return filtered.message
             case "next_node_idx":
-                return filters.admits_acknowledgement(message, term=term, journal=self.journal)
+                return filters.filter_acknowledgement(message, term=term, journal=self.journal)
             case "request_vote":
                 return message if self.journal.joined and not self.abstains else None
             case "pre_vote":
                 self._pre_vote.note_request(peer, message, self._clock.monotonic())
                 return None
             case "pre_vote_grant":
-                self.hear_of(term)  # the election has to be in a term that this voter accepts
+                self.observe_term(term)  # the election has to be in a term that this voter accepts
                 self._pre_vote.note_grant(peer, message)
                 return None
             case "response_vote" if message["term"] == self.journal.term:
-                return message if self._ballot.admits(peer, self.journal.term) else None
+                return message if self._votes.admits(peer, self.journal.term) else None
             case "timeout_now":
-                self._asked_to_stand_in = message["term"]
+                self._transfer_term = message["term"]
                 return message
             case _:
                 return None
 
     def link_up(self, peer: int) -> None:
-        with self._seat:
+        with self._context:
             self.mailbox._onNodeConnected(_Peer(peer))
 
     def link_down(self, peer: int) -> None:
-        with self._seat:
+        with self._context:
             self.mailbox._onNodeDisconnected(_Peer(peer))
 
-    def stand_at(self, delay: float) -> None:
+    def campaign_in(self, delay: float) -> None:
         """Moves the election deadline forward to `delay` seconds from now, because no leader is alive."""
         if not self.is_leader:
             self._pre_vote.forget_leader()
             deadline = self._clock.monotonic() + delay
             self._raft._SyncObj__raftElectionDeadline = min(self._raft._SyncObj__raftElectionDeadline, deadline)
 
-    def stand_later(self, seconds: float) -> None:
+    def postpone_election(self, seconds: float) -> None:
         """Postpones the election deadline by the time that this process was stalled.
 
         Heartbeats missed during a stall do not show that the leader is dead (fault 19).
@@ -325,43 +325,43 @@ class Engine:
         latest = self._clock.monotonic() + raft.conf.raftMaxTimeout
         raft._SyncObj__raftElectionDeadline = min(raft._SyncObj__raftElectionDeadline + seconds, latest)
 
-    def vote_no_more_below(self, term: int) -> None:
+    def abstain_through(self, term: int) -> None:
         """Gives up this node's vote in all terms up to and including `term`, and starts accepting leaders.
 
         A node with an empty store may have voted in those terms before it lost its data. Until it knows the highest
         term, a deposed leader could also make it acknowledge entries that contradict its earlier acknowledgements.
         """
-        self.hears_leaders = True
+        self.accepts_leaders = True
         if term >= self.journal.term:
-            with self._seat:
+            with self._context:
                 self._raft._SyncObj__setCurrentTerm(term, self._raft.selfNode.id)
 
-    def hear_of(self, term: int) -> None:
+    def observe_term(self, term: int) -> None:
         """Adopts a peer's higher term. PySyncObj ignores a deposed leader, which otherwise never learns of that
         term.
         """
         if 0 < term - self.journal.term <= TERM_JUMP_MAX:
-            with self._seat:
+            with self._context:
                 self._raft._SyncObj__setCurrentTerm(term, None)
                 self._raft._SyncObj__setState(_FOLLOWER)
             self._raft._SyncObj__raftLeader = None
 
-    def hear_committed(self, index: int, term: int) -> None:
+    def observe_commit(self, index: int, term: int) -> None:
         """Advances the commit index to an entry that a peer knows to be committed, if this log contains that entry."""
         raft = self._raft
-        if index > raft.raftCommitIndex and self.journal.holds(index) and self.journal.term_of(index) == term:
+        if index > raft.raftCommitIndex and self.journal.contains(index) and self.journal.term_of(index) == term:
             raft._SyncObj__raftCommitIndex = index
             self.journal.setRaftCommitIndex(index)
 
     def join(self) -> None:
         """Marks this node as joined. From now on it votes, campaigns and accepts leaders."""
         self.journal.set_joined()
-        self.hears_leaders = True
-        with self._seat:
+        self.accepts_leaders = True
+        with self._context:
             timeout = self._raft._SyncObj__generateRaftTimeout() if self._raft.otherNodes else 0.0
         self._raft._SyncObj__raftElectionDeadline = self._clock.monotonic() + timeout
 
-    def installed(self) -> None:
+    def on_snapshot_installed(self) -> None:
         """Updates PySyncObj's indices after a snapshot was installed in the journal."""
         self._raft._SyncObj__raftLastApplied = self.journal.applied
         self._raft._SyncObj__raftCommitIndex = self.journal.commit
@@ -371,30 +371,34 @@ class Engine:
         message = {"type": "next_node_idx", "next_node_idx": next_index, "reset": True, "success": success}
         self.outbox.append((peer, self.journal.term, message))
 
-    def transfer(self, heirs: frozenset[int]) -> bool:
+    def transfer_leadership(self, transferees: frozenset[int]) -> bool:
         """Asks an up-to-date transferee to campaign now, trying each in turn. Returns False if none is up to date."""
         now = self._clock.monotonic()
         if now - self._transfer_asked_at < TRANSFER_EVERY_S:
             return True
-        able = [peer for peer in sorted(heirs & self._raft.reached) if self.match_index(peer) == self.journal.last]
-        if not able:
+        up_to_date = [
+            peer
+            for peer in sorted(transferees & self._raft.connected_members)
+            if self.match_index(peer) == self.journal.last
+        ]
+        if not up_to_date:
             return False
         self._transfer_asked_at, self._transfers = now, self._transfers + 1
-        with self._seat:
-            self._raft.transferLeadership(_Peer(able[self._transfers % len(able)]))
+        with self._context:
+            self._raft.transferLeadership(_Peer(up_to_date[self._transfers % len(up_to_date)]))
         return True
 
     # -- callbacks from PySyncObj
 
-    def _changed(self, _before: int, state: int) -> None:
+    def _on_role_changed(self, _before: int, state: int) -> None:
         self.is_leader = state == _LEADER
         self._pre_vote.is_running = False
 
     def _send(self, peer: int, message: Message) -> None:
         if message["type"] == "response_vote":
             self._pre_vote.is_running = False
-        if message["type"] == "next_node_idx" and message["success"] and self._vouched is not None:
-            message = {**message, "next_node_idx": self._vouched + 1}
+        if message["type"] == "next_node_idx" and message["success"] and self._ack_index is not None:
+            message = {**message, "next_node_idx": self._ack_index + 1}
         self.outbox.append((peer, self.journal.term, message))
 
 
@@ -420,7 +424,7 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             autoTick=False,
             appendEntriesUseBatch=False,
             commandsWaitLeader=False,
-            onStateChanged=engine._changed,
+            onStateChanged=engine._on_role_changed,
             dynamicMembershipChange=False,
             raftMinTimeout=timing.election_min,
             raftMaxTimeout=timing.election_max,
@@ -434,28 +438,28 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - PySyncObj's name
         """Sends one AppendEntries message to each member, without chunks or snapshots (faults 5 and 14)."""
         self._SyncObj__newAppendEntriesTime = self._engine._clock.monotonic() + self.conf.appendEntriesPeriod
-        self._engine.told = self._engine.journal.commit
-        for node in sorted(self.reached):
+        self._engine.sent_commit_index = self._engine.journal.commit
+        for node in sorted(self.connected_members):
             self._send_entries(node)
 
     @property
-    def reached(self) -> set[_Peer]:
+    def connected_members(self) -> set[_Peer]:
         """The voters and learners to which this node is connected."""
         members = self._SyncObj__otherNodes | self._SyncObj__readonlyNodes
         reached: set[_Peer] = members & self._SyncObj__connectedNodes
         return reached
 
-    def hear_position(self, node: _Peer, answer: Message) -> None:
+    def on_append_response(self, node: _Peer, response: Message) -> None:
         """Handles a follower's response, and sends it any further entries without waiting for the next heartbeat.
 
         Entries that are still in transit are not resent unless the follower asks for them with `reset` (fault 20).
         """
         journal, next_index = self._engine.journal, self._SyncObj__raftNextIndex
         unsent = next_index.get(node, 0)
-        self._engine.mailbox._onMessageReceived(node, answer)
-        if not answer["reset"] and next_index[node] < unsent:
+        self._engine.mailbox._onMessageReceived(node, response)
+        if not response["reset"] and next_index[node] < unsent:
             next_index[node] = unsent
-        if journal.first < next_index[node] <= journal.last and node in self.reached:
+        if journal.first < next_index[node] <= journal.last and node in self.connected_members:
             self._send_entries(node)
 
     def _send_entries(self, node: _Peer) -> None:
@@ -463,7 +467,7 @@ class _Raft(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         message: Message = {"type": "append_entries", "term": journal.term, "commit_index": journal.commit}
         next_index = self._SyncObj__raftNextIndex[node]
         if next_index > journal.first:
-            entries = message["entries"] = journal.from_index(next_index, ENTRY_BYTES_MAX)
+            entries = message["entries"] = journal.entries_from(next_index, ENTRY_BYTES_MAX)
             message["prevLogIdx"], message["prevLogTerm"] = next_index - 1, journal.term_of(next_index - 1)
             self._SyncObj__raftNextIndex[node] = next_index + len(entries)
         self._engine.outbox.append((int(node), journal.term, message))

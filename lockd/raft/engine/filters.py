@@ -17,7 +17,7 @@ Message = dict[str, Any]
 
 
 @dataclass(slots=True)
-class Inbox:
+class SequenceFilter:
     """Drops messages that are duplicated, reordered, or from a superseded connection (faults 3, 4 and 10)."""
 
     newest: dict[int, tuple[int, int]] = field(default_factory=dict)
@@ -30,7 +30,7 @@ class Inbox:
 
 
 @dataclass(slots=True)
-class Ballot:
+class VoteTracker:
     """Counts at most one vote per peer and term (fault 10)."""
 
     term: int = 0
@@ -45,18 +45,18 @@ class Ballot:
         return True
 
 
-class Shaped(Struct, frozen=True):
+class FilteredAppend(Struct, frozen=True):
     """Holds an AppendEntries message that is safe to pass to PySyncObj."""
 
     message: Message
-    vouched: int | None
+    match_index: int | None
     """The last index known to match the leader's log once the message is handled, which this node acknowledges.
 
     It is None if the message does not fit the log, in which case PySyncObj asks for an earlier position.
     """
 
 
-def shape_append(message: Message, journal: Journal) -> Shaped:
+def filter_append(message: Message, journal: Journal) -> FilteredAppend:
     """Rewrites an AppendEntries message so that PySyncObj truncates the log only at a real conflict.
 
     PySyncObj drops everything after prevLogIdx, including entries that it has acknowledged (fault 3). So it gets only
@@ -68,19 +68,19 @@ def shape_append(message: Message, journal: Journal) -> Shaped:
     prev, prev_term, entries = message["prevLogIdx"], message["prevLogTerm"], message["entries"]
     end = prev + len(entries)
     if prev > journal.last:
-        return Shaped({**message, "entries": [], "commit_index": commit}, None)
+        return FilteredAppend({**message, "entries": [], "commit_index": commit}, None)
     if prev < journal.first:
         end = max(end, commit)
     elif journal.term_of(prev) != prev_term:
         _must_be_uncommitted(prev, commit)
-        return Shaped({**message, "entries": [], "commit_index": commit}, None)
+        return FilteredAppend({**message, "entries": [], "commit_index": commit}, None)
     conflict = _first_conflict(entries, journal)
     if conflict is not None:
         _must_be_uncommitted(conflict, commit)
         prev = conflict - 1
     else:
         prev = journal.last
-    return Shaped(
+    return FilteredAppend(
         {
             **message,
             "prevLogIdx": prev,
@@ -94,7 +94,7 @@ def shape_append(message: Message, journal: Journal) -> Shaped:
 
 def _first_conflict(entries: list[tuple[bytes, int, int]], journal: Journal) -> int | None:
     for _, index, term in entries:
-        if journal.holds(index) and journal.term_of(index) != term:
+        if journal.contains(index) and journal.term_of(index) != term:
             return index
     return None
 
@@ -113,7 +113,7 @@ def without_position(message: Message, journal: Journal) -> Message:
     return {**message, "commit_index": journal.commit}
 
 
-def admits_acknowledgement(message: Message, *, term: int, journal: Journal) -> Message | None:
+def filter_acknowledgement(message: Message, *, term: int, journal: Journal) -> Message | None:
     """Returns an AppendEntries response that is safe for PySyncObj, or None to drop it.
 
     PySyncObj would count a response from any term (fault 4), and a follower with a longer log may ask for entries that
@@ -126,7 +126,7 @@ def admits_acknowledgement(message: Message, *, term: int, journal: Journal) -> 
     return {**message, "next_node_idx": min(message["next_node_idx"], journal.last + 1)}
 
 
-def is_late(content: object, journal: Journal) -> bool:
+def is_redundant_ack(content: object, journal: Journal) -> bool:
     """Returns whether a message only acknowledges a log that is already fully committed, so that it can wait."""
     if not isinstance(content, dict) or content["type"] != "next_node_idx" or not content["success"]:
         return False

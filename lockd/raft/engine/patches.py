@@ -19,12 +19,12 @@ from lockd.raft.journal import Journal
 logging.getLogger("pysyncobj").setLevel(logging.ERROR)
 socket.inet_ntop = inet_ntop  # importing PySyncObj replaced it with a Windows-only function (fault 18)
 
-_seated: list["Seat"] = []
+_active: list["EngineContext"] = []
 _PATCHED = ("monotonicTime", "random", "createJournal", "createPoller", "PipeNotifier", "pickle")
-_plain: dict[str, Any] = {name: getattr(library, name) for name in _PATCHED}
+_originals: dict[str, Any] = {name: getattr(library, name) for name in _PATCHED}
 
 
-class Seat:
+class EngineContext:
     """A context manager within which PySyncObj uses one engine's clock, random numbers and journal."""
 
     __slots__ = ("clock", "journal", "rng")
@@ -33,31 +33,31 @@ class Seat:
         self.clock, self.rng, self.journal = clock, rng, journal
 
     def __enter__(self) -> None:
-        _seated.append(self)
+        _active.append(self)
         library.monotonicTime = self.clock.monotonic
 
     def __exit__(self, *_: object) -> None:
-        _seated.pop()
-        library.monotonicTime = _seated[-1].clock.monotonic if _seated else _monotonic
+        _active.pop()
+        library.monotonicTime = _active[-1].clock.monotonic if _active else _monotonic
 
 
-class _Dice:
+class _RandomProxy:
     """Replaces the `random` module in PySyncObj with the active engine's random number generator."""
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(_seated[-1].rng if _seated else _plain["random"], name)
+        return getattr(_active[-1].rng if _active else _originals["random"], name)
 
 
 class _NoPickle:
     """Replaces `pickle` in PySyncObj, and stops the node if an engine ever uses it (docs/engine.md, fault 1)."""
 
     def __getattr__(self, name: str) -> Any:
-        if _seated:
+        if _active:
             raise Fatal(f"PySyncObj reached for pickle.{name}")
-        return getattr(_plain["pickle"], name)
+        return getattr(_originals["pickle"], name)
 
 
-class _Silent:
+class _NullPoller:
     """Replaces PySyncObj's poller and notifier with no-ops, because the replica drives the engine itself."""
 
     def poll(self, timeout: float) -> None:
@@ -68,12 +68,12 @@ class _Silent:
 
 
 def _monotonic() -> float:  # used while no engine is active
-    return float(_plain["monotonicTime"]())
+    return float(_originals["monotonicTime"]())
 
 
 library.monotonicTime = _monotonic
-library.random = _Dice()
-library.createJournal = lambda file: _seated[-1].journal if _seated else _plain["createJournal"](file)
-library.createPoller = lambda kind: _Silent() if _seated else _plain["createPoller"](kind)
-library.PipeNotifier = lambda poller: _Silent() if _seated else _plain["PipeNotifier"](poller)
+library.random = _RandomProxy()
+library.createJournal = lambda file: _active[-1].journal if _active else _originals["createJournal"](file)
+library.createPoller = lambda kind: _NullPoller() if _active else _originals["createPoller"](kind)
+library.PipeNotifier = lambda poller: _NullPoller() if _active else _originals["PipeNotifier"](poller)
 library.pickle = _NoPickle()

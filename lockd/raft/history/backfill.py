@@ -15,54 +15,54 @@ import structlog
 from lockd.raft.errors import CodecError
 from lockd.raft.history.recorder import History
 from lockd.raft.history.records import HEAD, ROWS, SIZES, TIMES, WAITS, WALL, Head
-from lockd.raft.history.view import Picture
+from lockd.raft.history.view import HistoryView
 from lockd.raft.ports import Link
-from lockd.raft.snapshot import framed, unframed
+from lockd.raft.snapshot import pack_records, unpack_records
 
 log = structlog.get_logger("lockd.raft.history.inheriting")
 
-ASKED_FOR = b"history"
+HISTORY_ID = b"history"
 """A node sends this in place of a snapshot's SHA-256 to request the history."""
 
-RECORDS_A_PART = 500
+RECORDS_PER_CHUNK = 500
 
 
-async def handed_on(history: History) -> AsyncIterator[bytes]:
+async def export(history: History) -> AsyncIterator[bytes]:
     """Yields this node's history for a peer in checksummed chunks: first the head, then all other records."""
-    with Picture(history) as picture:
-        yield _sealed([(HEAD, picture.head.encoded())])
-        records = (record for table in (WALL, SIZES, WAITS, TIMES, ROWS) for record in picture.scan(table))
-        while part := await history.offload(partial(_next, records)):
-            assert isinstance(part, bytes)
-            yield part
+    with HistoryView(history) as view:
+        yield _encode_chunk([(HEAD, view.head.encoded())])
+        records = (record for table in (WALL, SIZES, WAITS, TIMES, ROWS) for record in view.scan(table))
+        while chunk := await history.offload(partial(_next_chunk, records)):
+            assert isinstance(chunk, bytes)
+            yield chunk
 
 
-def _next(records: Iterator[tuple[bytes, bytes]]) -> bytes:
-    part = list(islice(records, RECORDS_A_PART))
-    return _sealed(part) if part else b""
+def _next_chunk(records: Iterator[tuple[bytes, bytes]]) -> bytes:
+    chunk = list(islice(records, RECORDS_PER_CHUNK))
+    return _encode_chunk(chunk) if chunk else b""
 
 
-def _sealed(records: list[tuple[bytes, bytes]]) -> bytes:
-    data = framed(records)
+def _encode_chunk(records: list[tuple[bytes, bytes]]) -> bytes:
+    data = pack_records(records)
     return crc32(data).to_bytes(4, "big") + data
 
 
-def _unsealed(part: bytes) -> dict[bytes, bytes]:
-    if crc32(part[4:]) != int.from_bytes(part[:4], "big"):
+def _decode_chunk(chunk: bytes) -> dict[bytes, bytes]:
+    if crc32(chunk[4:]) != int.from_bytes(chunk[:4], "big"):
         raise CodecError("a part of the history does not match its checksum")
-    return dict(unframed(part[4:]))
+    return dict(unpack_records(chunk[4:]))
 
 
-async def inherit(history: History, link: Link, peer: int) -> AsyncIterator[bool]:
+async def backfill(history: History, link: Link, peer: int) -> AsyncIterator[bool]:
     """Copies a peer's history, yielding True after each chunk so that the caller can write it.
 
     Yields False and stops if the peer is too far behind to fill the gap. Raises LinkError or CodecError.
     """
     head: Head | None = None
-    async for part in link.fetch(peer, ASKED_FOR, 0):
-        records = _unsealed(part)
+    async for chunk in link.fetch(peer, HISTORY_ID, 0):
+        records = _decode_chunk(chunk)
         if head is None:
-            head = _head(records)
+            head = _decode_head(records)
             if head.revision + 1 < history.head.begin:
                 yield False
                 return
@@ -73,19 +73,19 @@ async def inherit(history: History, link: Link, peer: int) -> AsyncIterator[bool
             raise CodecError("a record that is not of the history")
         history.put(dict(records), history.head)
         yield True
-    mine = history.head
-    if head is not None and head.revision + 1 >= mine.begin:  # unless another snapshot was installed meanwhile
-        inherited = mine._replace(
+    own = history.head
+    if head is not None and head.revision + 1 >= own.begin:  # unless another snapshot was installed meanwhile
+        merged = own._replace(
             begin=head.begin,
             begin_ms=head.begin_ms,
             thinned=0,  # some windows may have been thinned while rows were missing
-            whole=max(mine.whole, head.whole),
+            unthinned_from=max(own.unthinned_from, head.unthinned_from),
         )
-        history.put({}, inherited)
+        history.put({}, merged)
         log.info("history fetched", peer=peer, since_revision=head.begin)
 
 
-def _head(records: dict[bytes, bytes]) -> Head:
+def _decode_head(records: dict[bytes, bytes]) -> Head:
     try:
         return Head.decoded(records[HEAD])
     except (KeyError, struct.error) as error:

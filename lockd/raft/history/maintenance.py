@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 import structlog
 
 from lockd.raft.errors import CodecError, LinkError
-from lockd.raft.history.backfill import ASKED_FOR, handed_on, inherit
+from lockd.raft.history.backfill import HISTORY_ID, backfill, export
 from lockd.raft.history.pruning import Bounds, Pruning
 from lockd.raft.history.recorder import History
-from lockd.raft.journal import OpenBatch
+from lockd.raft.journal import WriteBatch
 from lockd.raft.ports import Link
 
 log = structlog.get_logger("lockd.raft.history.upkeep")
@@ -17,51 +17,51 @@ log = structlog.get_logger("lockd.raft.history.upkeep")
 PAUSE_S = 0.01
 """The pause after each step of a job, during which its changes are written and other tasks run."""
 
-ASK_EVERY_S = 5.0
-LOOK_EVERY_S = 0.1
+BACKFILL_EVERY_S = 5.0
+POLL_EVERY_S = 0.1
 
 
-class Upkeep:
+class Maintenance:
     """Schedules the history's background jobs, and has the replica write their changes."""
 
     def __init__(
         self,
         history: History,
         link: Link,
-        bounds: Bounds,
-        batch: OpenBatch,
+        retention: Bounds,
+        batch: WriteBatch,
         wake: Callable[[], None],
     ) -> None:
         self._history, self._link = history, link
         self._batch, self._wake = batch, wake
-        self._pruning = Pruning(history, bounds)
+        self._pruning = Pruning(history, retention)
         self._busy = False
         self._gaps = history.gaps
-        self._asked: set[int] = set()
+        self._copied_from: set[int] = set()
         """The peers whose history has already been copied."""
-        self._ask_at = self._look_at = 0.0
+        self._backfill_at = self._poll_at = 0.0
 
-    def next(self, now: float, connected: set[int]) -> Coroutine[None, None, None] | None:
+    def next_job(self, now: float, connected: set[int]) -> Coroutine[None, None, None] | None:
         """Returns a coroutine for the job that is due now, or None."""
-        if self._busy or now < self._look_at:
+        if self._busy or now < self._poll_at:
             return None
-        self._look_at = now + LOOK_EVERY_S
+        self._poll_at = now + POLL_EVERY_S
         if self._pruning.is_due:
             self._busy = True
             return self._prune()
         head = self._history.head
         if self._history.gaps != self._gaps:
             self._gaps = self._history.gaps
-            self._asked.clear()
-        self._asked &= connected
-        if head.begin <= head.first or now < self._ask_at or not connected - self._asked:
+            self._copied_from.clear()
+        self._copied_from &= connected
+        if head.begin <= head.first or now < self._backfill_at or not connected - self._copied_from:
             return None
-        self._busy, self._ask_at = True, now + ASK_EVERY_S
-        return self._inherit(min(connected - self._asked))
+        self._busy, self._backfill_at = True, now + BACKFILL_EVERY_S
+        return self._backfill(min(connected - self._copied_from))
 
-    def serve(self, asked_for: bytes) -> AsyncIterator[bytes] | None:
+    def serve(self, sha256: bytes) -> AsyncIterator[bytes] | None:
         """Returns the history's chunks if a peer's snapshot request asks for the history, and otherwise None."""
-        return handed_on(self._history) if asked_for == ASKED_FOR else None
+        return export(self._history) if sha256 == HISTORY_ID else None
 
     async def _prune(self) -> None:
         try:
@@ -70,14 +70,14 @@ class Upkeep:
         finally:
             self._busy = False
 
-    async def _inherit(self, peer: int) -> None:
+    async def _backfill(self, peer: int) -> None:
         try:
-            async for is_ahead in inherit(self._history, self._link, peer):
+            async for is_ahead in backfill(self._history, self._link, peer):
                 if not is_ahead:
                     return
                 await self._step()
-            self._asked.add(peer)
-            self._pruning.begin_again()
+            self._copied_from.add(peer)
+            self._pruning.reset()
         except (LinkError, CodecError) as error:
             log.debug("history not fetched", peer=peer, reason=str(error))
         finally:
@@ -87,4 +87,4 @@ class Upkeep:
         self._batch.urgent = True
         self._wake()
         await asyncio.sleep(PAUSE_S)
-        await self._history.at_rest.wait()  # opening a view during a slow write would block the event loop
+        await self._history.write_done.wait()  # opening a view during a slow write would block the event loop

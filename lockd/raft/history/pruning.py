@@ -27,12 +27,12 @@ from lockd.raft.history.records import (
     number_key,
     number_of,
 )
-from lockd.raft.history.view import Picture
+from lockd.raft.history.view import HistoryView
 
 KEPT_MS = 30 * 24 * 3_600_000
 DAY_MS = 24 * 3_600_000
 
-AT_ONCE = 1_000
+STEP_RECORDS = 1_000
 """The approximate number of records that one write changes, and of rows that one step in the worker examines."""
 
 T = TypeVar("T")
@@ -47,7 +47,7 @@ class Bounds:
     """The number of revisions in a window. A hold takes two revisions, and two more if it had to wait."""
     recent: int = 4
     """The number of windows that are kept complete, in addition to the current one."""
-    a_name: int = 10
+    rows_per_name: int = 10
     """The number of rows per lock that a thinned window keeps."""
     rows: int = 100_000
     """The maximum number of rows in all thinned windows together."""
@@ -70,72 +70,72 @@ class Thinned:
 class Pruning:
     """Prunes the history whenever a new window or a new day begins."""
 
-    def __init__(self, history: History, bounds: Bounds) -> None:
-        self._history, self._bounds = history, bounds
-        self._done = self._now if history.head.revision == 0 else None
+    def __init__(self, history: History, retention: Bounds) -> None:
+        self._history, self._retention = history, retention
+        self._pruned_period = self._period if history.head.revision == 0 else None
 
     @property
     def is_due(self) -> bool:
-        return self._done != self._now
+        return self._pruned_period != self._period
 
-    def begin_again(self) -> None:
+    def reset(self) -> None:
         """Makes pruning due again, because a backfill has added old rows."""
-        self._done = None
+        self._pruned_period = None
 
     @property
-    def _now(self) -> tuple[int, int]:
+    def _period(self) -> tuple[int, int]:
         head = self._history.head
-        return head.revision // self._bounds.window, head.clock_ms // DAY_MS
+        return head.revision // self._retention.window, head.clock_ms // DAY_MS
 
     async def changes(self) -> AsyncIterator[None]:
         """Prunes the history, yielding after each step so that the caller can write its changes."""
-        self._done = self._now
+        self._pruned_period = self._period
         history = self._history
-        while thinned := await self._thinned():
+        while thinned := await self._thin_next():
             for changes in thinned.changes:
                 history.put(changes, history.head)
                 yield
             end = thinned.window + 1
-            whole = end * self._bounds.window if thinned.changes else 0
-            head = history.head._replace(thinned=end, whole=max(history.head.whole, whole))
+            unthinned_from = end * self._retention.window if thinned.changes else 0
+            head = history.head._replace(thinned=end, unthinned_from=max(history.head.unthinned_from, unthinned_from))
             history.put({number_key(SIZES, thinned.window): encode_number(thinned.rows)}, head)
-        first, sizes = await self._in_worker(self._first)
+        first, sizes = await self._in_worker(self._first_kept)
         history.put(sizes, history.head._replace(first=max(first, history.head.first)))
         while outdated := await self._in_worker(_outdated):
             history.put(outdated, history.head)
             yield
 
-    async def _in_worker(self, work: Callable[[Picture], T]) -> T:
-        with Picture(self._history) as picture:
-            return cast(T, await self._history.offload(partial(work, picture)))
+    async def _in_worker(self, work: Callable[[HistoryView], T]) -> T:
+        with HistoryView(self._history) as view:
+            return cast(T, await self._history.offload(partial(work, view)))
 
-    async def _thinned(self) -> Thinned | None:
+    async def _thin_next(self) -> Thinned | None:
         """Computes the thinning of the next non-empty window that is no longer recent, or returns None.
 
         The worker runs it in short steps. A write to the store releases the GIL for each record, and could otherwise
         stall for as long as the worker computes.
         """
-        with Picture(self._history) as picture:
-            steps = self._thin(picture)
+        with HistoryView(self._history) as view:
+            steps = self._thin(view)
             while True:
                 found = await self._history.offload(partial(next, steps, None))
                 if found is None or isinstance(found, Thinned):
                     return found
 
-    def _thin(self, picture: Picture) -> Iterator[int | Thinned]:
+    def _thin(self, view: HistoryView) -> Iterator[int | Thinned]:
         """Yields the row count of each step and then the result, or nothing if no window needs thinning."""
-        size, head = self._bounds.window, picture.head
-        start = next(picture.scan(TIMES, number_key(TIMES, head.thinned * size)), None)
-        if start is None or number_of(start[0]) // size >= head.revision // size - self._bounds.recent:
+        size, head = self._retention.window, view.head
+        start = next(view.scan(TIMES, number_key(TIMES, head.thinned * size)), None)
+        if start is None or number_of(start[0]) // size >= head.revision // size - self._retention.recent:
             return
         window = number_of(start[0]) // size
         end = number_key(TIMES, (window + 1) * size)
-        times = list(takewhile(lambda item: item[0] < end, picture.scan(TIMES, start[0])))
+        times = list(takewhile(lambda item: item[0] < end, view.scan(TIMES, start[0])))
         seen: Counter[bytes] = Counter()
         changes: list[Changes] = []
         left = in_step = 0
         for key, data in reversed(times):
-            if in_step >= AT_ONCE:
+            if in_step >= STEP_RECORDS:
                 yield in_step
                 in_step = 0
             clock_ms, rows = decode_time(data)
@@ -143,10 +143,10 @@ class Pruning:
             kept = self._kept(rows, seen)
             left += len(kept)
             if len(kept) < len(rows):
-                if not changes or len(changes[-1]) >= AT_ONCE:
+                if not changes or len(changes[-1]) >= STEP_RECORDS:
                     changes.append({})
                 changes[-1][key] = encode_time(clock_ms, kept) if kept else None
-                changes[-1].update(_without(picture, sorted({*rows} - {*kept})))
+                changes[-1].update(_deletions(view, sorted({*rows} - {*kept})))
         yield Thinned(window, changes, left)
 
     def _kept(self, rows: list[tuple[int, bytes]], seen: Counter[bytes]) -> list[tuple[int, bytes]]:
@@ -156,47 +156,47 @@ class Pruning:
         kept: list[tuple[int, bytes]] = []
         for _, same in reversed([(event, list(rows)) for event, rows in groupby(rows, lambda row: row[1][-8:])]):
             names = [key[:-8] for _, key in same]
-            if any(seen[name] < self._bounds.a_name for name in names):
+            if any(seen[name] < self._retention.rows_per_name for name in names):
                 seen.update(names)
                 kept += reversed(same)
         return kept[::-1]
 
-    def _first(self, picture: Picture) -> tuple[int, Changes]:
+    def _first_kept(self, view: HistoryView) -> tuple[int, Changes]:
         """Returns the lowest revision that the row limit keeps, and deletions for the sizes of dropped windows."""
-        size, left, first = self._bounds.window, self._bounds.rows, 1
-        sizes = list(picture.scan(SIZES))
+        size, left, first = self._retention.window, self._retention.rows, 1
+        sizes = list(view.scan(SIZES))
         for key, data in reversed(sizes):
             left -= decode_number(data)
             if left < 0:
                 first = (number_of(key) + 1) * size
                 break
-        oldest = next(picture.scan(TIMES, number_key(TIMES, first)), None)
+        oldest = next(view.scan(TIMES, number_key(TIMES, first)), None)
         end = number_of(oldest[0]) // size if oldest else 0
         return first, {key: None for key, _ in sizes if number_of(key) < end}
 
 
-def _outdated(picture: Picture) -> Changes:
+def _outdated(view: HistoryView) -> Changes:
     """Returns the next batch of deletions for rows that are too old. It is empty when none remain."""
-    head = picture.head
+    head = view.head
     since_ms = head.clock_ms - KEPT_MS
-    gone: Changes = {}
-    for key, data in picture.scan(TIMES):
+    deletions: Changes = {}
+    for key, data in view.scan(TIMES):
         clock_ms, rows = decode_time(data)
-        if len(gone) >= AT_ONCE or (number_of(key) >= head.first and clock_ms >= since_ms):
+        if len(deletions) >= STEP_RECORDS or (number_of(key) >= head.first and clock_ms >= since_ms):
             break
-        gone[key] = None
-        gone.update(_without(picture, rows))
-    walls = [key for key, _ in takewhile(lambda item: number_of(item[0]) < since_ms, picture.scan(WALL))]
-    gone.update(dict.fromkeys(walls[:-1]))
-    return gone
+        deletions[key] = None
+        deletions.update(_deletions(view, rows))
+    walls = [key for key, _ in takewhile(lambda item: number_of(item[0]) < since_ms, view.scan(WALL))]
+    deletions.update(dict.fromkeys(walls[:-1]))
+    return deletions
 
 
-def _without(picture: Picture, rows: Sequence[tuple[int, bytes]]) -> Changes:
+def _deletions(view: HistoryView, rows: Sequence[tuple[int, bytes]]) -> Changes:
     """Returns the deletions for these rows and for the wait records of their fencing tokens."""
-    gone: Changes = {key: None for _, key in rows}
+    deletions: Changes = {key: None for _, key in rows}
     tokens = {token for token, _ in rows if token}
     if tokens:
         end = number_key(WAITS, max(tokens))
-        waits = takewhile(lambda item: item[0] <= end, picture.scan(WAITS, number_key(WAITS, min(tokens))))
-        gone.update({key: None for key, _ in waits if number_of(key) in tokens})
-    return gone
+        waits = takewhile(lambda item: item[0] <= end, view.scan(WAITS, number_key(WAITS, min(tokens))))
+        deletions.update({key: None for key, _ in waits if number_of(key) in tokens})
+    return deletions

@@ -24,19 +24,19 @@ from lockd.raft.history.records import (
     WAITS,
     WALL,
     Place,
+    cursor_of_end,
+    cursor_of_hold,
     decode_number,
     decode_time,
     number_key,
     number_of,
-    place_of_end,
-    place_of_hold,
 )
-from lockd.raft.history.view import Picture
+from lockd.raft.history.view import HistoryView
 
-ROWS_A_PART = 100
+ROWS_PER_STEP = 100
 """A query reads this many rows at a time, and then lets other jobs use the worker thread."""
 
-LOOKED_AT_MAX = 5_000
+EXAMINED_MAX = 5_000
 """The maximum number of rows, and of held locks, that one page examines, including those that are filtered out."""
 
 PAGE_BYTES = 512 * 1024
@@ -86,7 +86,7 @@ class Past:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Page:
+class HistoryPage:
     """Holds one page of history rows."""
 
     rows: list[Past]
@@ -97,37 +97,37 @@ class Page:
     complete_since_wall_ms: int
 
 
-async def read(history: History, state: State, ask: Ask) -> Page:
+async def read(history: History, state: State, query: Ask) -> HistoryPage:
     """Returns a page of the history as of now, including the current holds."""
-    held, end = _held(state, ask)
-    with Picture(history) as picture:
-        reading = _Reading(picture, ask, held, end)
-        while await history.offload(reading.go_on):
+    held, end = _held(state, query)
+    with HistoryView(history) as view:
+        reader = _PageReader(view, query, held, end)
+        while await history.offload(reader.step):
             pass
-        return cast(Page, await history.offload(reading.page))
+        return cast(HistoryPage, await history.offload(reader.page))
 
 
-def _held(state: State, ask: Ask) -> tuple[list[Past], Place | None]:
+def _held(state: State, query: Ask) -> tuple[list[Past], Place | None]:
     """Returns the current holds in cursor order, and the cursor at which the list was cut off, or None."""
-    after, held = ask.after, list[Past]()
-    names: Iterable[str] = (ask.name,)
-    if not ask.name:
-        names = chain((after.name,) if after else (), state.names_after(ask.prefix, after.name if after else ""))
-    for looked_at, name in enumerate(names, 0 if after else 1):  # the previous page has counted after.name
+    after, held = query.after, list[Past]()
+    names: Iterable[str] = (query.name,)
+    if not query.name:
+        names = chain((after.name,) if after else (), state.names_after(query.prefix, after.name if after else ""))
+    for examined, name in enumerate(names, 0 if after else 1):  # the previous page has counted after.name
         for token in reversed(state.lock(name).holders):
-            place = place_of_hold(name, token)
-            if after is None or place > after:
-                held.append(_present(state.holds[token], place))
-        if len(held) > ask.limit:
+            cursor = cursor_of_hold(name, token)
+            if after is None or cursor > after:
+                held.append(_current_row(state.holds[token], cursor))
+        if len(held) > query.limit:
             return held, held[-1].place
-        if looked_at == LOOKED_AT_MAX:
-            return held, place_of_end(name, 0)
+        if examined == EXAMINED_MAX:
+            return held, cursor_of_end(name, 0)
     return held, None
 
 
-def _present(hold: Hold, place: Place) -> Past:
+def _current_row(hold: Hold, cursor: Place) -> Past:
     return Past(
-        place=place,
+        place=cursor,
         wants=hold.wants,
         token=hold.token,
         owner=hold.owner,
@@ -138,37 +138,37 @@ def _present(hold: Hold, place: Place) -> Past:
     )
 
 
-class _Reading:
+class _PageReader:
     """Builds one page by merging the current holds with the stored rows. It runs in the worker thread."""
 
-    def __init__(self, picture: Picture, ask: Ask, held: list[Past], end: Place | None) -> None:
-        self._picture, self._ask, self._end = picture, ask, end
+    def __init__(self, view: HistoryView, query: Ask, held: list[Past], end: Place | None) -> None:
+        self._view, self._query, self._end = view, query, end
         self._rows: list[Past] = []
         self._next: Place | None = None
-        self._looked_at = self._size = 0
+        self._examined = self._size = 0
         self._walls: list[tuple[int, int]] = []
-        present = ((past.place, past) for past in held)
+        present = ((row.place, row) for row in held)
         self._stream = merge(present, self._ended(), key=itemgetter(0))
 
-    def go_on(self) -> bool:
+    def step(self) -> bool:
         """Reads the next rows, and returns False when the page is complete."""
-        for place, past in islice(self._stream, ROWS_A_PART):
-            if self._end and place > self._end:
+        for cursor, row in islice(self._stream, ROWS_PER_STEP):
+            if self._end and cursor > self._end:
                 break
-            self._looked_at += 1
-            if past and self._is_asked_for(past := self._completed(past)):
-                self._rows.append(past)
+            self._examined += 1
+            if row and self._matches(row := self._completed(row)):
+                self._rows.append(row)
             if self._is_full:
-                self._next = place
+                self._next = cursor
                 return False
-            if self._looked_at % ROWS_A_PART == 0:
+            if self._examined % ROWS_PER_STEP == 0:
                 return True
         self._next = self._end
         return False
 
-    def page(self) -> Page:
+    def page(self) -> HistoryPage:
         since_ms = self._complete_since_ms()
-        return Page(
+        return HistoryPage(
             rows=self._rows,
             next=self._next,
             complete_since_ms=since_ms,
@@ -177,79 +177,79 @@ class _Reading:
 
     @property
     def _is_full(self) -> bool:
-        return len(self._rows) >= self._ask.limit or self._size >= PAGE_BYTES or self._looked_at >= LOOKED_AT_MAX
+        return len(self._rows) >= self._query.limit or self._size >= PAGE_BYTES or self._examined >= EXAMINED_MAX
 
-    def _is_asked_for(self, past: Past) -> bool:
-        return not self._ask.until_wall_ms or past.began_wall_ms <= self._ask.until_wall_ms
+    def _matches(self, row: Past) -> bool:
+        return not self._query.until_wall_ms or row.began_wall_ms <= self._query.until_wall_ms
 
     def _ended(self) -> Iterator[tuple[Place, Past | None]]:
         """Yields the stored rows from the start of the page.
 
         A row that is too old is yielded as None, and the remaining rows of its lock are skipped because they are older.
         """
-        ask, head = self._ask, self._picture.head
-        prefix = ROWS + (ask.name.encode() + b"\0" if ask.name else ask.prefix.encode())
-        start: bytes | None = ask.after.key + b"\0" if ask.after else b""
+        query, head = self._query, self._view.head
+        prefix = ROWS + (query.name.encode() + b"\0" if query.name else query.prefix.encode())
+        start: bytes | None = query.after.key + b"\0" if query.after else b""
         while start is not None:
-            rows = self._picture.scan(prefix, start)
+            rows = self._view.scan(prefix, start)
             start = None
             for key, data in rows:
-                place = Place.of_key(key)
-                past = self._decoded(place, data)
-                is_kept = place.revision >= head.first and past.ended_ms >= head.clock_ms - KEPT_MS
-                if is_kept and (not past.ended_wall_ms or past.ended_wall_ms >= ask.from_wall_ms):
+                cursor = Place.of_key(key)
+                row = self._decoded(cursor, data)
+                is_kept = cursor.revision >= head.first and row.ended_ms >= head.clock_ms - KEPT_MS
+                if is_kept and (not row.ended_wall_ms or row.ended_wall_ms >= query.from_wall_ms):
                     self._size += len(data)
-                    yield place, past
+                    yield cursor, row
                 else:
-                    yield place, None
-                    start = ROWS + place.name.encode() + b"\1"
+                    yield cursor, None
+                    start = ROWS + cursor.name.encode() + b"\1"
                     break
 
-    def _decoded(self, place: Place, data: bytes) -> Past:
+    def _decoded(self, cursor: Place, data: bytes) -> Past:
         try:
-            row = pb.Past.FromString(data)
-            if row.at:
-                row = pb.Past.FromString(self._picture.get(place_of_end(row.at, place.revision).key) or b"")
+            stored = pb.Past.FromString(data)
+            if stored.at:
+                stored = pb.Past.FromString(self._view.get(cursor_of_end(stored.at, cursor.revision).key) or b"")
         except DecodeError as error:
-            raise CodecError(f"a row of the history of {place.name!r}: {error}") from error
-        wants = tuple(Want(want.name, _MODES[want.mode]) for want in row.wants)
+            raise CodecError(f"a row of the history of {cursor.name!r}: {error}") from error
+        wants = tuple(Want(want.name, _MODES[want.mode]) for want in stored.wants)
         return Past(
-            place=place,
-            wants=wants or (Want(place.name, Mode.EXCLUSIVE),),
-            token=row.token,
-            owner=row.owner,
-            identity=row.identity,
-            session=row.session,
-            reason=row.reason,
-            began_ms=row.since_ms,
-            ended_ms=row.ended_ms,
-            end=_ENDS[row.end],
-            why=row.why,
-            by=row.by,
-            by_identity=row.by_identity,
-            by_credential=row.by_credential,
-            ended_wall_ms=self._wall(row.ended_ms),
+            place=cursor,
+            wants=wants or (Want(cursor.name, Mode.EXCLUSIVE),),
+            token=stored.token,
+            owner=stored.owner,
+            identity=stored.identity,
+            session=stored.session,
+            reason=stored.reason,
+            began_ms=stored.since_ms,
+            ended_ms=stored.ended_ms,
+            end=_ENDS[stored.end],
+            why=stored.why,
+            by=stored.by,
+            by_identity=stored.by_identity,
+            by_credential=stored.by_credential,
+            ended_wall_ms=self._wall(stored.ended_ms),
         )
 
-    def _completed(self, past: Past) -> Past:
-        since = self._picture.get(number_key(WAITS, past.token)) if past.token else None
-        waited_ms = past.began_ms - decode_number(since) if since else 0
-        return replace(past, waited_ms=waited_ms, began_wall_ms=self._wall(past.began_ms))
+    def _completed(self, row: Past) -> Past:
+        since = self._view.get(number_key(WAITS, row.token)) if row.token else None
+        waited_ms = row.began_ms - decode_number(since) if since else 0
+        return replace(row, waited_ms=waited_ms, began_wall_ms=self._wall(row.began_ms))
 
     def _wall(self, clock_ms: int) -> int:
         if not self._walls:
             self._walls = [(0, 0)]
-            self._walls += [(number_of(key), decode_number(data)) for key, data in self._picture.scan(WALL)]
+            self._walls += [(number_of(key), decode_number(data)) for key, data in self._view.scan(WALL)]
         noted_ms, wall_ms = self._walls[bisect_right(self._walls, clock_ms, key=itemgetter(0)) - 1]
         return wall_ms + clock_ms - noted_ms if wall_ms else 0
 
     def _complete_since_ms(self) -> int:
-        head = self._picture.head
+        head = self._view.head
         since_ms = max(0, head.clock_ms - KEPT_MS)
         if head.begin > 1:
             since_ms = max(since_ms, head.begin_ms)
-        revision = max(head.whole, head.first)
+        revision = max(head.unthinned_from, head.first)
         if revision > max(1, head.begin):
-            data = next(self._picture.scan(TIMES, number_key(TIMES, revision)), (b"", b""))[1]
+            data = next(self._view.scan(TIMES, number_key(TIMES, revision)), (b"", b""))[1]
             since_ms = max(since_ms, decode_time(data)[0] if data else head.clock_ms)
         return since_ms

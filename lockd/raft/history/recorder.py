@@ -18,7 +18,7 @@ from lockd.raft.ports import Offload, Store
 WALL_EVERY_MS = 3_600_000
 """The wall clock is recorded this often, and also whenever it jumps relative to the cluster's clock."""
 
-WALL_APART_MS = 2_000
+WALL_DRIFT_MS = 2_000
 
 
 class History:
@@ -27,13 +27,13 @@ class History:
     def __init__(self, store: Store, state: State, offload: Offload) -> None:
         """Loads the history's head from the store. Raises JournalCorrupt if it is damaged."""
         self.store, self.offload = store, offload
-        self.noted: list[tuple[Applied, Scalars, int]] = []
+        self.pending: list[tuple[Applied, Scalars, int]] = []
         """The applied entries that have no rows yet, as (result, scalars after it, the leader's wall clock).
 
         Their rows are made at the next tick, or when the history is read.
         """
-        self._fresh: dict[bytes, bytes | None] = {}
-        self._on_its_way: dict[bytes, bytes | None] = {}
+        self._buffered: dict[bytes, bytes | None] = {}
+        self._writing: dict[bytes, bytes | None] = {}
         stored = dict(store.scan(HEAD)).get(HEAD)
         try:
             self._head = Head.decoded(stored) if stored else Head(0, 1, 0)
@@ -43,71 +43,71 @@ class History:
         """The last head that was handed to a write."""
         self.gaps = 0
         """The number of times that the state has skipped ahead of the history, as it does with a snapshot."""
-        self.is_pressing = False
+        self.needs_write = False
         """Whether a background job has added records and is waiting for them to be written."""
-        self.at_rest = asyncio.Event()
+        self.write_done = asyncio.Event()
         """An event that is set while no write of history records is in progress."""
-        self.at_rest.set()
+        self.write_done.set()
         if self.head.revision != state.scalars.revision:
-            self.begin_again(state)  # a release without history has used this store
+            self.restart_at(state)  # a release without history has used this store
 
     # -- records
 
     @property
     def head(self) -> Head:
-        self.work_in()
+        self.flush()
         return self._head
 
     @property
     def unwritten(self) -> dict[bytes, bytes | None]:
         """The records that are not in the store yet."""
-        self.work_in()
-        return {**self._on_its_way, **self._fresh}
+        self.flush()
+        return {**self._writing, **self._buffered}
 
     def put(self, records: dict[bytes, bytes | None], head: Head) -> None:
-        self.work_in()
-        self._fresh.update(records)
+        self.flush()
+        self._buffered.update(records)
         self._head = head
-        self.is_pressing = True
+        self.needs_write = True
 
     def take(self) -> dict[bytes, bytes | None]:
         """Returns the records for the next write. That write must include the state, so that both stay at one index."""
-        self.work_in()
-        self.is_pressing = False
+        self.flush()
+        self.needs_write = False
         if self._head is not self._taken:
             self._taken = self._head
-            self._fresh[HEAD] = self._head.encoded()
-        self._on_its_way, self._fresh = self._fresh, {}
-        self.at_rest.clear()
-        return self._on_its_way
+            self._buffered[HEAD] = self._head.encoded()
+        self._writing, self._buffered = self._buffered, {}
+        self.write_done.clear()
+        return self._writing
 
     def written(self) -> None:
-        self._on_its_way = {}
-        self.at_rest.set()
+        self._writing = {}
+        self.write_done.set()
 
     # -- recording
 
-    def work_in(self) -> None:
+    def flush(self) -> None:
         """Creates the rows for all pending entries."""
-        for applied, scalars, wall_ms in self.noted:
+        for applied, scalars, wall_ms in self.pending:
             self._add(applied, scalars, wall_ms)
-        self.noted.clear()
+        self.pending.clear()
 
     def _add(self, applied: Applied, scalars: Scalars, wall_ms: int) -> None:
-        before, fresh, clock_ms = self._head, self._fresh, scalars.clock_ms
-        apart_ms = (wall_ms - before.wall_ms) - (clock_ms - before.clock_ms)
+        before, buffered, clock_ms = self._head, self._buffered, scalars.clock_ms
+        drift_ms = (wall_ms - before.wall_ms) - (clock_ms - before.clock_ms)
         is_hour = clock_ms // WALL_EVERY_MS != before.clock_ms // WALL_EVERY_MS
-        if is_hour or abs(apart_ms) > WALL_APART_MS or scalars.epoch != before.epoch:
-            fresh[number_key(WALL, clock_ms)] = encode_number(wall_ms)
+        if is_hour or abs(drift_ms) > WALL_DRIFT_MS or scalars.epoch != before.epoch:
+            buffered[number_key(WALL, clock_ms)] = encode_number(wall_ms)
         for event in applied.events:
             if event.what is What.GRANTED and event.since_ms < clock_ms:
-                fresh[number_key(WAITS, event.token)] = encode_number(event.since_ms)
+                buffered[number_key(WAITS, event.token)] = encode_number(event.since_ms)
         if applied.ended:
-            keys = put_rows(applied.ended, fresh)
-            fresh[number_key(TIMES, scalars.revision)] = encode_time(clock_ms, keys)
+            keys = put_rows(applied.ended, buffered)
+            buffered[number_key(TIMES, scalars.revision)] = encode_time(clock_ms, keys)
         self._head = before._replace(revision=scalars.revision, epoch=scalars.epoch, clock_ms=clock_ms, wall_ms=wall_ms)
 
-    def begin_again(self, state: State) -> None:
+    def restart_at(self, state: State) -> None:
         """Continues the history from a state that has skipped entries, leaving a gap for backfill to close."""
         self.gaps += 1
         scalars = state.scalars

@@ -46,7 +46,7 @@ class Head(NamedTuple):
     """The leader's wall clock at the last entry. `epoch` and `clock_ms` describe the same entry."""
     thinned: int = 0
     """The number of the first window that has not been thinned."""
-    whole: int = 1
+    unthinned_from: int = 1
     """Thinning has removed no row that ended at or after this revision."""
     first: int = 1
     """All rows that ended before this revision have been dropped."""
@@ -81,12 +81,12 @@ class Place(NamedTuple):
         return cls(key[len(ROWS) : -9].decode(), _NUMBER.unpack(key[-8:])[0])
 
 
-def place_of_end(name: str, revision: int) -> Place:
+def cursor_of_end(name: str, revision: int) -> Place:
     """Returns the cursor of the row that ended at this revision."""
     return Place(name, _LAST - revision)
 
 
-def place_of_hold(name: str, token: int) -> Place:
+def cursor_of_hold(name: str, token: int) -> Place:
     """Returns the cursor of a current hold, which sorts before all ended rows of the same lock."""
     return Place(name, _TOKENS - token)
 
@@ -120,20 +120,20 @@ def put_rows(all_ended: Iterable[Ended], records: dict[bytes, bytes | None]) -> 
     for ended in all_ended:
         row, event = ended.row, ended.event
         name = row.wants[0].name
-        key = place_of_end(name, event.revision).key
-        records[key] = _past(ended).SerializeToString()
+        key = cursor_of_end(name, event.revision).key
+        records[key] = _stored_row(ended).SerializeToString()
         keys.append((event.token, key))
         for other, _ in row.wants[1:]:
-            key = place_of_end(other, event.revision).key
+            key = cursor_of_end(other, event.revision).key
             records[key] = pb.Past(at=name).SerializeToString()
             keys.append((event.token, key))
     return keys
 
 
-def _past(ended: Ended) -> pb.Past:
+def _stored_row(ended: Ended) -> pb.Past:
     """Builds the stored row for an ended hold or wait."""
     row, event = ended.row, ended.event
-    past = pb.Past(
+    stored = pb.Past(
         token=event.token,
         since_ms=event.since_ms,
         owner=row.owner,
@@ -145,10 +145,10 @@ def _past(ended: Ended) -> pb.Past:
         why="session ended" if ended.with_session else event.reason,
     )
     if len(row.wants) > 1 or row.wants[0].mode is Mode.SHARED:
-        past.wants.extend(pb.Want(name=name, mode=_MODES[mode]) for name, mode in row.wants)
+        stored.wants.extend(pb.Want(name=name, mode=_MODES[mode]) for name, mode in row.wants)
     if event.what is What.BROKEN:
-        past.by, past.by_identity, past.by_credential = event.by, event.by_identity, event.by_credential
-    return past
+        stored.by, stored.by_identity, stored.by_credential = event.by, event.by_identity, event.by_credential
+    return stored
 
 
 def encode_time(clock_ms: int, rows: list[tuple[int, bytes]]) -> bytes:

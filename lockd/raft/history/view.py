@@ -11,7 +11,7 @@ from typing import Self
 from lockd.raft.history.recorder import History
 
 
-class Picture:
+class HistoryView:
     """A view of the history at one moment. Use it as a context manager, which releases the store's view."""
 
     def __init__(self, history: History) -> None:
@@ -31,7 +31,7 @@ class Picture:
         end = bisect_left(keys, True, first, key=lambda key: not key.startswith(prefix))
         changed = [(key, self._unwritten[key]) for key in keys[first:end]]
         stored = self._view.scan(prefix, start)
-        return _joined(changed, stored) if changed else stored
+        return _overlay(changed, stored) if changed else stored
 
     def get(self, key: bytes) -> bytes | None:
         if key in self._unwritten:
@@ -48,7 +48,7 @@ class Picture:
         self._view.close()
 
 
-def _joined(
+def _overlay(
     changed: list[tuple[bytes, bytes | None]], stored: Iterator[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes]]:
     last = b""

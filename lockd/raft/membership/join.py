@@ -8,14 +8,14 @@ import structlog
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import NoLeader, OutcomeUnknown
 from lockd.raft.membership.members import Members
-from lockd.raft.membership.peer_reports import ASK_EVERY_S, Joining
-from lockd.raft.peer_messages import Ask, Content, Report
+from lockd.raft.membership.peer_reports import QUERY_EVERY_S, PeerReports
+from lockd.raft.peer_messages import Content, LogQuery, LogReport
 from lockd.raft.pending_calls import Calls
 
 log = structlog.get_logger("lockd.raft.entering")
 
 
-class Entering:
+class Joiner:
     """Queries the peers on behalf of a node with an empty store, and joins the cluster as soon as that is safe."""
 
     def __init__(
@@ -23,15 +23,15 @@ class Entering:
         members: Members,
         engine: Engine,
         calls: Calls,
-        say: Callable[[int, Content], None],
+        send: Callable[[int, Content], None],
         start: Callable[[Coroutine[Any, Any, None]], None],
     ) -> None:
         self._members, self._journal, self._engine, self._calls = members, engine.journal, engine, calls
-        self._say, self._start = say, start
-        self.reports = Joining(members.file - {members.me})
+        self._send, self._start = send, start
+        self.reports = PeerReports(members.configured_nodes - {members.me})
         self._is_no_voter = self._is_searching = False
-        self._voters = members.file
-        self._asked_at = float("-inf")
+        self._voters = members.configured_nodes
+        self._queried_at = float("-inf")
 
     @property
     def missing(self) -> list[int]:
@@ -43,7 +43,7 @@ class Entering:
         """Whether this node must be added by a log entry, because it cannot join by its node ID alone."""
         return not self._journal.joined and (self._is_no_voter or self._members.roster.is_listed)
 
-    def heeds(self, peer: int, report: Report) -> bool:
+    def accept_report(self, peer: int, report: LogReport) -> bool:
         """Learns the voters from a peer's report, and returns whether the report counts towards joining.
 
         A peer that cluster.yml does not name may be new itself. Its report only shows whether the log lists the
@@ -65,25 +65,25 @@ class Entering:
         if self._journal.joined:
             return
         reports = self.reports
-        if now - self._asked_at >= ASK_EVERY_S:
-            self._asked_at = now
+        if now - self._queried_at >= QUERY_EVERY_S:
+            self._queried_at = now
             for peer in sorted(connected.union(reports.missing)):  # missing peers may connect before this is sent
-                self._say(peer, Ask(self.waits, frozenset(connected)))
+                self._send(peer, LogQuery(self.waits, frozenset(connected)))
         if self.waits:
-            self._engine.hears_leaders = True
-        elif reports.may_found and self._journal.last <= 1:
-            self._engine.vote_no_more_below(reports.highest_term)
-            self._members.found(self._voters)
+            self._engine.accepts_leaders = True
+        elif reports.may_bootstrap and self._journal.last <= 1:
+            self._engine.abstain_through(reports.highest_term)
+            self._members.join_by_node_id(self._voters)
             log.info("a new cluster: every member's log is empty", members=sorted(self._voters))
         elif not reports.missing and not self._is_searching:
-            self._engine.vote_no_more_below(reports.highest_term)
+            self._engine.abstain_through(reports.highest_term)
             self._start(self._catch_up(reports.highest_term))
 
     async def _catch_up(self, highest_term: int) -> None:
         """Rejoins after this node lost its store, once it has every entry that it may have acknowledged before."""
         self._is_searching = True
         for peer in sorted(self.reports.begin_search()):
-            self._say(peer, Ask())
+            self._send(peer, LogQuery())
         try:
             await self._calls.pass_barrier(5.0)
         except (NoLeader, OutcomeUnknown):
@@ -94,5 +94,5 @@ class Entering:
         if self._journal.joined or self.waits:
             return  # a log entry has added this store, or must do so
         if self._members.epoch >= highest_term:
-            self._members.found(self._voters)
+            self._members.join_by_node_id(self._voters)
             log.info("rejoined with an empty store", applied=self._journal.applied)

@@ -37,20 +37,20 @@ from lockd.machine.tables import GONE, LEARNS, VOTES, Scalars
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.errors import Removed, VotersDropped
 from lockd.raft.journal import Journal
-from lockd.raft.membership.peer_reports import ASK_EVERY_S
-from lockd.raft.peer_messages import Ask, Content, Envelope, Gone, Report
+from lockd.raft.membership.peer_reports import QUERY_EVERY_S
+from lockd.raft.peer_messages import Content, Envelope, LogQuery, LogReport, RemovalNotice
 from lockd.raft.safeguards.problems import name_nodes
 from lockd.raft.settings import Timing
 
 log = structlog.get_logger("lockd.raft.members")
 
-APPLICATION_S = 1.0
+JOIN_REQUEST_TTL_S = 1.0
 """A join request expires unless the node repeats it within this time."""
 
-UNLED_S = 1.0
+LEADERLESS_S = 1.0
 """A learner that has not heard from a leader for this long asks its peers whether it was removed."""
 
-HAND_OVER_S = 2.0
+TRANSFER_S = 2.0
 """A leader that is asked to remove itself tries to transfer leadership for this long."""
 
 BUSY = "another change is under way"
@@ -59,12 +59,12 @@ REPLACED_AFTER_S = 10.0
 """A member's store is considered lost if it is silent this long while another store asks to join in its place."""
 
 
-class Applicant(NamedTuple):
+class JoinRequest(NamedTuple):
     """Records a node's latest request to be added to the cluster."""
 
-    disk: int
-    asked_at: float
-    reaches: frozenset[int]
+    storage_id: int
+    received_at: float
+    connected: frozenset[int]
 
 
 class Members:
@@ -73,48 +73,48 @@ class Members:
     def __init__(
         self,
         me: int,
-        file: frozenset[int],
+        configured_nodes: frozenset[int],
         state: State,
         engine: Engine,
         clock: Clock,
-        chance: random.Random,
+        rng: random.Random,
         timing: Timing,
-        say: Callable[[int, Content], None],
+        send: Callable[[int, Content], None],
     ) -> None:
-        self.me, self.file = me, file
+        self.me, self.configured_nodes = me, configured_nodes
         """This node's ID, and the IDs of all nodes in cluster.yml."""
-        self.journal, self.engine, self._clock, self._say = engine.journal, engine, clock, say
-        self._answers_within_s = timing.election_min
-        if not self.journal.joined and not self.journal.disk:
-            self.journal.set_disk(chance.getrandbits(61) | DRAWN)
-        self._heard_at: dict[int, float] = {}
+        self.journal, self.engine, self._clock, self._send = engine.journal, engine, clock, send
+        self._responsive_within_s = timing.election_min
+        if not self.journal.joined and not self.journal.storage_id:
+            self.journal.set_storage_id(rng.getrandbits(61) | DRAWN)
+        self._last_seen_at: dict[int, float] = {}
         """The time of the last message from each storage ID."""
-        self._founders: dict[int, int] = {}
+        self._voter_storage_ids: dict[int, int] = {}
         """The storage ID that each voter has used in this leader's term. It is used until the log lists the members.
 
         A node that rejoins before then must do so through this leader, which therefore sees its new storage ID first.
         """
-        self._applicants: dict[int, Applicant] = {}
+        self._join_requests: dict[int, JoinRequest] = {}
         """The latest join request of each node, by node ID."""
-        self._told_gone = 0
+        self._removed_storage_id = 0
         self._is_file_checked = False
-        self.settled = Roster({})
+        self.settled_configuration = Roster({})
         """The configuration that committed the last applied batch. A quorum knows it, and needs no removed node."""
-        self.hands_over_until = float("-inf")
+        self.transfer_until = float("-inf")
         """The time until which this leader tries to transfer leadership to any other voter."""
-        self._asked_at = self._leads_since = float("-inf")
+        self._queried_at = self._elected_at = float("-inf")
         self.roster = Roster({})
         self.others: frozenset[int]
         """The IDs of all voters except this node."""
         self.followers: frozenset[int]
         """The nodes to which this node replicates the log when it leads: the other voters and the learners."""
-        self.follow(state)
+        self.update_from(state)
 
     # -- the configuration
 
     @property
-    def disk(self) -> int:
-        return self.journal.disk or self.me
+    def storage_id(self) -> int:
+        return self.journal.storage_id or self.me
 
     @property
     def epoch(self) -> int:
@@ -129,12 +129,14 @@ class Members:
     @property
     def is_member(self) -> bool:
         """Whether this node, with its current storage ID, is a voter or a learner."""
-        return self._is(self.me, self.disk, self.roster.voters) or self._is(self.me, self.disk, self.roster.learners)
+        return self._is_among(self.me, self.storage_id, self.roster.voters) or self._is_among(
+            self.me, self.storage_id, self.roster.learners
+        )
 
-    def follow(self, state: State) -> None:
+    def update_from(self, state: State) -> None:
         """Updates the configuration from the applied state."""
         self._state = state
-        self._set(Roster.of(state, voters_at_first(self.journal, self.file)))
+        self._set(Roster.of(state, initial_voters(self.journal, self.configured_nodes)))
 
     def _set(self, now: Roster) -> None:
         before, self.roster = self.roster, now
@@ -144,7 +146,7 @@ class Members:
         self.engine.set_members(
             now.voters, now.learners, [node for node in live if before.disk_of(node) != now.disk_of(node)]
         )
-        self.engine.may_stand = self._is(self.me, self.disk, now.voters)
+        self.engine.is_voter = self._is_among(self.me, self.storage_id, now.voters)
         if now.is_listed:
             log.info("members", votes=[*now.voters], learns=[*now.learners])
         if self.complaint:
@@ -152,19 +154,19 @@ class Members:
         if now.is_listed and self.is_member and not self.journal.joined:
             self.engine.join()
         has_old_votes = self.engine.role == "candidate" and now.voters != before.voters
-        if has_old_votes or (self.engine.is_leader and not self.engine.may_stand):
-            self.engine.lay_down()
+        if has_old_votes or (self.engine.is_leader and not self.engine.is_voter):
+            self.engine.step_down()
 
-    def _is(self, node: int, disk: int, among: Iterable[int]) -> bool:
+    def _is_among(self, node: int, storage_id: int, among: Iterable[int]) -> bool:
         """Returns whether a node is in `among`, and uses the storage ID that the configuration expects of it."""
         if node not in among:
             return False
-        return self.roster.disk_of(node) == disk if self.roster.is_listed else disk < DRAWN
+        return self.roster.disk_of(node) == storage_id if self.roster.is_listed else storage_id < DRAWN
 
-    def found(self, voters: frozenset[int]) -> None:
+    def join_by_node_id(self, voters: frozenset[int]) -> None:
         """Makes a node with an empty store a voter by its node ID alone, while the log does not list the members."""
-        self.journal.set_founders(voters)
-        self.journal.set_disk(self.disk % DRAWN | DRAWN >> 1)
+        self.journal.set_known_voters(voters)
+        self.journal.set_storage_id(self.storage_id % DRAWN | DRAWN >> 1)
         self.engine.join()
         self._set(Roster({node: node for node in sorted(voters)}))
 
@@ -172,29 +174,28 @@ class Members:
     def complaint(self) -> str:
         """A warning that describes how cluster.yml and the log disagree about the members, or an empty string."""
         members = self.roster.voters.keys() | self.roster.learners.keys()
-        if not self.roster.is_listed and (unnamed := members - self.file):
+        if not self.roster.is_listed and (unnamed := members - self.configured_nodes):
             return (
                 f"cluster.yml does not name {name_nodes(unnamed)}, which this node still counts among the voters: "
                 "name all members in the file, and take nodes out with `lockd member remove`"
             )
-        if not self.roster.is_listed or self.file == members:
+        if not self.roster.is_listed or self.configured_nodes == members:
             return ""
-        if strange := sorted(self.file - members):
-            return f"cluster.yml names node {strange[0]}, which is no member: take it out, or let it in"
-        return (
-            f"cluster.yml does not name node {min(members - self.file)}, which is a member: this node cannot reach it"
-        )
+        if unknown := sorted(self.configured_nodes - members):
+            return f"cluster.yml names node {unknown[0]}, which is no member: take it out, or let it in"
+        missing = min(members - self.configured_nodes)
+        return f"cluster.yml does not name node {missing}, which is a member: this node cannot reach it"
 
-    def read(self, file: frozenset[int]) -> None:
+    def read(self, configured_nodes: frozenset[int]) -> None:
         """Records the nodes in a reloaded cluster.yml. This does not change the voters before the next start."""
-        self.file = file
+        self.configured_nodes = configured_nodes
         if self.complaint:
             log.warning(self.complaint)
 
     def note_leader(self) -> None:
         """Remember the voters in a store of an early release, now that the cluster is seen to work with them."""
-        if not self.journal.founders and self.journal.joined and not self.roster.is_listed:
-            self.journal.set_founders(frozenset(self.roster.voters))
+        if not self.journal.known_voters and self.journal.joined and not self.roster.is_listed:
+            self.journal.set_known_voters(frozenset(self.roster.voters))
 
     def note_voters(self, voters_of_peers: Mapping[int, frozenset[int]]) -> None:
         """Remember a change of the voters that cluster.yml has made, given whom each joined peer counts as voters.
@@ -202,69 +203,71 @@ class Members:
         A new voter is remembered once it has joined. One that the file leaves out is forgotten once all remaining
         voters count without it. Until then the file may be wrong, so the next one is compared with the real voters.
         """
-        voters, founders = frozenset(self.roster.voters), self.journal.founders
+        voters, founders = frozenset(self.roster.voters), self.journal.known_voters
         if voters == founders or not founders or not self.journal.joined or self.roster.is_listed:
             return
         if all(voters_of_peers.get(peer) == voters for peer in self.others):
-            self.journal.set_founders(voters)
+            self.journal.set_known_voters(voters)
         elif joined := {peer for peer in voters - founders if voters_of_peers.get(peer)}:
-            self.journal.set_founders(founders | joined)
+            self.journal.set_known_voters(founders | joined)
 
     # -- messages from peers
 
     def admit(self, peer: int, envelope: Envelope) -> Content | None:
         """Returns the content of a peer's envelope if the rules of membership allow it to be handled, or None."""
-        content, disk, now = envelope.content, envelope.disk or peer, self._clock.monotonic()
-        self._heard_at[disk] = now
-        if disk < DRAWN and envelope.term == self.journal.term:
-            self._founders[peer] = disk
-        elif self._founders.get(peer) != disk:
-            self._founders.pop(peer, None)
-        votes = self._is(peer, disk, self.roster.voters)
-        learns = not votes and self._is(peer, disk, self.roster.learners)
-        if not votes and not learns:
-            self.engine.forget(peer)
-        if isinstance(content, Gone):
-            self._told_gone = content.disk
+        content, storage_id, now = envelope.content, envelope.storage_id or peer, self._clock.monotonic()
+        self._last_seen_at[storage_id] = now
+        if storage_id < DRAWN and envelope.term == self.journal.term:
+            self._voter_storage_ids[peer] = storage_id
+        elif self._voter_storage_ids.get(peer) != storage_id:
+            self._voter_storage_ids.pop(peer, None)
+        is_voter = self._is_among(peer, storage_id, self.roster.voters)
+        is_learner = not is_voter and self._is_among(peer, storage_id, self.roster.learners)
+        if not is_voter and not is_learner:
+            self.engine.reset_match_index(peer)
+        if isinstance(content, RemovalNotice):
+            self._removed_storage_id = content.storage_id
             return None
-        if disk in self.roster.gone:
-            if disk in self.settled.gone:  # until then the others may need its vote
-                self._say(peer, Gone(disk))
+        if storage_id in self.roster.gone:
+            if storage_id in self.settled_configuration.gone:  # until then the others may need its vote
+                self._send(peer, RemovalNotice(storage_id))
             return None
-        if isinstance(content, Ask) and content.applies:
-            self._applicants[peer] = Applicant(disk, now, content.reaches)
+        if isinstance(content, LogQuery) and content.wants_admission:
+            self._join_requests[peer] = JoinRequest(storage_id, now, content.connected)
         if not isinstance(content, dict) or content["type"] not in ("response_vote", "next_node_idx"):
             return content
-        if votes or (learns and content["type"] != "response_vote"):
+        if is_voter or (is_learner and content["type"] != "response_vote"):
             return content
         if content["type"] == "response_vote" or self.roster.is_listed or peer not in self.roster.voters:
             return None
         return {**content, "success": False, "reset": True}  # a rejoining voter may only report its position
 
-    def report(self) -> Report:
+    def report(self) -> LogReport:
         """Returns this node's answer to a LogQuery."""
-        journal, roster = self.journal, self.roster
-        return Report(not journal.joined, journal.last, is_listed=roster.is_listed, members=frozenset(roster.voters))
+        journal, configuration = self.journal, self.roster
+        return LogReport(
+            not journal.joined, journal.last, is_listed=configuration.is_listed, members=frozenset(configuration.voters)
+        )
 
-    def ask_around(self, now: float, led_at: float, connected: Iterable[int]) -> None:
+    def query_if_removed(self, now: float, leader_contact_at: float, connected: Iterable[int]) -> None:
         """Sends a LogQuery to the peers if this node may have been removed, so that they can confirm it.
 
         A removed node keeps voting until the others no longer need it. A learner never campaigns, so it would not find
         out about its removal without asking. `leader_contact_at` is when this node last heard from a leader.
         """
-        if self.engine.may_stand or not self.journal.joined or now - self._asked_at < ASK_EVERY_S:
+        if self.engine.is_voter or not self.journal.joined or now - self._queried_at < QUERY_EVERY_S:
             return
-        if self.is_member and now - led_at < UNLED_S:
+        if self.is_member and now - leader_contact_at < LEADERLESS_S:
             return
-        self._asked_at = now
+        self._queried_at = now
         commit = self.journal.commit
-        applies = not self.is_member and self.disk not in self.roster.gone
+        wants_admission = not self.is_member and self.storage_id not in self.roster.gone
         for peer in sorted(connected):
-            self._say(peer, Ask(applies, committed=commit, committed_term=self.journal.term_of(commit)))
+            self._send(peer, LogQuery(wants_admission, commit_index=commit, commit_term=self.journal.term_of(commit)))
 
     def check(self) -> None:
         """Raises Removed if a peer has confirmed this node's removal, and VotersDropped for a wrong cluster.yml."""
-        if self._told_gone == self.disk:
+        if self._removed_storage_id == self.storage_id:
             raise Removed(
                 f"node {self.me} was removed from the cluster, or another disk took its place. "
                 "Empty its data directory to let it join anew"
@@ -275,13 +278,16 @@ class Members:
 
     def _check_file(self) -> None:
         voters = self.roster.voters.keys()
-        if not self.journal.joined or 2 * len(voters & self.file) > len(voters):
+        if not self.journal.joined or 2 * len(voters & self.configured_nodes) > len(voters):
             return
-        if self.roster.is_listed and (not self.is_member or self.file - voters - self.roster.learners.keys()):
+        if self.roster.is_listed and (
+            not self.is_member or self.configured_nodes - voters - self.roster.learners.keys()
+        ):
             return  # the members may have changed while this node was down; it cannot win an election by this file
         raise VotersDropped(
-            f"cluster.yml names only {name_nodes(self.file)}, but the data directory of node {self.me} belongs to a "
-            f"cluster in which {name_nodes(voters)} vote. Starting without a majority of them could give a lock two "
+            f"cluster.yml names only {name_nodes(self.configured_nodes)}, but the data directory of node {self.me} "
+            f"belongs to a cluster in which {name_nodes(voters)} vote. "
+            "Starting without a majority of them could give a lock two "
             "holders. Start this node with a file that names all members. To make the cluster smaller, use `lockd "
             "member remove`. If the other nodes are lost for good, take a backup from this node (`lockd backup`) and "
             "make a new cluster from it (`lockd restore`)"
@@ -289,32 +295,36 @@ class Members:
 
     # -- a leader's changes
 
-    def begin_reign(self) -> None:
-        self._leads_since, self.hands_over_until = self._clock.monotonic(), float("-inf")
-        self._founders.clear()
+    def on_elected(self) -> None:
+        self._elected_at, self.transfer_until = self._clock.monotonic(), float("-inf")
+        self._voter_storage_ids.clear()
         self.note_leader()
 
     @property
     def is_due(self) -> bool:
         """Whether the last membership change still needs an entry to be committed by the new configuration."""
-        return self.roster.is_listed and self.settled != self.roster
+        return self.roster.is_listed and self.settled_configuration != self.roster
 
     def next_change(self) -> c.ChangeMember | None:
         """Returns the change that the leader should make unasked, if any: replace a lost store or promote a learner."""
         if not self.roster.is_listed:
             return None
-        return next((change for change in self._wanted() if not change.refused), None)
+        return next((change for change in self._automatic_changes() if not change.refused), None)
 
-    def _wanted(self) -> Iterator[c.ChangeMember]:
-        roster, call = self.roster, c.Call(self.me, 0, 0)
-        for node in self._applicants:
-            if roster.disk_of(node) and self.applicant(node) and self._silence_s(node) > REPLACED_AFTER_S:
+    def _automatic_changes(self) -> Iterator[c.ChangeMember]:
+        configuration, call = self.roster, c.Call(self.me, 0, 0)
+        for node in self._join_requests:
+            if (
+                configuration.disk_of(node)
+                and self.joining_storage_id(node)
+                and self._silence_s(node) > REPLACED_AFTER_S
+            ):
                 yield self.decide(c.ChangeMember(call=call, part=LEARNS, node=node))
-        ready = [node for node in roster.learners if self.engine.match_index(node) >= self.journal.applied]
-        if ready and self._may_vote(ready):
+        ready = [node for node in configuration.learners if self.engine.match_index(node) >= self.journal.applied]
+        if ready and self._should_promote(ready):
             yield self.decide(c.ChangeMember(call=call, part=VOTES, node=ready[0]))
 
-    def _may_vote(self, ready: list[int]) -> bool:
+    def _should_promote(self, ready: list[int]) -> bool:
         """Returns whether to promote a ready learner.
 
         An even number of voters tolerates no more failures than one voter fewer, so it is only passed through.
@@ -323,82 +333,85 @@ class Members:
 
     def _silence_s(self, node: int) -> float:
         """Returns how long a member's listed store has been silent, counting at most from this leader's election."""
-        heard_at = self._heard_at.get(self.roster.disk_of(node), self._leads_since)
-        return self._clock.monotonic() - max(heard_at, self._leads_since)
+        seen_at = self._last_seen_at.get(self.roster.disk_of(node), self._elected_at)
+        return self._clock.monotonic() - max(seen_at, self._elected_at)
 
-    def decide(self, ask: c.ChangeMember, *, is_busy: bool = False) -> c.ChangeMember:
+    def decide(self, change: c.ChangeMember, *, is_busy: bool = False) -> c.ChangeMember:
         """Returns a requested change with the leader's fields filled in, or with the reason for refusing it.
 
         The leader must have begun its epoch. `is_busy` means that the same entry already contains a change.
         """
         if is_busy:
-            return replace(ask, refused=BUSY, is_passing=True)
-        node, part, roster = ask.node, ask.part, self.roster
+            return replace(change, refused=BUSY, is_passing=True)
+        node, part, configuration = change.node, change.part, self.roster
         if part == GONE and node == self.me and self.others:
-            self.hands_over_until = self._clock.monotonic() + HAND_OVER_S
-            return replace(ask, refused=f"node {node} leads, and hands over", is_passing=True)
-        founders = {} if roster.is_listed else {voter: self._disk_of(voter) for voter in roster.voters}
-        disk = self.applicant(node) if part == LEARNS else self._disk_of(node)
-        if why := self._objection(node, part, disk, founders):
-            return replace(ask, refused=why)
+            self.transfer_until = self._clock.monotonic() + TRANSFER_S
+            return replace(change, refused=f"node {node} leads, and hands over", is_passing=True)
+        founders = (
+            {} if configuration.is_listed else {voter: self._storage_id_of(voter) for voter in configuration.voters}
+        )
+        storage_id = self.joining_storage_id(node) if part == LEARNS else self._storage_id_of(node)
+        if reason := self._refusal_reason(node, part, storage_id, founders):
+            return replace(change, refused=reason)
         return replace(
-            ask,
-            disk=disk,
+            change,
+            disk=storage_id,
             after=self._state.scalars.member_changes,
             founders=tuple([c.Founder(*founder) for founder in founders.items()]),
         )
 
-    def _objection(self, node: int, part: int, disk: int, founders: Mapping[int, int]) -> str:
+    def _refusal_reason(self, node: int, part: int, storage_id: int, founders: Mapping[int, int]) -> str:
         """Returns the reason why a change must be refused, or an empty string if it is safe."""
-        roster = self.roster
-        if part == LEARNS and node in self.followers | {self.me} and self.answers(node):
+        configuration = self.roster
+        if part == LEARNS and node in self.followers | {self.me} and self.is_responsive(node):
             return f"node {node} is a member, and answers on its disk"
-        if silent := [voter for voter, its_disk in founders.items() if not its_disk]:
+        if silent := [voter for voter, its_storage_id in founders.items() if not its_storage_id]:
             return f"node {silent[0]} has not been heard since this leader began"
-        if not disk:
+        if not storage_id:
             return f"node {node} does not wait to be let in" if part == LEARNS else f"node {node} is no member"
         if part == LEARNS and node not in self.followers:
-            reaches = self._applicants[node].reaches
-            if apart := [voter for voter in sorted(roster.voters) if voter not in reaches and self.answers(voter)]:
-                return (
-                    f"node {node} and node {apart[0]} do not reach each other: the cluster.yml of both must name both"
-                )
-        after = {*roster.voters, node} if part == VOTES else {*roster.voters} - {node}
-        answering = [voter for voter in sorted(after) if self.answers(voter)]
-        if 2 * len(answering) > len(after):
+            connected = self._join_requests[node].connected
+            if unreachable := [
+                voter for voter in sorted(configuration.voters) if voter not in connected and self.is_responsive(voter)
+            ]:
+                peer = unreachable[0]
+                return f"node {node} and node {peer} do not reach each other: the cluster.yml of both must name both"
+        after = {*configuration.voters, node} if part == VOTES else {*configuration.voters} - {node}
+        responsive = [voter for voter in sorted(after) if self.is_responsive(voter)]
+        if 2 * len(responsive) > len(after):
             return ""
         if not after:
             return f"node {node} is the last one"
-        named = ", ".join(map(str, answering)) or "none"
+        named = ", ".join(map(str, responsive)) or "none"
         return f"of the {len(after)} that would remain to vote {named} answers: nothing could be decided any more"
 
-    def applicant(self, node: int) -> int:
+    def joining_storage_id(self, node: int) -> int:
         """Returns the storage ID that is currently asking to join under this node ID, or 0."""
-        found = self._applicants.get(node)
-        return found.disk if found and self._clock.monotonic() - found.asked_at < APPLICATION_S else 0
+        found = self._join_requests.get(node)
+        return found.storage_id if found and self._clock.monotonic() - found.received_at < JOIN_REQUEST_TTL_S else 0
 
     @property
     def waiting(self) -> list[int]:
         """The IDs of the nodes that are currently asking to be added."""
-        return sorted(node for node in self._applicants if self.applicant(node))
+        return sorted(node for node in self._join_requests if self.joining_storage_id(node))
 
-    def answers(self, node: int) -> bool:
+    def is_responsive(self, node: int) -> bool:
         """Returns whether a member's listed store has sent a message within the minimum election timeout."""
         if node == self.me:
             return True
-        heard_at = self._heard_at.get(self._disk_of(node), float("-inf"))
-        return self._clock.monotonic() - heard_at < self._answers_within_s
+        seen_at = self._last_seen_at.get(self._storage_id_of(node), float("-inf"))
+        return self._clock.monotonic() - seen_at < self._responsive_within_s
 
-    def _disk_of(self, node: int) -> int:
+    def _storage_id_of(self, node: int) -> int:
         """Returns a member's storage ID, or 0 if the node is not a member or its storage ID is not known yet."""
         if self.roster.is_listed:
             return self.roster.disk_of(node)
         if node not in self.roster.voters:
             return 0
-        return self.disk if node == self.me else self._founders.get(node, 0)
+        return self.storage_id if node == self.me else self._voter_storage_ids.get(node, 0)
 
 
-def voters_at_first(journal: Journal, file: frozenset[int]) -> frozenset[int]:
+def initial_voters(journal: Journal, configured_nodes: frozenset[int]) -> frozenset[int]:
     """Returns the voters to use while the log does not list the members.
 
     cluster.yml may add voters as long as most of the nodes that it names have voted before. The new nodes query all the
@@ -410,8 +423,8 @@ def voters_at_first(journal: Journal, file: frozenset[int]) -> frozenset[int]:
 
     It cannot bring back a voter that it has dropped. That node may still be running with its old list of voters.
     """
-    file -= journal.dropped
-    known = journal.founders & file
-    if len(journal.founders - file) > 1 or 2 * len(known) <= len(journal.founders):
-        return journal.founders or file
-    return known if 2 * len(known) <= len(file) else file
+    configured_nodes -= journal.dropped
+    known = journal.known_voters & configured_nodes
+    if len(journal.known_voters - configured_nodes) > 1 or 2 * len(known) <= len(journal.known_voters):
+        return journal.known_voters or configured_nodes
+    return known if 2 * len(known) <= len(configured_nodes) else configured_nodes

@@ -15,13 +15,13 @@ Every member must answer, because the missing one may be the only one that remem
 from dataclasses import dataclass, field
 
 from lockd.raft.errors import Fatal
-from lockd.raft.peer_messages import Report
+from lockd.raft.peer_messages import LogReport
 
-ASK_EVERY_S = 0.2
+QUERY_EVERY_S = 0.2
 
 
 @dataclass(slots=True)
-class Joining:
+class PeerReports:
     """Collects the other members' LogReport messages for a node with an empty store."""
 
     others: frozenset[int]
@@ -30,7 +30,7 @@ class Joining:
     are_blank: dict[int, bool] = field(default_factory=dict)
     """Whether each peer has yet to join, according to its latest report in the current search for a leader."""
 
-    def note(self, peer: int, term: int, report: Report) -> None:
+    def note(self, peer: int, term: int, report: LogReport) -> None:
         """Records a peer's report. A log that was empty at any time since this process started counts as empty."""
         self.terms[peer] = max(self.terms.get(peer, 0), term)
         self.empty_logs.setdefault(peer, report.last_index <= 1)
@@ -67,6 +67,6 @@ class Joining:
         return sorted(self.others - self.empty_logs.keys())
 
     @property
-    def may_found(self) -> bool:
+    def may_bootstrap(self) -> bool:
         """Whether all peers have reported empty logs, so that a new cluster can be bootstrapped."""
         return not self.missing and all(self.empty_logs.values())

@@ -15,36 +15,36 @@ import structlog
 
 from lockd.raft.compaction import Compaction
 from lockd.raft.errors import Fatal
-from lockd.raft.journal import Restored
+from lockd.raft.journal import RestorePoint
 from lockd.raft.membership.members import Members
-from lockd.raft.membership.peer_reports import ASK_EVERY_S, Joining
-from lockd.raft.peer_messages import Ask, Content, Manifest, Report
+from lockd.raft.membership.peer_reports import QUERY_EVERY_S, PeerReports
+from lockd.raft.peer_messages import Content, LogQuery, LogReport, SnapshotManifest
 from lockd.raft.safeguards.peer_monitor import PeerMonitor
 from lockd.raft.safeguards.problems import name_nodes
 
 log = structlog.get_logger("lockd.raft.founding")
 
-Say = Callable[[int, Content], None]
-Fetch = Callable[[int, Manifest], None]
+Send = Callable[[int, Content], None]
+Fetch = Callable[[int, SnapshotManifest], None]
 
 
-class Founding:
+class RestoreBootstrap:
     """Distributes a backup's state to all members, and starts the cluster once they all have it."""
 
     def __init__(
-        self, members: Members, joining: Joining, compaction: Compaction, monitor: PeerMonitor, now: float
+        self, members: Members, peer_reports: PeerReports, compaction: Compaction, monitor: PeerMonitor, now: float
     ) -> None:
         self._monitor = monitor
-        self._members, self._others, self._joining = members, joining.others, joining
+        self._members, self._others, self._peer_reports = members, peer_reports.others, peer_reports
         self._journal, self._engine, self._compaction = members.journal, members.engine, compaction
         journal = members.journal
         self._ready_at = now + (journal.restored.quiet_ms / 1000 if journal.restored else 0.0)
-        self._asked_at = float("-inf")
-        self._reports: dict[int, tuple[int, Report]] = {}
+        self._queried_at = float("-inf")
+        self._reports: dict[int, tuple[int, LogReport]] = {}
         """The latest (term, report) from each peer."""
-        self._told = ""
+        self._last_topic = ""
 
-    def answer(self, peer: int, report: Report, now: float, say: Say) -> None:
+    def answer(self, peer: int, report: LogReport, now: float, send: Send) -> None:
         """Answers a peer's LogQuery, adding the restore point if there is one. A node in its quiet period stays
         silent.
         """
@@ -52,56 +52,56 @@ class Founding:
         if restored:
             if now < self._ready_at and not journal.joined:
                 return
-            newest, origin = self._compaction.snapshots.newest, Manifest(restored.index, restored.term)
+            newest, origin = self._compaction.snapshots.newest, SnapshotManifest(restored.index, restored.term)
             if newest and (newest.index, newest.term) == (restored.index, restored.term):
                 origin = newest
-        say(peer, replace(report, restored=origin))
+        send(peer, replace(report, restored=origin))
 
-    def note(self, peer: int, term: int, report: Report) -> None:
+    def note(self, peer: int, term: int, report: LogReport) -> None:
         """Records a peer's report. A restored peer that has not started does not count as a cluster to join."""
         self._reports[peer] = term, report
-        if self._journal.restored or not _waits(report):
-            self._joining.note(peer, term, report)
+        if self._journal.restored or not _is_restoring(report):
+            self._peer_reports.note(peer, term, report)
 
-    def decides(self, now: float, say: Say, fetch: Fetch) -> bool:
+    def step(self, now: float, send: Send, fetch: Fetch) -> bool:
         """Advances the bootstrap, and returns whether it governs this node, so that the ordinary join must not run.
 
         Raises Fatal if the restored cluster can never start.
         """
         for peer in self._monitor.identity.foreign:
             self._reports.pop(peer, None)
-            self._joining.forget(peer)
+            self._peer_reports.forget(peer)
         restored = self._journal.restored
-        if restored is None and not any(_waits(report) for _, report in self._reports.values()):
+        if restored is None and not any(_is_restoring(report) for _, report in self._reports.values()):
             return False
         if now < self._ready_at:
             wait_s = round(self._ready_at - now)
-            self._tell(
+            self._log_once(
                 f"restored: begins in {wait_s} s, when whoever took a lock after the backup has lost it", "quiet"
             )
             return True
-        if now - self._asked_at >= ASK_EVERY_S:
-            self._asked_at = now
+        if now - self._queried_at >= QUERY_EVERY_S:
+            self._queried_at = now
             for peer in sorted(self._others):
-                say(peer, Ask())
-        return self._follows(fetch) if restored is None else self._begins(restored)
+                send(peer, LogQuery())
+        return self._step_empty(fetch) if restored is None else self._step_restored(restored)
 
-    def installed(self, manifest: Manifest) -> None:
+    def on_snapshot_installed(self, manifest: SnapshotManifest) -> None:
         """Marks this node as restored if the snapshot just installed is the backup's state.
 
         Call this before the write that stores the snapshot.
         """
-        origins = {_origin(report) for _, report in self._reports.values() if _waits(report)}
+        origins = {_restore_point(report) for _, report in self._reports.values() if _is_restoring(report)}
         if not self._journal.joined and origins == {(manifest.index, manifest.term)}:
-            self._journal.set_restored(Restored(manifest.term, manifest.index))
-            self._engine.vote_no_more_below(manifest.term)
+            self._journal.set_restored(RestorePoint(manifest.term, manifest.index))
+            self._engine.abstain_through(manifest.term)
             self._reports.clear()
 
-    def _follows(self, fetch: Fetch) -> bool:
+    def _step_empty(self, fetch: Fetch) -> bool:
         """Fetches the backup's state for an empty node, once every peer has reported either that state or nothing."""
-        if any(not _waits(report) and not _is_empty(report) for _, report in self._reports.values()):
+        if any(not _is_restoring(report) and not _is_empty(report) for _, report in self._reports.values()):
             return False
-        waiting = {peer: report.restored for peer, (_, report) in self._reports.items() if _waits(report)}
+        waiting = {peer: report.restored for peer, (_, report) in self._reports.items() if _is_restoring(report)}
         if (
             len(self._reports) == len(self._others)
             and len({(each.index, each.term) for each in waiting.values() if each}) == 1
@@ -111,35 +111,35 @@ class Founding:
                     fetch(peer, manifest)
         return True
 
-    def _begins(self, restored: Restored) -> bool:
+    def _step_restored(self, restored: RestorePoint) -> bool:
         # Only a peer that has heard this node counts, so that two restored nodes both stop.
         """Starts the cluster on a node with the backup's state, once every peer has reported the same state."""
         foreign = self._monitor.identity.foreign & self._others & self._monitor.statuses.keys()
-        if foreign and not any(not report.blank and _origin(report) for _, report in self._reports.values()):
-            raise Fatal(self._why_not(sorted(foreign)))
+        if foreign and not any(not report.blank and _restore_point(report) for _, report in self._reports.values()):
+            raise Fatal(self._conflict_message(sorted(foreign)))
         missing = sorted(self._others - self._reports.keys())
         if missing:
-            self._tell(f"restored: waits for all members; missing: {', '.join(map(str, missing))}")
+            self._log_once(f"restored: waits for all members; missing: {', '.join(map(str, missing))}")
             return True
         ours = restored.index, restored.term
-        same = {peer for peer, (_, report) in self._reports.items() if _origin(report) == ours}
+        same = {peer for peer, (_, report) in self._reports.items() if _restore_point(report) == ours}
         if any(self._reports[peer][1].last_index > restored.index for peer in same):
             return False  # the cluster has started without this node
         empty = {peer for peer in self._others - same if _is_empty(self._reports[peer][1])}
-        if strangers := sorted(self._others - same - empty):
-            raise Fatal(self._why_not(strangers))
+        if conflicting := sorted(self._others - same - empty):
+            raise Fatal(self._conflict_message(conflicting))
         if empty:
-            self._compaction.make()
-            self._tell(f"restored: hands the state over; missing: {', '.join(map(str, sorted(empty)))}")
+            self._compaction.request_snapshot()
+            self._log_once(f"restored: hands the state over; missing: {', '.join(map(str, sorted(empty)))}")
             return True
-        self._engine.vote_no_more_below(max((term for term, _ in self._reports.values()), default=restored.term))
-        self._members.found(self._members.file)
-        log.info("a new cluster begins with the state of a backup", members=sorted(self._members.file))
+        self._engine.abstain_through(max((term for term, _ in self._reports.values()), default=restored.term))
+        self._members.join_by_node_id(self._members.configured_nodes)
+        log.info("a new cluster begins with the state of a backup", members=sorted(self._members.configured_nodes))
         return True
 
-    def _why_not(self, strangers: list[int]) -> str:
-        who, statuses = name_nodes(strangers), self._monitor.statuses
-        if all(peer in statuses and statuses[peer].is_restoring for peer in strangers):
+    def _conflict_message(self, conflicting: list[int]) -> str:
+        who, statuses = name_nodes(conflicting), self._monitor.statuses
+        if all(peer in statuses and statuses[peer].is_restoring for peer in conflicting):
             return (
                 f"this node and {who} were restored each for itself. One is enough: empty the data directories of the "
                 "others, and start all nodes again"
@@ -149,21 +149,21 @@ class Founding:
             "nodes and empty the data directories of the others. To keep the locks that they have, empty this node's"
         )
 
-    def _tell(self, text: str, about: str = "") -> None:
+    def _log_once(self, text: str, topic: str = "") -> None:
         """Logs a message unless the previous one had the same topic, which defaults to its text."""
-        if self._told != (about or text):
-            self._told = about or text
+        if self._last_topic != (topic or text):
+            self._last_topic = topic or text
             log.info(text)
 
 
-def _waits(report: Report) -> bool:
+def _is_restoring(report: LogReport) -> bool:
     """Returns whether a report comes from a restored node whose cluster has not started yet."""
     return report.blank and report.restored is not None
 
 
-def _origin(report: Report) -> tuple[int, int] | None:
+def _restore_point(report: LogReport) -> tuple[int, int] | None:
     return (report.restored.index, report.restored.term) if report.restored else None
 
 
-def _is_empty(report: Report) -> bool:
+def _is_empty(report: LogReport) -> bool:
     return report.blank and report.last_index <= 1 and report.restored is None

@@ -16,7 +16,7 @@ from typing import NamedTuple, cast
 from lockd.machine.state import State
 from lockd.machine.tables import TABLES
 from lockd.raft import codec
-from lockd.raft.journal import OpenBatch
+from lockd.raft.journal import WriteBatch
 from lockd.raft.membership.members import Members
 from lockd.raft.ports import Offload, Store, View
 from lockd.raft.safeguards.problems import Kind, Problem
@@ -48,12 +48,19 @@ class Digests:
     """Computes this node's digests, and compares them with those of its peers."""
 
     def __init__(
-        self, members: Members, store: Store, batch: OpenBatch, offload: Offload, tasks: Tasks, gap_s: float, now: float
+        self,
+        members: Members,
+        store: Store,
+        batch: WriteBatch,
+        offload: Offload,
+        tasks: Tasks,
+        gap_s: float,
+        now: float,
     ) -> None:
         self._members, self._store, self._batch = members, store, batch
         self._offload, self._tasks, self._gap_s = offload, tasks, gap_s
         self._own: dict[int, bytes] = {}
-        self._of_peers: dict[int, Digest] = {}
+        self._peer_digests: dict[int, Digest] = {}
         self._checkpoint, self._checkpoint_at = 0, now
         self._is_hashing = False
         self.latest = Digest()
@@ -68,7 +75,7 @@ class Digests:
 
     def is_due(self, state: State, followers: Iterable[int], now: float) -> bool:
         """Return whether the leader should mark its next entry as a checkpoint, given its connected followers."""
-        answered = [self._of_peers.get(peer, Digest()).log_index for peer in followers]
+        answered = [self._peer_digests.get(peer, Digest()).log_index for peer in followers]
         if not answered or self._is_hashing or now - self._checkpoint_at < self._gap_s:
             return False
         records = sum(len(getattr(state, table)) for table in TABLES[1:])
@@ -84,7 +91,9 @@ class Digests:
             return
         unstored = {key: value for key, value in self._batch.records.items() if key.startswith(codec.STATE)}
         unstored.update(map(codec.encode_change, state.pending_changes()))
-        unstored.update(dict.fromkeys(codec.newer_rules(state.scalars.version)))  # markers are not part of the state
+        unstored.update(
+            dict.fromkeys(codec.version_markers(state.scalars.version))
+        )  # markers are not part of the state
         self._is_hashing = True
         self._tasks.start(self._hash(index, self._store.view(), unstored))
 
@@ -105,13 +114,13 @@ class Digests:
 
     def note(self, peer: int, digest: Digest) -> None:
         """Compare a peer's newest digest with this node's, now or when this node has computed its own."""
-        if digest != self._of_peers.get(peer):
-            self._of_peers[peer] = digest
+        if digest != self._peer_digests.get(peer):
+            self._peer_digests[peer] = digest
             self._compare()
 
     def _compare(self) -> None:
         voters, matching = self._members.roster.voters, {self._members.me}
-        for peer, digest in self._of_peers.items():
+        for peer, digest in self._peer_digests.items():
             own = self._own.get(digest.log_index)
             if own == digest.value:
                 self.mismatches.pop(peer, None)

@@ -30,7 +30,7 @@ from lockd.raft import codec
 from lockd.raft.engine.adapter import REGULAR
 from lockd.raft.errors import CodecError
 from lockd.raft.membership.members import Members
-from lockd.raft.peer_messages import Ask, Envelope, Gone, Manifest, PeerStatus
+from lockd.raft.peer_messages import Envelope, LogQuery, PeerStatus, RemovalNotice, SnapshotManifest
 from lockd.raft.safeguards.problems import Kind, Problem, name_nodes
 
 _BEGIN_BYTES_MAX = 64
@@ -61,7 +61,7 @@ class Identity:
     def __init__(self, members: Members) -> None:
         self._members, self._journal = members, members.journal
         self._claims: dict[int, Claim] = {}
-        self._judged_with = Claim(0, 0)
+        self._compared_with = Claim(0, 0)
         self.foreign = frozenset[int]()
         """The peers that belong to another cluster."""
 
@@ -96,14 +96,16 @@ class Identity:
             self._journal.set_id_ready()
         own, before = self.own, self._claims.get(peer)
         commit = content.commit if type(content) is PeerStatus else 0
-        is_ready = not origin.life or envelope.machine_version >= IDENTITY  # an earlier release is told to upgrade
+        is_ready = (
+            not origin.incarnation or envelope.machine_version >= IDENTITY
+        )  # an earlier release is told to upgrade
         claim = Claim(origin.cluster_id, origin.cluster_since, commit, is_ready)
         if claim.since:
             claim = Claim(claim.cluster_id, claim.since)
-        elif before and type(content) is not PeerStatus and peer in self.foreign and origin.life:
+        elif before and type(content) is not PeerStatus and peer in self.foreign and origin.incarnation:
             claim = claim._replace(commit=before.commit)  # only the next status can show that it has another store
-        if claim != before or own != self._judged_with:
-            self._claims[peer], self._judged_with = claim, own
+        if claim != before or own != self._compared_with:
+            self._claims[peer], self._compared_with = claim, own
             self.foreign = frozenset(node for node, each in self._claims.items() if self._is_foreign(own, each))
         if peer in self.foreign:
             return None
@@ -132,15 +134,17 @@ class Identity:
     @property
     def outnumbered_by(self) -> int:
         """The ID of another cluster to which most nodes in cluster.yml belong, or 0 if there is none."""
-        file = self._members.file
-        counts = Counter(self._claims[peer].cluster_id for peer in self.foreign & file if self._claims[peer].since)
-        return next((cluster_id for cluster_id, count in counts.items() if 2 * count > len(file)), 0)
+        configured_nodes = self._members.configured_nodes
+        counts = Counter(
+            self._claims[peer].cluster_id for peer in self.foreign & configured_nodes if self._claims[peer].since
+        )
+        return next((cluster_id for cluster_id, count in counts.items() if 2 * count > len(configured_nodes)), 0)
 
     def problems(self) -> Iterator[Problem]:
         """Yield a problem for this node if it is the one that does not belong, and else one for each foreign peer."""
         if not self.foreign:
             return
-        me, own, foreign = self._members.me, self.own, sorted(self.foreign & self._members.file)
+        me, own, foreign = self._members.me, self.own, sorted(self.foreign & self._members.configured_nodes)
         if other := self.outnumbered_by:
             nodes = name_nodes(peer for peer in foreign if self._claims[peer].cluster_id == other)
             yield Problem(
@@ -170,8 +174,8 @@ def _as_follower(envelope: Envelope) -> Envelope | None:
     match envelope.content:
         case dict() as message if message["type"] not in _FOLLOWER_MESSAGES:
             return None
-        case Manifest() | Gone():
+        case SnapshotManifest() | RemovalNotice():
             return None
-        case Ask(applies, reaches):
-            return replace(envelope, content=Ask(applies, reaches))
+        case LogQuery(wants_admission, connected):
+            return replace(envelope, content=LogQuery(wants_admission, connected))
     return envelope

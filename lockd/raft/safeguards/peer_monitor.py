@@ -15,7 +15,7 @@ from lockd.raft.safeguards.identity import Identity
 from lockd.raft.safeguards.problems import Kind, Problem
 from lockd.raft.safeguards.rollback import RollbackDetector
 from lockd.raft.settings import Timing
-from lockd.raft.version_gate import Gate
+from lockd.raft.version_gate import VersionGate
 
 log = structlog.get_logger("lockd.raft.peer_monitor")
 
@@ -34,14 +34,14 @@ class PeerMonitor:
     def __init__(
         self,
         members: Members,
-        gate: Gate,
+        version_gate: VersionGate,
         digests: Digests,
-        life: int,
+        incarnation: int,
         timing: Timing,
     ) -> None:
         """Creates the monitor. `incarnation` is a random number that identifies this process."""
         self._members, self._journal, self._timing = members, members.journal, timing
-        self._life = life if gate.knows >= IDENTITY else 0
+        self._incarnation = incarnation if version_gate.knows >= IDENTITY else 0
         self.identity, self.digests, self._rollbacks = Identity(members), digests, RollbackDetector()
         self.statuses: dict[int, PeerStatus] = {}
         """The last status from each peer that has received a message from this process."""
@@ -51,7 +51,7 @@ class PeerMonitor:
         self.is_quarantined = False
         """Whether this node has diverged or belongs to another cluster, so that it must not answer clients."""
         self._started_at: float | None = None
-        self._hearing: dict[int, int] = {}
+        self._receivers: dict[int, int] = {}
         """For each peer, the process that gets this node's messages. A clone at another address gets none."""
         self._status_at: dict[int, float] = {}
         self._duplicates: dict[int, tuple[float, str]] = {}
@@ -60,24 +60,24 @@ class PeerMonitor:
     def origin(self) -> Origin:
         """Returns the cluster ID, incarnation and write counts that this node puts into its envelopes."""
         own, journal = self.identity.own, self._journal
-        return Origin(own.cluster_id, own.since, self._life, journal.writes, journal.writes_at_start)
+        return Origin(own.cluster_id, own.since, self._incarnation, journal.writes, journal.writes_at_start)
 
     def admit(self, peer: int, envelope: Envelope) -> Envelope | None:
         """Return as much of the envelope as Raft may handle, or None. Raises RolledBack."""
-        if not self._life:
+        if not self._incarnation:
             return envelope
         rollbacks, content, origin = self._rollbacks, envelope.content, envelope.origin
-        if origin.life != rollbacks.life_of(peer):
+        if origin.incarnation != rollbacks.incarnation_of(peer):
             self.link_up(peer)
         admitted = self.identity.admit(peer, envelope)
-        if type(content) is PeerStatus and content.heard_life == self._life:
-            self._hearing[peer] = origin.life
+        if type(content) is PeerStatus and content.seen_incarnation == self._incarnation:
+            self._receivers[peer] = origin.incarnation
         if origin.cluster_since and peer in self.identity.foreign:
-            rollbacks.note_foreign(peer, origin.life)
+            rollbacks.note_foreign(peer, origin.incarnation)
         else:  # a store without an ID may be foreign, or this member's own from before the upgrade
-            hears_us = origin.life in (0, self._hearing.get(peer))
+            hears_us = origin.incarnation in (0, self._receivers.get(peer))
             is_member = hears_us and origin.cluster_id == self.identity.own.cluster_id
-            rollbacks.note(peer, envelope.disk or peer, origin, is_member=is_member)
+            rollbacks.note(peer, envelope.storage_id or peer, origin, is_member=is_member)
         if self.ignored or self.identity.foreign or rollbacks.rolled_back:
             self._update_ignored()
         if type(content) is PeerStatus:
@@ -88,13 +88,13 @@ class PeerMonitor:
     def _update_ignored(self) -> None:
         ignored = self.identity.foreign | self._rollbacks.rolled_back
         for peer in ignored - self.ignored:
-            self._members.engine.forget(peer)
+            self._members.engine.reset_match_index(peer)
             self.link_up(peer)
         self.ignored.clear()  # the outbox shares this set
         self.ignored |= ignored
 
     def _note_status(self, peer: int, status: PeerStatus) -> None:
-        if status.heard_life == self._life:
+        if status.seen_incarnation == self._incarnation:
             self.statuses[peer] = status
             if status.is_rolled_back and not (peer in self.identity.foreign and self.identity.own.since):
                 raise RolledBack(
@@ -116,19 +116,21 @@ class PeerMonitor:
     def step(self, now: float, connected: set[int]) -> list[tuple[int, PeerStatus]]:
         """Act on what the checks have found, and return the status messages that are due. Call this once a tick."""
         due: list[tuple[int, PeerStatus]] = []
-        if not self._life:
+        if not self._incarnation:
             return due
         self.identity.step()
         has_id = bool(self._members.scalars.cluster_id)
         for peer in sorted(connected):
-            is_understood = has_id or self._rollbacks.life_of(peer)  # an earlier release would log each one as an error
+            is_understood = has_id or self._rollbacks.incarnation_of(
+                peer
+            )  # an earlier release would log each one as an error
             if is_understood and now - self._status_at.get(peer, float("-inf")) >= STATUS_EVERY_S:
                 self._status_at[peer] = now
                 due.append((peer, self._status_for(peer)))
         self._members.engine.abstains = self._is_unchecked(now)
         self.is_quarantined = self.digests.is_outvoted or bool(self.identity.foreign and self.identity.outnumbered_by)
         if self.digests.is_outvoted:
-            self._members.hands_over_until = now + STATUS_EVERY_S
+            self._members.transfer_until = now + STATUS_EVERY_S
         self._report(now)
         return due
 
@@ -136,7 +138,7 @@ class PeerMonitor:
         journal, digest = self._journal, Digest() if peer in self.ignored else self.digests.latest
         return PeerStatus(
             commit=journal.commit,
-            heard_life=self._rollbacks.life_of(peer),
+            seen_incarnation=self._rollbacks.incarnation_of(peer),
             is_rolled_back=peer in self._rollbacks.rolled_back,
             is_restoring=journal.restored is not None and not journal.joined,
             digest_index=digest.log_index,
@@ -155,7 +157,7 @@ class PeerMonitor:
             self._started_at = now if is_checkable else float("-inf")
         if now - self._started_at >= self._timing.election_max:
             return False
-        return bool(members.file - {members.me} - self.statuses.keys())
+        return bool(members.configured_nodes - {members.me} - self.statuses.keys())
 
     def _report(self, now: float) -> None:
         problems = [*self.identity.problems(), *self.digests.problems()]

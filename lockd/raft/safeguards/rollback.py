@@ -15,14 +15,14 @@ from lockd.raft.peer_messages import Origin
 
 @dataclass(slots=True)
 class _Peer:
-    life: int = 0
+    incarnation: int = 0
     """The peer's most recently seen incarnation."""
-    disk: int = 0
+    storage_id: int = 0
     """The last storage ID that voted by node ID alone, as stores do until the log lists the members."""
     writes: dict[int, tuple[int, int]] = field(default_factory=dict)
     """For each storage ID, the incarnation that announced the highest write count, and that count."""
-    replaced_disks: set[int] = field(default_factory=set)
-    rolled_back_life: int = 0
+    replaced_storage_ids: set[int] = field(default_factory=set)
+    rolled_back_incarnation: int = 0
 
 
 class RollbackDetector:
@@ -33,39 +33,39 @@ class RollbackDetector:
         self.rolled_back = set[int]()
         """The peers whose current process runs on a store that has lost writes."""
 
-    def life_of(self, node: int) -> int:
+    def incarnation_of(self, node: int) -> int:
         """Returns the peer's most recently seen incarnation, or 0."""
-        return self._peers[node].life if node in self._peers else 0
+        return self._peers[node].incarnation if node in self._peers else 0
 
-    def note_foreign(self, node: int, life: int) -> None:
+    def note_foreign(self, node: int, incarnation: int) -> None:
         """Record that a process of another cluster runs under this node ID. Its counts mean nothing here."""
-        self._peers.setdefault(node, _Peer()).life = life
+        self._peers.setdefault(node, _Peer()).incarnation = incarnation
         self.rolled_back.discard(node)
 
-    def note(self, node: int, disk: int, origin: Origin, *, is_member: bool) -> None:
+    def note(self, node: int, storage_id: int, origin: Origin, *, is_member: bool) -> None:
         """Compare an envelope's count with the highest one so far. Envelopes must be given in the order of sending.
 
         Only the counts of a known member are remembered. Those of a foreign node or a clone would accuse the real one.
         """
         peer = self._peers.get(node) or self._peers.setdefault(node, _Peer())
-        peer.life = life = origin.life
-        if not life:  # an earlier release does not count its writes
+        peer.incarnation = incarnation = origin.incarnation
+        if not incarnation:  # an earlier release does not count its writes
             self.rolled_back.discard(node)
             if is_member:
                 del self._peers[node]
             return
-        last_life, highest = peer.writes.get(disk, (life, 0))
+        last_incarnation, highest = peer.writes.get(storage_id, (incarnation, 0))
         # A new process is judged by the count that it found, since its own writes could hide a short rollback.
-        writes = origin.writes if life == last_life else origin.writes_at_start
-        if writes < highest or disk in peer.replaced_disks or life == peer.rolled_back_life:
-            peer.rolled_back_life = life
+        writes = origin.writes if incarnation == last_incarnation else origin.writes_at_start
+        if writes < highest or storage_id in peer.replaced_storage_ids or incarnation == peer.rolled_back_incarnation:
+            peer.rolled_back_incarnation = incarnation
             self.rolled_back.add(node)
             return
         self.rolled_back.discard(node)
         if not is_member:
             return
-        peer.writes[disk] = life, origin.writes
-        if disk != peer.disk and disk < DRAWN:
-            if peer.disk:
-                peer.replaced_disks.add(peer.disk)
-            peer.disk = disk
+        peer.writes[storage_id] = incarnation, origin.writes
+        if storage_id != peer.storage_id and storage_id < DRAWN:
+            if peer.storage_id:
+                peer.replaced_storage_ids.add(peer.storage_id)
+            peer.storage_id = storage_id

@@ -24,8 +24,8 @@ as soon as it is authenticated, and unread frames of the old one are dropped. Th
 requests such a replacement by sending an empty frame.
 """
 
-from lockd.raft.transport.context import Address, Limits
+from lockd.raft.transport.context import Address, LinkLimits
 from lockd.raft.transport.link import TcpLink
 from lockd.raft.transport.tls import Security, contexts
 
-__all__ = ["Address", "Limits", "Security", "TcpLink", "contexts"]
+__all__ = ["Address", "LinkLimits", "Security", "TcpLink", "contexts"]

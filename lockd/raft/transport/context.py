@@ -21,7 +21,7 @@ Address = tuple[str, int]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Limits:
+class LinkLimits:
     """Sets the size limits and timeouts of a link."""
 
     frame_bytes_max: int = 16 * 1024 * 1024
@@ -36,7 +36,7 @@ class Limits:
     """The maximum number of TLS bytes, mostly certificates, accepted on an unauthenticated connection."""
     renewal_grace_s: float = 10.0
     """After a certificate reload, old connections and those to untrusted peers may stay open this long."""
-    strangers_max: int = 64
+    unauthenticated_max: int = 64
     """The maximum number of unauthenticated connections. A new one closes the oldest, so a flood blocks no peer."""
     redial_s_min: float = 0.02
     redial_s_max: float = 0.5
@@ -52,7 +52,7 @@ class Limits:
 
 
 @dataclass(kw_only=True)
-class Node:
+class LinkContext:
     """Holds the settings and callbacks that all connections of a link share.
 
     When `security` is replaced, only later connections use the new value.
@@ -61,11 +61,11 @@ class Node:
     me: int
     addresses: Mapping[int, Address]
     secret: bytes
-    limits: Limits
+    limits: LinkLimits
     random: random.Random
     security: Security | None
     events: LinkEvents
-    complaints: Complaints
+    limited_log: Complaints
     process_of: Callable[[int], int]
     """Returns the process that this node is connected to at a peer's address, or 0."""
     process: int = field(default_factory=lambda: 1 + secrets.randbits(63))

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.context import Limits
+from lockd.raft.transport.context import LinkLimits
 from lockd.raft.transport.tls import ONLY_TLS
 
 HEADER_BYTES: Final = 4
@@ -22,7 +22,7 @@ def framed(body: bytes) -> bytes:
     return len(body).to_bytes(HEADER_BYTES, "big") + body
 
 
-class Splitter:
+class FrameDecoder:
     """Splits a byte stream into frames of at most `bytes_max` bytes. The limit may be changed between frames."""
 
     def __init__(self, bytes_max: int) -> None:
@@ -54,24 +54,24 @@ class Splitter:
         self._missing = end - len(data)
 
 
-class Framed(asyncio.Protocol, ABC):
+class FramedConnection(asyncio.Protocol, ABC):
     """The base class of connections that send and receive frames."""
 
     _transport: asyncio.Transport
 
-    def __init__(self, limits: Limits, first: Callable[[bytes], None]) -> None:
+    def __init__(self, limits: LinkLimits, first: Callable[[bytes], None]) -> None:
         """Creates a connection whose first frame goes to `first`. Each handler selects the next by setting `_next`."""
         self._limits, self._next = limits, first
-        self._splitter = Splitter(limits.handshake_bytes_max)
-        self._over = False
+        self._decoder = FrameDecoder(limits.handshake_bytes_max)
+        self._ended = False
         """Whether the connection has ended, so that no more frames are delivered."""
         self.open = False
         """Whether frames can be sent. While this is false, send() drops them."""
 
     def data_received(self, data: bytes) -> None:
         try:
-            for frame in self._splitter.frames(data):
-                if self._over:
+            for frame in self._decoder.frames(data):
+                if self._ended:
                     return
                 self._next(frame)
         except LinkError as error:
@@ -96,10 +96,10 @@ class Framed(asyncio.Protocol, ABC):
         """Ends the connection because of an error."""
 
 
-C = TypeVar("C", bound=Framed)
+C = TypeVar("C", bound=FramedConnection)
 
 
-class Outlets(dict[int, C]):
+class Outbound(dict[int, C]):
     """Maps each peer to the connection on which frames are sent to it."""
 
     def send(self, peer: int, data: bytes) -> None:

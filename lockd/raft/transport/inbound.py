@@ -10,23 +10,23 @@ from google.protobuf.message import Message
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.context import Node, describe, report_failure, tune
-from lockd.raft.transport.frames import Framed, framed, parse
+from lockd.raft.transport.context import LinkContext, describe, report_failure, tune
+from lockd.raft.transport.frames import FramedConnection, framed, parse
 from lockd.raft.transport.handshake import RAFT_NEXT, SNAPSHOT, Accepting, Claim, RefusedError
 from lockd.raft.transport.tls import NO_TLS
-from lockd.raft.transport.tls_stream import Secured, certified, trust
+from lockd.raft.transport.tls_stream import TlsStream, has_certificate_of, mark_authenticated
 
 
-class Accepted(Framed):
+class InboundConnection(FramedConnection):
     """Handles one incoming connection, from the handshake until it closes."""
 
-    def __init__(self, door: "Door") -> None:
-        node = door.node
-        super().__init__(node.limits, self._greeted)
-        self._door = door
-        self._node = node
+    def __init__(self, acceptor: "Acceptor") -> None:
+        context = acceptor.context
+        super().__init__(context.limits, self._on_hello)
+        self._acceptor = acceptor
+        self._context = context
         self._handshake = Accepting(
-            me=node.me, members=frozenset(node.addresses), secret=node.secret, process=node.process
+            me=context.me, members=frozenset(context.addresses), secret=context.secret, process=context.process
         )
         self._loop = asyncio.get_running_loop()
         self._deadline: asyncio.TimerHandle | None = None
@@ -37,36 +37,36 @@ class Accepted(Framed):
         self._is_duplicate = False
         self.claim: Claim | None = None
         """The dialler's identity, or None until it has been verified."""
-        self.security = node.security
+        self.security = context.security
         """The TLS settings that were current when this connection was accepted."""
         self.number = 0
-        self.previous: Accepted | None = None
+        self.previous: InboundConnection | None = None
         """The same peer's earlier connection, which must be read to its end before this one."""
         self.closed: asyncio.Future[None] = self._loop.create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._host = str((transport.get_extra_info("peername") or "?")[0])
-        if not self._door.enter(self):
+        if not self._acceptor.add(self):
             self.end()
             return
-        self._tune(self._node.limits.silence_s)
-        self._deadline = self._loop.call_later(self._node.limits.handshake_s / 2, self._half_time)
+        self._tune(self._context.limits.silence_s)
+        self._deadline = self._loop.call_later(self._context.limits.handshake_s / 2, self._check_halfway)
         self._transport.write(framed(self._handshake.challenge()))
 
     def eof_received(self) -> None:
         self.end()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if isinstance(exc, LinkError) and not self._over:
-            self._complain(str(exc))
-        self._over = True
+        if isinstance(exc, LinkError) and not self._ended:
+            self._log_close(str(exc))
+        self._ended = True
         self._stop_deadline()
         if self.previous is not None:
             self.previous.end()
         if self._serving is not None:
             self._serving.cancel()
-        self._door.leave(self)
+        self._acceptor.remove(self)
         self.closed.set_result(None)
 
     def pause_writing(self) -> None:
@@ -77,18 +77,18 @@ class Accepted(Framed):
 
     @property
     def ended(self) -> bool:
-        return self._over
+        return self._ended
 
     def end(self) -> None:
         """Aborts the connection. No further frames are delivered, even if they have already arrived."""
-        self._over = True
+        self._ended = True
         self._transport.abort()
         if self.previous is not None:
             self.previous.end()
 
-    def fail(self, why: str) -> None:
-        if not self._over:
-            self._complain(why)
+    def fail(self, reason: str) -> None:
+        if not self._ended:
+            self._log_close(reason)
         self.end()
 
     def begin(self) -> None:
@@ -96,42 +96,42 @@ class Accepted(Framed):
         self.previous = None
         self._stop_deadline()
         assert self.claim is not None
-        self._next = partial(self._node.events.frame, self.claim.from_node, self.number)
-        self._splitter.bytes_max = self._node.limits.frame_bytes_max
+        self._next = partial(self._context.events.on_frame, self.claim.from_node, self.number)
+        self._decoder.bytes_max = self._context.limits.frame_bytes_max
         self._transport.resume_reading()
 
-    def wait_for(self, previous: "Accepted") -> None:
+    def wait_for(self, previous: "InboundConnection") -> None:
         """Pauses reading until the previous connection ends, and aborts that one after the handshake timeout."""
         self.previous = previous
         self._transport.pause_reading()
         self._stop_deadline()
-        self._deadline = self._loop.call_later(self._node.limits.handshake_s, previous.end)
+        self._deadline = self._loop.call_later(self._context.limits.handshake_s, previous.end)
 
-    def ask_to_dial_anew(self) -> None:
-        if not self._over:
+    def request_reconnect(self) -> None:
+        if not self._ended:
             self._transport.write(framed(b""))
 
-    def _half_time(self) -> None:
+    def _check_halfway(self) -> None:
         """Runs halfway through the handshake timeout, and refuses a dialler that has not started TLS if it is
         required.
         """
-        if isinstance(self._transport, Secured) and not self._transport.received:
-            self._complain(NO_TLS)  # a TLS client would have sent its first message by now
-            self._over = True
+        if isinstance(self._transport, TlsStream) and not self._transport.received:
+            self._log_close(NO_TLS)  # a TLS client would have sent its first message by now
+            self._ended = True
             self._transport.refuse_plaintext()
             return
-        self._deadline = self._loop.call_later(self._node.limits.handshake_s / 2, self.fail, "no handshake in time")
+        self._deadline = self._loop.call_later(self._context.limits.handshake_s / 2, self.fail, "no handshake in time")
 
-    def _complain(self, why: str) -> None:
+    def _log_close(self, reason: str) -> None:
         peer = self.claim.from_node if self.claim else None
-        self._node.complaints.say("connection closed", peer=peer, host=self._host, reason=why)
+        self._context.limited_log.say("connection closed", peer=peer, host=self._host, reason=reason)
 
     def _refuse(self, error: LinkError) -> None:
         if not isinstance(error, RefusedError):
             self.fail(str(error))
             return
-        self._node.complaints.say("peer refused", peer=error.node, host=self._host, reason=str(error))
-        self._over = True
+        self._context.limited_log.say("peer refused", peer=error.node, host=self._host, reason=str(error))
+        self._ended = True
         self._write(peers_pb2.Welcome(refused=str(error), duplicate=self._is_duplicate))
         self._transport.close()  # the handshake timeout aborts it if the dialler does not read
 
@@ -141,59 +141,59 @@ class Accepted(Framed):
     def _tune(self, silence_s: float) -> None:
         tune(self._transport.get_extra_info("socket"), silence_s)
 
-    def _greeted(self, frame: bytes) -> None:
+    def _on_hello(self, frame: bytes) -> None:
         claim = self._handshake.judge(frame)
-        if not certified(self._transport, claim.from_node):
+        if not has_certificate_of(self._transport, claim.from_node):
             raise RefusedError(f"the certificate does not name node {claim.from_node}", claim.from_node)
         self._refuse_second_process(claim)
         snapshot = claim.purpose == SNAPSHOT
-        if snapshot and self._door.served(claim.from_node) >= self._node.limits.snapshots_per_peer_max:
+        if snapshot and self._acceptor.snapshot_count(claim.from_node) >= self._context.limits.snapshots_per_peer_max:
             raise RefusedError("too many snapshots at once", claim.from_node)
         self.claim = claim
         self._transport.write(framed(self._handshake.welcome(claim)))
-        trust(self._transport)
-        self._next = self._asked if snapshot else self._too_early
-        self._door.admit(self, claim)
+        mark_authenticated(self._transport)
+        self._next = self._on_fetch_request if snapshot else self._on_early_frame
+        self._acceptor.admit(self, claim)
 
     def _refuse_second_process(self, claim: Claim) -> None:
         """Raise RefusedError if another process has the dialler's node ID and listens at that node's address."""
-        node, claimed = self._node, claim.from_node
-        known = node.process if claimed == node.me else node.process_of(claimed)
+        context, claimed = self._context, claim.from_node
+        known = context.process if claimed == context.me else context.process_of(claimed)
         if not claim.process or known in (0, claim.process):
             return
-        if claimed == node.me or self._door.outlasts_restart(claim):
+        if claimed == context.me or self._acceptor.outlasts_restart(claim):
             self._is_duplicate = True
-            host, port = node.addresses[claimed]
-            node.events.duplicate(claimed, f"one at {host}:{port}, and another that connects from {self._host}")
+            host, port = context.addresses[claimed]
+            context.events.on_duplicate(claimed, f"one at {host}:{port}, and another that connects from {self._host}")
         raise RefusedError(f"another process is running as node {claimed}", claimed)
 
     def _stop_deadline(self) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
 
-    def _too_early(self, frame: bytes) -> None:
+    def _on_early_frame(self, frame: bytes) -> None:
         raise LinkError("a frame from before the Welcome")
 
-    def _asked(self, frame: bytes) -> None:
-        asked = parse(peers_pb2.FetchSnapshot, frame)
-        self._next = self._uninvited
+    def _on_fetch_request(self, frame: bytes) -> None:
+        request = parse(peers_pb2.FetchSnapshot, frame)
+        self._next = self._on_extra_frame
         self._stop_deadline()
-        self._tune(self._node.limits.serve_stall_s)  # the peer may pause to write to its disk
-        body = self._node.events.snapshot(asked.sha256, asked.offset)
+        self._tune(self._context.limits.serve_stall_s)  # the peer may pause to write to its disk
+        body = self._context.events.open_snapshot(request.sha256, request.offset)
         if body is None:
             self._write(peers_pb2.SnapshotChunk(refused="no such snapshot"))
-            self._close_within(self._node.limits.handshake_s)
+            self._close_within(self._context.limits.handshake_s)
             return
         self._serving = self._loop.create_task(self._serve(body), name="serve snapshot")
         self._serving.add_done_callback(report_failure)
-        self._door.serving.add(self._serving)
-        self._serving.add_done_callback(self._door.serving.discard)
+        self._acceptor.serving.add(self._serving)
+        self._serving.add_done_callback(self._acceptor.serving.discard)
 
-    def _uninvited(self, frame: bytes) -> None:
+    def _on_extra_frame(self, frame: bytes) -> None:
         raise LinkError("more than one frame on a snapshot's connection")
 
     async def _serve(self, body: AsyncIterator[bytes]) -> None:
-        stall_s = self._node.limits.serve_stall_s
+        stall_s = self._context.limits.serve_stall_s
         try:
             async for chunk in body:
                 if not chunk:
@@ -215,44 +215,44 @@ class Accepted(Framed):
 
     def _close_within(self, seconds: float) -> None:
         """Closes the connection once its buffer is sent, or aborts it after `seconds`."""
-        self._over = True
+        self._ended = True
         self._deadline = self._loop.call_later(seconds, self._transport.abort)
         self._transport.close()
 
 
-class Door:
+class Acceptor:
     """Tracks all incoming connections of one link."""
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
+    def __init__(self, context: LinkContext) -> None:
+        self.context = context
         self.serving: set[asyncio.Task[None]] = set()
-        self._strangers: dict[Accepted, None] = {}  # the oldest first
-        self._admitted: set[Accepted] = set()
-        self._raft: dict[int, Accepted] = {}
+        self._unauthenticated: dict[InboundConnection, None] = {}  # the oldest first
+        self._authenticated: set[InboundConnection] = set()
+        self._raft: dict[int, InboundConnection] = {}
         self._numbers = itertools.count(1)
         self._refused_since: dict[int, tuple[int, float]] = {}
         """For each node, the last process that was refused in favour of another one, and when that began."""
-        self._shut = False
-        self._closings: list[asyncio.TimerHandle] = []
+        self._is_closed = False
+        self._grace_timers: list[asyncio.TimerHandle] = []
 
     def connection(self) -> asyncio.Protocol:
-        accepted, security = Accepted(self), self.node.security
+        accepted, security = InboundConnection(self), self.context.security
         if security is None:
             return accepted
-        return Secured(accepted, security, server=True, host="", bytes_max=self.node.limits.tls_bytes_max)
+        return TlsStream(accepted, security, server=True, host="", bytes_max=self.context.limits.tls_bytes_max)
 
-    def enter(self, stranger: Accepted) -> bool:
+    def add(self, connection: InboundConnection) -> bool:
         """Registers an unauthenticated connection. Returns False if the link is stopping."""
-        self._strangers[stranger] = None
-        if len(self._strangers) > self.node.limits.strangers_max:
-            oldest = next(iter(self._strangers))
-            del self._strangers[oldest]
+        self._unauthenticated[connection] = None
+        if len(self._unauthenticated) > self.context.limits.unauthenticated_max:
+            oldest = next(iter(self._unauthenticated))
+            del self._unauthenticated[oldest]
             oldest.fail("too many connections before authentication")
-        return not self._shut
+        return not self._is_closed
 
-    def admit(self, connection: Accepted, claim: Claim) -> None:
-        self._strangers.pop(connection, None)
-        self._admitted.add(connection)
+    def admit(self, connection: InboundConnection, claim: Claim) -> None:
+        self._unauthenticated.pop(connection, None)
+        self._authenticated.add(connection)
         if claim.purpose == SNAPSHOT:
             return
         connection.number = next(self._numbers)
@@ -264,13 +264,13 @@ class Door:
             if previous is not None:
                 previous.end()
             connection.begin()
-        if connection.security is not self.node.security:  # certificates were reloaded during its handshake
-            connection.ask_to_dial_anew()
+        if connection.security is not self.context.security:  # certificates were reloaded during its handshake
+            connection.request_reconnect()
 
-    def leave(self, connection: Accepted) -> None:
-        self._strangers.pop(connection, None)
-        self._admitted.discard(connection)
-        for other in self._admitted:
+    def remove(self, connection: InboundConnection) -> None:
+        self._unauthenticated.pop(connection, None)
+        self._authenticated.discard(connection)
+        for other in self._authenticated:
             if other.previous is connection and not other.ended:
                 other.begin()
         if connection.claim and self._raft.get(connection.claim.from_node) is connection:
@@ -285,33 +285,33 @@ class Door:
         process, since = self._refused_since.get(claim.from_node, (0, now))
         if process != claim.process:
             self._refused_since[claim.from_node] = process, since = claim.process, now
-        return now - since > 1.5 * self.node.limits.silence_s
+        return now - since > 1.5 * self.context.limits.silence_s
 
-    def served(self, peer: int) -> int:
+    def snapshot_count(self, peer: int) -> int:
         """Returns the number of snapshot connections that a peer has open."""
-        claims = (connection.claim for connection in self._admitted)
+        claims = (connection.claim for connection in self._authenticated)
         return sum(claim is not None and claim.from_node == peer and claim.purpose == SNAPSHOT for claim in claims)
 
     def renew(self) -> None:
         """Asks all peers to reconnect after a certificate reload, and closes their old connections after a grace
         period.
         """
-        outdated = [*self._strangers, *self._admitted]
+        outdated = [*self._unauthenticated, *self._authenticated]
         for connection in self._raft.values():
-            connection.ask_to_dial_anew()
+            connection.request_reconnect()
         loop = asyncio.get_running_loop()
-        self._closings = [closing for closing in self._closings if closing.when() > loop.time()]
-        self._closings.append(loop.call_later(self.node.limits.renewal_grace_s, self._close, outdated))
+        self._grace_timers = [closing for closing in self._grace_timers if closing.when() > loop.time()]
+        self._grace_timers.append(loop.call_later(self.context.limits.renewal_grace_s, self._close_outdated, outdated))
 
-    def _close(self, outdated: list[Accepted]) -> None:
+    def _close_outdated(self, outdated: list[InboundConnection]) -> None:
         for connection in outdated:
             connection.fail("it was made before this node's certificates changed, and not anew since")
 
-    async def shut(self) -> None:
-        self._shut = True
-        for closing in self._closings:
+    async def close(self) -> None:
+        self._is_closed = True
+        for closing in self._grace_timers:
             closing.cancel()
-        connections = [*self._strangers, *self._admitted]
+        connections = [*self._unauthenticated, *self._authenticated]
         for connection in connections:
             connection.end()
         for connection in connections:

@@ -6,11 +6,11 @@ from collections.abc import AsyncGenerator, Mapping
 
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import LinkEvents
-from lockd.raft.transport.context import Address, Limits, Node, describe, log
-from lockd.raft.transport.frames import Outlets
-from lockd.raft.transport.inbound import Door
-from lockd.raft.transport.outbound import Dialled, Dialler
-from lockd.raft.transport.snapshot_fetch import Fetch
+from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, log
+from lockd.raft.transport.frames import Outbound
+from lockd.raft.transport.inbound import Acceptor
+from lockd.raft.transport.outbound import Dialler, OutboundConnection
+from lockd.raft.transport.snapshot_fetch import SnapshotFetch
 from lockd.raft.transport.tls import Security
 from lockd.rate_limited_log import Complaints
 
@@ -30,8 +30,8 @@ class TcpLink:
         addresses: Mapping[int, Address],
         secret: bytes,
         *,
-        limits: Limits | None = None,
-        chance: random.Random | None = None,
+        limits: LinkLimits | None = None,
+        rng: random.Random | None = None,
         security: Security | None = None,
         listen: Address | None = None,
     ) -> None:
@@ -44,21 +44,21 @@ class TcpLink:
         self._me = me
         self._addresses = dict(addresses)
         self._secret = secret
-        self._limits = limits or Limits()
-        self._random = chance or random.Random()
+        self._limits = limits or LinkLimits()
+        self._random = rng or random.Random()
         self._security = security
         self._listens_at = listen or self._addresses[me]
-        self._node: Node | None = None
+        self._context: LinkContext | None = None
         self._server: asyncio.Server | None = None
-        self._door: Door | None = None
+        self._acceptor: Acceptor | None = None
         self._diallers: dict[int, Dialler] = {}
-        self._outlets: Outlets[Dialled] = Outlets()
-        self.send = self._outlets.send
-        self._fetches: set[Fetch] = set()
+        self._outbound: Outbound[OutboundConnection] = Outbound()
+        self.send = self._outbound.send
+        self._fetches: set[SnapshotFetch] = set()
 
     async def start(self, events: LinkEvents) -> None:
         """Starts listening and dialling. Raises OSError, with the host and port, if it cannot listen."""
-        self._node = node = Node(
+        self._context = context = LinkContext(
             me=self._me,
             addresses=self._addresses,
             secret=self._secret,
@@ -66,17 +66,17 @@ class TcpLink:
             random=self._random,
             security=self._security,
             events=events,
-            complaints=Complaints(log),
-            process_of=lambda peer: self._outlets[peer].peer_process if self.connected(peer) else 0,
+            limited_log=Complaints(log),
+            process_of=lambda peer: self._outbound[peer].peer_process if self.connected(peer) else 0,
         )
-        self._door = Door(node)
-        self._server = await self._listen(self._door)
-        self._diallers = {peer: Dialler(node, peer, self._outlets) for peer in self._addresses if peer != self._me}
+        self._acceptor = Acceptor(context)
+        self._server = await self._listen(self._acceptor)
+        self._diallers = {peer: Dialler(context, peer, self._outbound) for peer in self._addresses if peer != self._me}
 
     async def stop(self) -> None:
-        if self._server is None or self._door is None:
+        if self._server is None or self._acceptor is None:
             return
-        self._node = None
+        self._context = None
         # asyncio accepts a socket in one loop iteration and creates its transport in the next. Closing the server in
         # between leaks the socket (CPython 3.11). Sleeping on a timer resumes this task only after both steps.
         await asyncio.sleep(1e-9)
@@ -86,7 +86,7 @@ class TcpLink:
             await dialler.stop()
         for fetch in self._fetches:
             fetch.abort()
-        await self._door.shut()
+        await self._acceptor.close()
         await self._server.wait_closed()
         self._server = None
 
@@ -101,10 +101,10 @@ class TcpLink:
         if self._security is None:
             raise ValueError("this node speaks to its peers in plain; it takes to TLS when it starts")
         self._security = security
-        if self._node is None or self._door is None:
+        if self._context is None or self._acceptor is None:
             return
-        self._node.security = security
-        self._door.renew()
+        self._context.security = security
+        self._acceptor.renew()
         for dialler in self._diallers.values():
             dialler.renew()
 
@@ -114,22 +114,22 @@ class TcpLink:
         A changed address applies from the next connection. Peers that are not listed are kept.
         """
         self._addresses.update(addresses)
-        if self._node is not None:
+        if self._context is not None:
             for peer in addresses.keys() - self._diallers.keys() - {self._me}:
-                self._diallers[peer] = Dialler(self._node, peer, self._outlets)
+                self._diallers[peer] = Dialler(self._context, peer, self._outbound)
 
     def connected(self, peer: int) -> bool:
         """Returns whether frames can be sent to the peer now."""
-        return peer in self._outlets and self._outlets[peer].open
+        return peer in self._outbound and self._outbound[peer].open
 
     async def fetch(self, peer: int, sha256: bytes, offset: int) -> AsyncGenerator[bytes, None]:
         """Yields a peer's snapshot in chunks from `offset`, with flow control.
 
         Raises LinkError if the peer refuses, the connection breaks, or nothing arrives for `fetch_silence_s`.
         """
-        if self._node is None:
+        if self._context is None:
             raise LinkError("the link is not running")
-        fetch = Fetch(self._node, peer)
+        fetch = SnapshotFetch(self._context, peer)
         self._fetches.add(fetch)
         try:
             await fetch.open(sha256, offset)
@@ -141,9 +141,9 @@ class TcpLink:
             self._fetches.discard(fetch)
             fetch.abort()
 
-    async def _listen(self, door: Door) -> asyncio.Server:
+    async def _listen(self, acceptor: Acceptor) -> asyncio.Server:
         host, port = self._listens_at
         try:
-            return await asyncio.get_running_loop().create_server(door.connection, host, port)
+            return await asyncio.get_running_loop().create_server(acceptor.connection, host, port)
         except OSError as error:
             raise OSError(error.errno, f"cannot listen for peers on {host}:{port}: {describe(error)}") from error

@@ -8,23 +8,23 @@ from functools import partial
 from typing import Any, cast
 
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.context import Address, Limits, Node, describe, report_failure, tune
-from lockd.raft.transport.frames import Framed, Outlets, framed
+from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, report_failure, tune
+from lockd.raft.transport.frames import FramedConnection, Outbound, framed
 from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, Dialling, DuplicateError
-from lockd.raft.transport.tls import DistrustError, Security
-from lockd.raft.transport.tls_stream import Secured, demand_certified, trust
+from lockd.raft.transport.tls import Security, UntrustedCertificateError
+from lockd.raft.transport.tls_stream import TlsStream, mark_authenticated, require_certificate_of
 
 
-async def locate(node: Node, peer: int) -> list[Address]:
+async def locate(context: LinkContext, peer: int) -> list[Address]:
     """Return the peer's IP addresses, each with its port. Raises OSError.
 
     Call this before the handshake timeout starts: a lookup takes 5 s whenever the first name server is down.
     """
-    host, port = node.addresses[peer]
-    return [(numeric, port) for numeric in await node.resolver.resolve(host)]
+    host, port = context.addresses[peer]
+    return [(numeric, port) for numeric in await context.resolver.resolve(host)]
 
 
-async def dial(node: Node, addresses: list[Address]) -> socket.socket:
+async def dial(context: LinkContext, addresses: list[Address]) -> socket.socket:
     """Return a socket that is connected to the first address that accepts.
 
     Raises ConnectionRefusedError only if every address refused the connection, and another OSError otherwise.
@@ -32,8 +32,8 @@ async def dial(node: Node, addresses: list[Address]) -> socket.socket:
     failed: list[OSError] = []
     for numeric, port in addresses:
         try:
-            async with asyncio.timeout(node.limits.handshake_s / len(addresses)):
-                return await _dial_numeric(numeric, port, node.limits.silence_s)
+            async with asyncio.timeout(context.limits.handshake_s / len(addresses)):
+                return await _dial_numeric(numeric, port, context.limits.silence_s)
         except OSError as error:
             failed.append(error)
     raise next((error for error in failed if not isinstance(error, ConnectionRefusedError)), failed[0])
@@ -55,30 +55,32 @@ async def _dial_numeric(host: str, port: int, silence_s: float) -> socket.socket
 
 
 async def connect(
-    node: Node, peer: int, addresses: list[Address], protocol: asyncio.Protocol, security: Security | None
+    context: LinkContext, peer: int, addresses: list[Address], protocol: asyncio.Protocol, security: Security | None
 ) -> asyncio.Transport:
     """Connect the protocol to the peer at the addresses from locate(), and return its transport. Raises OSError.
 
     With security the connection uses TLS, whose handshake may still be in progress when this returns.
     """
-    sock = await dial(node, addresses)
+    sock = await dial(context, addresses)
     below = protocol
     if security is not None:
-        host = node.addresses[peer][0]
-        below = Secured(protocol, security, server=False, host=host, bytes_max=node.limits.tls_bytes_max)
+        host = context.addresses[peer][0]
+        below = TlsStream(protocol, security, server=False, host=host, bytes_max=context.limits.tls_bytes_max)
     transport, _ = await asyncio.get_running_loop().create_connection(lambda: below, sock=sock)
-    return below if isinstance(below, Secured) else transport
+    return below if isinstance(below, TlsStream) else transport
 
 
-class Dialled(Framed):
+class OutboundConnection(FramedConnection):
     """Handles one outgoing Raft connection. After the Welcome, the peer may only send a request to reconnect."""
 
-    def __init__(self, node: Node, peer: int, purpose: str = RAFT) -> None:
-        super().__init__(node.limits, self._challenged)
-        self._node, self._peer = node, peer
-        self._handshake = Dialling(me=node.me, peer=peer, secret=node.secret, purpose=purpose, process=node.process)
+    def __init__(self, context: LinkContext, peer: int, purpose: str = RAFT) -> None:
+        super().__init__(context.limits, self._on_challenge)
+        self._context, self._peer = context, peer
+        self._handshake = Dialling(
+            me=context.me, peer=peer, secret=context.secret, purpose=purpose, process=context.process
+        )
         self._loop = asyncio.get_running_loop()
-        self._why = ""
+        self._reason = ""
         self._deadline: asyncio.TimerHandle | None = None
         self.opened: asyncio.Future[None] = self._loop.create_future()
         """Completes when the handshake succeeds or the connection ends. `open` tells which of the two happened."""
@@ -86,7 +88,7 @@ class Dialled(Framed):
         """Completes when the connection ends, with the reason as its result."""
         self.outdated: asyncio.Future[None] = self._loop.create_future()
         """Completes when this connection should be replaced by a new one."""
-        self.distrusts = False
+        self.is_untrusted = False
         """Whether the connection ended because the peer's certificate is not trusted."""
 
     @property
@@ -102,17 +104,17 @@ class Dialled(Framed):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
-        self.distrusts = self.distrusts or isinstance(exc, DistrustError)
+        self.is_untrusted = self.is_untrusted or isinstance(exc, UntrustedCertificateError)
         if self._deadline is not None:
             self._deadline.cancel()
         if not self.opened.done():
             self.opened.set_result(None)
         if not self.closed.done():
-            self.closed.set_result(self._why or str(exc or "closed by peer"))
+            self.closed.set_result(self._reason or str(exc or "closed by peer"))
 
-    def fail(self, why: str) -> None:
+    def fail(self, reason: str) -> None:
         """Aborts the connection, dropping any unsent data."""
-        self._why = self._why or why
+        self._reason = self._reason or reason
         self.open = False
         self._transport.abort()
 
@@ -132,30 +134,30 @@ class Dialled(Framed):
             self._deadline = self._loop.call_later(2 * self._limits.handshake_s, self._transport.abort)
 
     def _refuse(self, error: LinkError) -> None:
-        self.distrusts = isinstance(error, DistrustError)
+        self.is_untrusted = isinstance(error, UntrustedCertificateError)
         if isinstance(error, DuplicateError):
-            self._node.events.duplicate(self._node.me, "this one, and another that its peers are connected to")
+            self._context.events.on_duplicate(self._context.me, "this one, and another that its peers are connected to")
         self.fail(str(error))
 
-    def _challenged(self, frame: bytes) -> None:
-        demand_certified(self._transport, self._peer)
+    def _on_challenge(self, frame: bytes) -> None:
+        require_certificate_of(self._transport, self._peer)
         self._transport.write(framed(self._handshake.hello(frame)))
-        self._next = self._welcomed
+        self._next = self._on_welcome
 
-    def _welcomed(self, frame: bytes) -> None:
+    def _on_welcome(self, frame: bytes) -> None:
         self._handshake.verify(frame)
-        trust(self._transport)
-        self._next = self._asked
+        mark_authenticated(self._transport)
+        self._next = self._on_reconnect_request
         self.open = True
         self.opened.set_result(None)
 
-    def _asked(self, frame: bytes) -> None:
+    def _on_reconnect_request(self, frame: bytes) -> None:
         if frame:
             raise LinkError("peer sends on a connection that it did not dial")
         self.outdate()
 
 
-class Pause:
+class Backoff:
     """Computes the delay before the next connection attempt, in seconds.
 
     There is no delay after a lost connection, because redialling is how a dead process is detected. However, a second
@@ -163,12 +165,12 @@ class Pause:
     would displace each other as fast as they can dial.
     """
 
-    def __init__(self, limits: Limits, chance: random.Random) -> None:
+    def __init__(self, limits: LinkLimits, rng: random.Random) -> None:
         self._min = limits.redial_s_min
         self._max = limits.redial_s_max
-        self._random = chance
+        self._random = rng
         self._failures = 0
-        self._short_lives = 0
+        self._short_connections = 0
 
     def after_failure(self) -> float:
         self._failures += 1
@@ -176,8 +178,8 @@ class Pause:
 
     def after_loss(self, lived_s: float) -> float:
         self._failures = 0
-        self._short_lives = 0 if lived_s >= self._max else self._short_lives + 1
-        return self._seconds(self._short_lives - 1)
+        self._short_connections = 0 if lived_s >= self._max else self._short_connections + 1
+        return self._seconds(self._short_connections - 1)
 
     def _seconds(self, step: int) -> float:
         if step <= 0:
@@ -189,20 +191,20 @@ class Pause:
 class Dialler:
     """Maintains the Raft connection to one peer, and reconnects whenever it is lost."""
 
-    def __init__(self, node: Node, peer: int, outlets: Outlets[Dialled]) -> None:
-        """Starts dialling the peer. The current connection is kept in `connections`."""
-        self._outlets = outlets
-        self._node = node
+    def __init__(self, context: LinkContext, peer: int, outbound: Outbound[OutboundConnection]) -> None:
+        """Starts dialling the peer. The current connection is kept in `outbound`."""
+        self._outbound = outbound
+        self._context = context
         self._peer = peer
-        self._pause = Pause(node.limits, node.random)
-        self._retired: set[Dialled] = set()
-        self._told_down = False
+        self._backoff = Backoff(context.limits, context.random)
+        self._retired: set[OutboundConnection] = set()
+        self._reported_down = False
         self._task = asyncio.create_task(self._run(), name=f"dial peer {peer}")
         self._task.add_done_callback(report_failure)
 
     @property
-    def _connection(self) -> Dialled | None:
-        return self._outlets.get(self._peer)
+    def _connection(self) -> OutboundConnection | None:
+        return self._outbound.get(self._peer)
 
     def renew(self) -> None:
         """Replaces the current connection, because this node's certificates were reloaded."""
@@ -215,98 +217,100 @@ class Dialler:
         for connection in [*self._retired, *filter(None, [self._connection])]:
             connection.fail("stopping")
             await connection.closed
-        self._outlets.pop(self._peer, None)
+        self._outbound.pop(self._peer, None)
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                connection = self._outlets[self._peer] = await self._connect()
+                connection = self._outbound[self._peer] = await self._connect()
             except ConnectionRefusedError:
                 pause_s = self._failed("nothing listens there")
-                self._node.events.link_refused(self._peer)
+                self._context.events.link_refused(self._peer)
             except (OSError, LinkError) as error:
                 pause_s = self._failed(describe(error))
             else:
                 began = loop.time()
-                await self._hold(connection)
-                pause_s = self._pause.after_loss(loop.time() - began)
+                await self._maintain(connection)
+                pause_s = self._backoff.after_loss(loop.time() - began)
             await asyncio.sleep(pause_s)
 
-    async def _connect(self, purpose: str = RAFT) -> Dialled:
+    async def _connect(self, purpose: str = RAFT) -> OutboundConnection:
         """Opens and authenticates a connection to the peer. Raises OSError or LinkError."""
-        addresses = await locate(self._node, self._peer)
-        node, peer, security = self._node, self._peer, self._node.security
-        connection = Dialled(node, peer, purpose)
-        async with asyncio.timeout(node.limits.handshake_s):
-            transport = await connect(node, peer, addresses, connection, security)
+        addresses = await locate(self._context, self._peer)
+        context, peer, security = self._context, self._peer, self._context.security
+        connection = OutboundConnection(context, peer, purpose)
+        async with asyncio.timeout(context.limits.handshake_s):
+            transport = await connect(context, peer, addresses, connection, security)
             try:
                 await asyncio.shield(connection.opened)  # cancelling this task must not cancel the future
             except asyncio.CancelledError:
                 transport.abort()
                 raise
         if not connection.open:
-            why = await connection.closed
-            raise DistrustError(why) if connection.distrusts else LinkError(why)
-        if security is not node.security:
+            reason = await connection.closed
+            raise UntrustedCertificateError(reason) if connection.is_untrusted else LinkError(reason)
+        if security is not context.security:
             connection.outdate()
         return connection
 
-    async def _hold(self, connection: Dialled) -> None:
+    async def _maintain(self, connection: OutboundConnection) -> None:
         """Reports the link as up, replaces the connection whenever it is outdated, and returns when it is lost."""
-        self._tell_up()
+        self._report_up()
         while (successor := await self._successor(connection)) is not None:
             if connection.closed.done():  # frames sent on the old connection may have been lost
                 self._lost(connection)
-                self._tell_up()
+                self._report_up()
             connection.retire()
             self._retired.add(connection)
             connection.closed.add_done_callback(partial(self._forget, connection))
-            connection = self._outlets[self._peer] = successor
-        del self._outlets[self._peer]
+            connection = self._outbound[self._peer] = successor
+        del self._outbound[self._peer]
         self._lost(connection)
 
-    async def _successor(self, connection: Dialled) -> Dialled | None:
+    async def _successor(self, connection: OutboundConnection) -> OutboundConnection | None:
         """Waits until the connection is outdated and returns its replacement, or returns None if it closes first."""
         now = asyncio.get_running_loop().time
         began = now()
         ends: list[asyncio.Future[Any]] = [connection.closed, connection.outdated]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        if (pause_s := self._pause.after_loss(now() - began)) > 0.0:  # the peer keeps asking for replacements
+        if (pause_s := self._backoff.after_loss(now() - began)) > 0.0:  # the peer keeps asking for replacements
             await asyncio.wait([connection.closed], timeout=pause_s)
-        pause = Pause(self._node.limits, self._node.random)
-        distrusted_since: float | None = None
+        backoff = Backoff(self._context.limits, self._context.random)
+        untrusted_since: float | None = None
         while not connection.closed.done():
             try:
                 return await self._connect(RAFT_NEXT)
-            except DistrustError as error:
-                why = str(error)
-                distrusted_since = distrusted_since or now()
-                if now() - distrusted_since >= self._node.limits.renewal_grace_s:
-                    connection.fail(why)
+            except UntrustedCertificateError as error:
+                reason = str(error)
+                untrusted_since = untrusted_since or now()
+                if now() - untrusted_since >= self._context.limits.renewal_grace_s:
+                    connection.fail(reason)
             except (OSError, LinkError) as error:
-                why, distrusted_since = describe(error), None
-            self._node.complaints.say("peer not reached anew, the old connection stays", peer=self._peer, reason=why)
-            await asyncio.wait([connection.closed], timeout=pause.after_failure())
+                reason, untrusted_since = describe(error), None
+            self._context.limited_log.say(
+                "peer not reached anew, the old connection stays", peer=self._peer, reason=reason
+            )
+            await asyncio.wait([connection.closed], timeout=backoff.after_failure())
         return None
 
-    def _forget(self, connection: Dialled, closed: "asyncio.Future[str]") -> None:
+    def _forget(self, connection: OutboundConnection, closed: "asyncio.Future[str]") -> None:
         self._retired.discard(connection)
 
-    def _lost(self, connection: Dialled) -> None:
-        self._node.complaints.say("peer link lost", peer=self._peer, reason=connection.closed.result())
-        self._tell_down()
+    def _lost(self, connection: OutboundConnection) -> None:
+        self._context.limited_log.say("peer link lost", peer=self._peer, reason=connection.closed.result())
+        self._report_down()
 
-    def _tell_up(self) -> None:
-        self._told_down = False
-        self._node.events.link_up(self._peer)
+    def _report_up(self) -> None:
+        self._reported_down = False
+        self._context.events.link_up(self._peer)
 
-    def _failed(self, why: str) -> float:
-        self._node.complaints.say("peer not reached", peer=self._peer, reason=why)
-        self._tell_down()
-        return self._pause.after_failure()
+    def _failed(self, reason: str) -> float:
+        self._context.limited_log.say("peer not reached", peer=self._peer, reason=reason)
+        self._report_down()
+        return self._backoff.after_failure()
 
-    def _tell_down(self) -> None:
-        if not self._told_down:
-            self._told_down = True
-            self._node.events.link_down(self._peer)
+    def _report_down(self) -> None:
+        if not self._reported_down:
+            self._reported_down = True
+            self._context.events.link_down(self._peer)

@@ -6,22 +6,22 @@ from typing import Final
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.context import Node
-from lockd.raft.transport.frames import Splitter, framed, parse
+from lockd.raft.transport.context import LinkContext
+from lockd.raft.transport.frames import FrameDecoder, framed, parse
 from lockd.raft.transport.handshake import SNAPSHOT, Dialling
 from lockd.raft.transport.outbound import connect, locate
-from lockd.raft.transport.tls_stream import demand_certified, trust
+from lockd.raft.transport.tls_stream import mark_authenticated, require_certificate_of
 
 READ_BYTES: Final = 256 * 1024
 
 
-class Fetch:
+class SnapshotFetch:
     """Downloads one snapshot on its own connection. It stops reading while its consumer is busy."""
 
-    def __init__(self, node: Node, peer: int) -> None:
-        self._node = node
+    def __init__(self, context: LinkContext, peer: int) -> None:
+        self._context = context
         self._peer = peer
-        self._splitter = Splitter(node.limits.handshake_bytes_max)
+        self._decoder = FrameDecoder(context.limits.handshake_bytes_max)
         self._ready: deque[bytes] = deque()
         self._reader: asyncio.StreamReader
         self._writer: asyncio.StreamWriter | None = None
@@ -29,21 +29,21 @@ class Fetch:
 
     async def open(self, sha256: bytes, offset: int) -> None:
         """Connects, authenticates and requests the snapshot from `offset`. Raises OSError or LinkError."""
-        node, peer = self._node, self._peer
-        addresses = await locate(node, peer)
-        handshake = Dialling(me=node.me, peer=peer, secret=node.secret, purpose=SNAPSHOT)
-        async with asyncio.timeout(node.limits.handshake_s):
+        context, peer = self._context, self._peer
+        addresses = await locate(context, peer)
+        handshake = Dialling(me=context.me, peer=peer, secret=context.secret, purpose=SNAPSHOT)
+        async with asyncio.timeout(context.limits.handshake_s):
             loop = asyncio.get_running_loop()
             self._reader = asyncio.StreamReader(limit=READ_BYTES, loop=loop)
             protocol = asyncio.StreamReaderProtocol(self._reader, loop=loop)
-            transport = await connect(node, peer, addresses, protocol, node.security)
+            transport = await connect(context, peer, addresses, protocol, context.security)
             self._writer = asyncio.StreamWriter(transport, protocol, self._reader, loop)
             challenge = await self._frame()
-            demand_certified(transport, peer)
+            require_certificate_of(transport, peer)
             self._writer.write(framed(handshake.hello(challenge)))
             handshake.verify(await self._frame())
-        trust(transport)
-        self._splitter.bytes_max = node.limits.frame_bytes_max
+        mark_authenticated(transport)
+        self._decoder.bytes_max = context.limits.frame_bytes_max
         request = peers_pb2.FetchSnapshot(sha256=sha256, offset=offset)
         self._writer.write(framed(request.SerializeToString()))
 
@@ -61,9 +61,9 @@ class Fetch:
 
     async def _frame(self) -> bytes:
         while not self._ready:
-            async with asyncio.timeout(self._node.limits.fetch_silence_s):
+            async with asyncio.timeout(self._context.limits.fetch_silence_s):
                 data = await self._reader.read(READ_BYTES)
             if not data or self._ended:
                 raise LinkError("broke off")
-            self._ready.extend(self._splitter.frames(data))
+            self._ready.extend(self._decoder.frames(data))
         return self._ready.popleft()

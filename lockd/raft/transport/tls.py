@@ -28,7 +28,7 @@ class Security:
     names: Names
 
 
-class DistrustError(LinkError):
+class UntrustedCertificateError(LinkError):
     """A peer's certificate is not trusted."""
 
 
@@ -76,9 +76,9 @@ def names_in(certificate: Mapping[str, Any]) -> tuple[frozenset[str], frozenset[
     return uris, frozenset(domains | addresses)
 
 
-_NOT_BELIEVED: Final = "it does not believe this node's certificate"
+_NOT_TRUSTED: Final = "it does not believe this node's certificate"
 
-_WORDS: Final = {
+_REASONS: Final = {
     "HTTPS_PROXY_REQUEST": NO_TLS,
     "HTTP_REQUEST": NO_TLS,
     "WRONG_VERSION_NUMBER": NO_TLS,
@@ -86,22 +86,22 @@ _WORDS: Final = {
     "TLSV1_ALERT_PROTOCOL_VERSION": "it does not speak TLS 1.3",
     "UNSUPPORTED_PROTOCOL": "it does not speak TLS 1.3",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has no certificate",
-    "SSLV3_ALERT_BAD_CERTIFICATE": _NOT_BELIEVED,
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"{_NOT_BELIEVED}: it has expired",
-    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": _NOT_BELIEVED,
-    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": f"{_NOT_BELIEVED}: it is not made for this use",
+    "SSLV3_ALERT_BAD_CERTIFICATE": _NOT_TRUSTED,
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"{_NOT_TRUSTED}: it has expired",
+    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": _NOT_TRUSTED,
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": f"{_NOT_TRUSTED}: it is not made for this use",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it asks for a certificate and this node has none",
-    "TLSV1_ALERT_UNKNOWN_CA": f"{_NOT_BELIEVED}: its authority is unknown there",
+    "TLSV1_ALERT_UNKNOWN_CA": f"{_NOT_TRUSTED}: its authority is unknown there",
 }
 
-_UNKNOWN_AUTHORITY: Final = (2, 18, 19, 20, 21)  # OpenSSL's codes: no issuer, self-signed, none of the chain known
+_UNKNOWN_CA: Final = (2, 18, 19, 20, 21)  # OpenSSL's codes: no issuer, self-signed, none of the chain known
 
 
-def explained(error: ssl.SSLError) -> LinkError:
+def explain_ssl_error(error: ssl.SSLError) -> LinkError:
     """Converts an SSL error into a LinkError that says in plain words what is wrong with the other end."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        unknown = error.verify_code in _UNKNOWN_AUTHORITY
+        unknown = error.verify_code in _UNKNOWN_CA
         why = "its authority is unknown here" if unknown else error.verify_message
-        return DistrustError(f"its certificate is not believed: {why}")
+        return UntrustedCertificateError(f"its certificate is not believed: {why}")
     reason = error.reason or "unknown"
-    return LinkError(_WORDS.get(reason) or f"TLS failed: {reason.replace('_', ' ').lower()}")
+    return LinkError(_REASONS.get(reason) or f"TLS failed: {reason.replace('_', ' ').lower()}")

@@ -10,7 +10,7 @@ import ssl
 from typing import Any, Final, cast
 
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.tls import DistrustError, Security, explained, names_in
+from lockd.raft.transport.tls import Security, UntrustedCertificateError, explain_ssl_error, names_in
 
 READ_BYTES: Final = 16 * 1024  # the maximum payload of a TLS record
 
@@ -18,7 +18,7 @@ READ_BYTES: Final = 16 * 1024  # the maximum payload of a TLS record
 _ALERT: Final = bytes.fromhex("15 03 03 00 02 02 28")
 
 
-class Secured(asyncio.Protocol, asyncio.Transport):
+class TlsStream(asyncio.Protocol, asyncio.Transport):
     """Encrypts a connection, acting as the protocol of the TCP transport and as the transport of the upper protocol.
 
     The upper protocol gets connection_made() before the handshake, and its writes are buffered until that completes. A
@@ -42,15 +42,15 @@ class Secured(asyncio.Protocol, asyncio.Transport):
         self._tls: ssl.SSLObject | None = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server, server_hostname=name
         )
-        self._shaken = False
-        self._waiting: list[bytes] = []
+        self._is_established = False
+        self._pending_writes: list[bytes] = []
         self._failure: LinkError | None = None
         self._closing = False
 
-    def names(self, node: int) -> bool:
+    def has_certificate_of(self, node: int) -> bool:
         """Returns whether the other end's certificate belongs to this node ID. It is False before the handshake."""
         try:
-            certificate = self._tls.getpeercert() if self._tls and self._shaken else None
+            certificate = self._tls.getpeercert() if self._tls and self._is_established else None
             return bool(certificate) and self._names(node, *names_in(cast(dict[str, Any], certificate)))
         except ValueError:  # a name in the certificate is not valid text
             return False
@@ -80,7 +80,7 @@ class Secured(asyncio.Protocol, asyncio.Transport):
     def connection_lost(self, exc: Exception | None) -> None:
         self._closing = True
         self._tls = None  # frees it now, because a reference cycle keeps this object alive
-        self._waiting.clear()
+        self._pending_writes.clear()
         self._above.connection_lost(self._failure or exc)
 
     def pause_writing(self) -> None:
@@ -94,8 +94,8 @@ class Secured(asyncio.Protocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._closing or self._tls is None:
             return
-        if not self._shaken:
-            self._waiting.append(bytes(data))
+        if not self._is_established:
+            self._pending_writes.append(bytes(data))
             return
         self._tls.write(data)
         self._flush()
@@ -136,8 +136,8 @@ class Secured(asyncio.Protocol, asyncio.Transport):
     def _advance(self) -> None:
         """Continues the handshake, and passes all data that can be decrypted to the upper protocol."""
         try:
-            if not self._shaken:
-                self._shake()
+            if not self._is_established:
+                self._handshake()
             while self._tls is not None and not self._closing:
                 data = self._tls.read(READ_BYTES)
                 if not data:  # the peer sent close_notify
@@ -147,16 +147,16 @@ class Secured(asyncio.Protocol, asyncio.Transport):
         except ssl.SSLWantReadError:
             self._flush()
         except ssl.SSLError as error:
-            self._fail(explained(error))
+            self._fail(explain_ssl_error(error))
 
-    def _shake(self) -> None:
+    def _handshake(self) -> None:
         if self._tls is None:
             return
         self._tls.do_handshake()
-        self._shaken = True
-        for data in self._waiting:
+        self._is_established = True
+        for data in self._pending_writes:
             self._tls.write(data)
-        self._waiting.clear()
+        self._pending_writes.clear()
         self._flush()
 
     def _flush(self) -> None:
@@ -172,18 +172,18 @@ class Secured(asyncio.Protocol, asyncio.Transport):
             self.close()  # the handshake timeout limits how long this takes
 
 
-def trust(transport: asyncio.BaseTransport) -> None:
+def mark_authenticated(transport: asyncio.BaseTransport) -> None:
     """Lifts the limit on received bytes, once the other end has authenticated."""
-    if isinstance(transport, Secured):
+    if isinstance(transport, TlsStream):
         transport.bytes_max = None
 
 
-def certified(transport: asyncio.BaseTransport, node: int) -> bool:
+def has_certificate_of(transport: asyncio.BaseTransport, node: int) -> bool:
     """Returns whether the other end's certificate belongs to this node ID. Without TLS it is always True."""
-    return not isinstance(transport, Secured) or transport.names(node)
+    return not isinstance(transport, TlsStream) or transport.has_certificate_of(node)
 
 
-def demand_certified(transport: asyncio.BaseTransport, node: int) -> None:
+def require_certificate_of(transport: asyncio.BaseTransport, node: int) -> None:
     """Raises DistrustError unless the other end's certificate belongs to this node ID."""
-    if not certified(transport, node):
-        raise DistrustError(f"its certificate does not name node {node}")
+    if not has_certificate_of(transport, node):
+        raise UntrustedCertificateError(f"its certificate does not name node {node}")

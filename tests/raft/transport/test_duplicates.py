@@ -2,7 +2,7 @@
 
 import asyncio
 
-from lockd.raft.transport import Limits, TcpLink
+from lockd.raft.transport import LinkLimits, TcpLink
 from tests.raft.transport.wire import SECRET, Events, addresses_of, joined, links, started
 from tests.support.eventually import async_eventually
 
@@ -14,7 +14,7 @@ def test_a_second_process_is_refused_and_both_sides_report_it():
         async with links(2, silence_s=SILENCE_S) as nodes:
             await joined(nodes)
             (peer, heard), (real, told_real) = nodes[1], nodes[2]
-            twin = TcpLink(2, peer._addresses, SECRET, limits=Limits(), listen=addresses_of(9)[9])
+            twin = TcpLink(2, peer._addresses, SECRET, limits=LinkLimits(), listen=addresses_of(9)[9])
             async with started(twin, told_twin := Events()):
                 await async_eventually(lambda: ("duplicate", 2) in told_twin.told, 10.0)
                 assert ("duplicate", 2) in heard.told

@@ -199,7 +199,7 @@ def test_a_slow_stranger_is_closed_in_time():
 
 def test_strangers_are_bounded_and_keep_nobody_out():
     async def scenario():
-        async with links(1, members=3, strangers_max=4, handshake_s=60.0) as nodes:
+        async with links(1, members=3, unauthenticated_max=4, handshake_s=60.0) as nodes:
             flood = [await Raw.dial(nodes[1][0]) for _ in range(10)]
             for raw in flood[:6]:
                 await raw.ended()

@@ -115,7 +115,7 @@ async def gone_over(nodes, before):
 
 def grace_is_over(link):
     now = asyncio.get_running_loop().time()
-    return all(closing.when() < now for closing in link._door._closings)
+    return all(closing.when() < now for closing in link._acceptor._grace_timers)
 
 
 def losses(nodes):
@@ -158,7 +158,7 @@ def test_a_node_renewed_before_the_others_is_gone_over_to_from_both_sides(loop, 
         security = {node: security_of(authority.ca, pair=authority.node(node)) for node in (1, 2, 3)}
         async with links(3, security=security.get, **IMPATIENT) as nodes, traffic(nodes) as flow:
             before = {key: connection for key, connection in dialled(nodes).items() if 1 in key}
-            door = nodes[1][0]._door
+            door = nodes[1][0]._acceptor
             assert door is not None
             accepted = set(door._raft.values())
             with capture_logs() as lines:

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from lockd.raft.transport import Limits, TcpLink
+from lockd.raft.transport import LinkLimits, TcpLink
 from lockd.raft.transport.resolver import Resolver
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import SECRET, Events, addresses_of, body_of, exhaust, started
@@ -18,7 +18,7 @@ HOST = "db2.lockd.test"
 @on_each_loop
 def test_a_lookup_may_take_longer_than_the_handshake_timeout(loop):
     async def scenario():
-        addresses, limits = addresses_of(1, 2), Limits(handshake_s=0.5)
+        addresses, limits = addresses_of(1, 2), LinkLimits(handshake_s=0.5)
         one, events = TcpLink(1, {**addresses, 2: (HOST, addresses[2][1])}, SECRET, limits=limits), Events()
         two = TcpLink(2, addresses, SECRET)
         dns.answering.clear()

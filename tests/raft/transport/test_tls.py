@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
-from lockd.raft.transport import Limits, TcpLink, contexts
+from lockd.raft.transport import LinkLimits, TcpLink, contexts
 from lockd.raft.transport.frames import framed
 from lockd.raft.transport.handshake import RAFT, SNAPSHOT, Accepting, Dialling
 from lockd.raft.transport.tls import names_in
@@ -136,12 +136,12 @@ def test_a_link_that_is_no_peer_is_kept_out_on_both_sides_and_both_say_why(
 @pytest.mark.parametrize("stranger", STRANGERS)
 def test_no_failure_of_tls_counts_as_a_dead_process(loop, stranger, security, authority, foreign):
     async def scenario():
-        addresses, limits = addresses_of(1, 2), Limits(handshake_s=0.5)
+        addresses, limits = addresses_of(1, 2), LinkLimits(handshake_s=0.5)
         wrong = STRANGERS[stranger][0](authority, foreign)
         two = TcpLink(2, addresses, SECRET, security=wrong, limits=limits)
         one, told = TcpLink(1, addresses, SECRET, security=security(1), limits=limits), Events()
         async with started(two, Events()), started(one, told):
-            await async_eventually(lambda: one._diallers[2]._pause._failures > 3, 20.0)
+            await async_eventually(lambda: one._diallers[2]._backoff._failures > 3, 20.0)
             assert told.told == [("down", 2)]
 
     run_on(loop, scenario())

@@ -16,10 +16,10 @@ from structlog.testing import capture_logs
 
 from lockd.raft.errors import LinkError
 from lockd.raft.ports import Link
-from lockd.raft.transport import Limits, TcpLink
-from lockd.raft.transport.frames import Splitter, framed
+from lockd.raft.transport import LinkLimits, TcpLink
+from lockd.raft.transport.frames import FrameDecoder, framed
 from lockd.raft.transport.handshake import Accepting
-from lockd.raft.transport.outbound import Dialled, Pause
+from lockd.raft.transport.outbound import Backoff, OutboundConnection
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import (
     CHUNK,
@@ -77,7 +77,7 @@ def test_large_and_empty_frames_arrive_whole():
 @given(st.lists(st.binary(max_size=40), max_size=8), st.randoms(use_true_random=False))
 def test_frames_survive_any_cut_of_the_stream(frames, chance):
     stream = b"".join(map(framed, frames))
-    splitter = Splitter(40)
+    splitter = FrameDecoder(40)
     seen: list[bytes] = []
     while stream:
         size = chance.randint(1, len(stream))
@@ -87,7 +87,7 @@ def test_frames_survive_any_cut_of_the_stream(frames, chance):
 
 
 def test_a_splitter_takes_its_bound_from_frame_to_frame():
-    splitter = Splitter(1)
+    splitter = FrameDecoder(1)
     seen = []
     for frame in splitter.frames(framed(b"a") + framed(b"bcd")):
         seen.append(frame)
@@ -115,11 +115,11 @@ class Recorder:
         self.aborted = True
 
 
-async def dialled_on(recorder: Recorder, limits: Limits) -> Dialled:
+async def dialled_on(recorder: Recorder, limits: LinkLimits) -> OutboundConnection:
     link = TcpLink(1, addresses_of(1), SECRET, limits=limits)
     await link.start(Events())
-    assert link._node is not None
-    connection = Dialled(link._node, 2)
+    assert link._context is not None
+    connection = OutboundConnection(link._context, 2)
     await link.stop()
     connection.connection_made(cast(asyncio.Transport, recorder))
     connection.open = True
@@ -145,7 +145,7 @@ def test_a_frame_leaves_before_its_sender_does_anything_else(loop):
 def test_a_queue_above_its_bound_drops_the_connection():
     async def scenario():
         recorder = Recorder()
-        connection = await dialled_on(recorder, Limits(frame_bytes_max=10, queue_bytes_max=100))
+        connection = await dialled_on(recorder, LinkLimits(frame_bytes_max=10, queue_bytes_max=100))
         recorder.backlog = 90
         connection.send(b"0123456789")
         recorder.backlog = 91
@@ -160,7 +160,7 @@ def test_a_queue_above_its_bound_drops_the_connection():
 
 def test_a_peer_that_does_not_read_loses_its_connection():
     async def scenario():
-        limits = Limits(queue_bytes_max=1024 * 1024, redial_s_min=5, redial_s_max=5)
+        limits = LinkLimits(queue_bytes_max=1024 * 1024, redial_s_min=5, redial_s_max=5)
         async with raw_listener() as (address, accepted):
             addresses = {**addresses_of(1), 2: address}
             link, events = TcpLink(1, addresses, SECRET, limits=limits), Events()
@@ -228,10 +228,10 @@ def test_a_newer_connection_supersedes_the_older():
 
 def test_what_came_in_one_read_with_a_frame_that_ended_the_connection_is_dropped():
     class Ender(Events):
-        def frame(self, peer: int, connection: int, data: bytes) -> None:
-            super().frame(peer, connection, data)
-            assert link._door is not None
-            link._door._raft[peer].end()
+        def on_frame(self, peer: int, connection: int, data: bytes) -> None:
+            super().on_frame(peer, connection, data)
+            assert link._acceptor is not None
+            link._acceptor._raft[peer].end()
 
     link = TcpLink(1, addresses_of(1, 2), SECRET)
 
@@ -318,7 +318,7 @@ def test_a_peer_that_never_was_there_is_told_as_down_once():
 
 
 def test_a_lost_connection_is_redialled_at_once_and_failures_back_off():
-    pause = Pause(Limits(redial_s_min=0.02, redial_s_max=0.5), random.Random(1))
+    pause = Backoff(LinkLimits(redial_s_min=0.02, redial_s_max=0.5), random.Random(1))
     assert pause.after_loss(lived_s=60.0) == 0.0
     pauses = [pause.after_failure() for _ in range(2000)]
     for step, seconds in enumerate(pauses):
@@ -335,8 +335,8 @@ def test_sockets_notice_a_peer_that_vanished():
         async with pair() as ((one, _), (two, _)):
             dialled = one._diallers[2]._connection
             assert dialled is not None
-            assert two._door is not None
-            for transport in (dialled._transport, *(accepted._transport for accepted in two._door._admitted)):
+            assert two._acceptor is not None
+            for transport in (dialled._transport, *(accepted._transport for accepted in two._acceptor._authenticated)):
                 sock = transport.get_extra_info("socket")
                 assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
                 assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)

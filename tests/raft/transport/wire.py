@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from lockd.pki.names import names_node
-from lockd.raft.transport import Address, Limits, Security, TcpLink, contexts
+from lockd.raft.transport import Address, LinkLimits, Security, TcpLink, contexts
 from lockd.raft.transport.frames import framed
 from lockd.raft.transport.handshake import RAFT, Accepting, Dialling
 from tests.support.eventually import async_eventually
@@ -41,13 +41,13 @@ class Events:
     def link_refused(self, peer: int) -> None:
         self.told.append(("refused", peer))
 
-    def duplicate(self, node: int, detail: str) -> None:
+    def on_duplicate(self, node: int, detail: str) -> None:
         self.told.append(("duplicate", node))
 
-    def frame(self, peer: int, connection: int, data: bytes) -> None:
+    def on_frame(self, peer: int, connection: int, data: bytes) -> None:
         self.frames.append((peer, connection, data))
 
-    def snapshot(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
+    def open_snapshot(self, sha256: bytes, offset: int) -> AsyncIterator[bytes] | None:
         return self._body(sha256, offset)
 
     def data(self, peer: int) -> list[bytes]:
@@ -94,7 +94,7 @@ async def links(
     nodes: Nodes = {}
     try:
         for me in range(1, count + 1):
-            link = TcpLink(me, addresses, SECRET, limits=Limits(**limits), security=security(me))
+            link = TcpLink(me, addresses, SECRET, limits=LinkLimits(**limits), security=security(me))
             nodes[me] = link, Events(body)
             await nodes[me][0].start(nodes[me][1])
         yield nodes

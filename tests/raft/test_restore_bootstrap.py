@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.backup.format import Head, measured, read, written
-from lockd.backup.rebase import AHEAD_PER_S, GENERATION, founding_records, go_ahead
+from lockd.backup.rebase import AHEAD_PER_S, GENERATION, go_ahead, seed_records
 from lockd.machine import commands as c
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.state import State
@@ -18,7 +18,7 @@ HEAD = Head(lockd="0", machine=1, taken="", taken_unix_ms=0, node=1)
 
 
 def backup_of(member: Member) -> bytes:
-    member.replica.compaction.wanted = True  # the coming write has the whole state
+    member.replica.compaction.wants_state = True  # the coming write has the whole state
     member.cluster.run(0.1)
     view = member.disk.view()
     return b"".join(part for part, _ in written(replace(HEAD, **measured(view)), view))
@@ -28,7 +28,7 @@ def restore(member: Member, backup: bytes, quiet_ms: int = 0) -> None:
     state = read(backup).state
     go_ahead(state, age_ms=0, now_ms=0, keeps_tokens=True)
     member.lose_disk()
-    member.disk.records = founding_records(state, MemoryStore(), index=7, quiet_ms=quiet_ms)
+    member.disk.records = seed_records(state, MemoryStore(), index=7, quiet_ms=quiet_ms)
 
 
 @pytest.fixture
@@ -188,7 +188,7 @@ def test_a_later_restore_starts_above_all_numbers_of_an_earlier_one(
     if was_restored_before:
         store = MemoryStore()
         state = restored_state(backup, taken_ms=0, now_ms=taken_ms - day_ms)
-        view = MemoryStore(founding_records(state, store, index=7, quiet_ms=0)).view()
+        view = MemoryStore(seed_records(state, store, index=7, quiet_ms=0)).view()
         backup = b"".join(part for part, _ in written(HEAD, view))
     first = restored_state(backup, taken_ms=taken_ms, now_ms=taken_ms + 2 * day_ms).scalars
     second = restored_state(

@@ -3,10 +3,10 @@
 import pytest
 
 from lockd.raft.errors import Fatal
-from lockd.raft.membership.peer_reports import Joining
-from lockd.raft.peer_messages import Content, Envelope, Report
+from lockd.raft.membership.peer_reports import PeerReports
+from lockd.raft.peer_messages import Content, Envelope, LogReport
 from tests.raft.cluster import Cluster, Member
-from tests.raft.rig import HandClock, Ours, append, entries
+from tests.raft.rig import ManualClock, Ours, append, entries
 
 
 def ask_vote(term: int) -> dict[str, object]:
@@ -194,7 +194,7 @@ def test_a_node_that_joined_stays_joined():
 # -- the engine
 
 
-def test_a_blank_engine_neither_votes_nor_stands(clock: HandClock):
+def test_a_blank_engine_neither_votes_nor_stands(clock: ManualClock):
     ours = Ours(clock, joined=False)
     for term in range(1, 5):
         ours.receives(2, ask_vote(term))
@@ -204,16 +204,16 @@ def test_a_blank_engine_neither_votes_nor_stands(clock: HandClock):
     assert ours.engine.role == "follower"
 
 
-def test_a_blank_engine_follows_once_it_knows_the_highest_term(clock: HandClock):
+def test_a_blank_engine_follows_once_it_knows_the_highest_term(clock: ManualClock):
     ours = Ours(clock, joined=False)
-    ours.engine.vote_no_more_below(3)
+    ours.engine.abstain_through(3)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
     ours.ticks()
     assert ours.acknowledged() == 5
     assert [index for index, _, _ in ours.applied] == [2, 3, 4]
 
 
-def test_a_blank_engine_hears_no_leader_before(clock: HandClock):
+def test_a_blank_engine_hears_no_leader_before(clock: ManualClock):
     """A deposed leader could make the node acknowledge entries that contradict those it has forgotten."""
     ours = Ours(clock, joined=False)
     ours.receives(2, append(3, 1, 0, entries(2, 5, 3), commit=4))
@@ -222,9 +222,9 @@ def test_a_blank_engine_hears_no_leader_before(clock: HandClock):
     assert ours.engine.journal.last == 1
 
 
-def test_an_engine_that_joins_votes_in_no_term_that_was_named(clock: HandClock):
+def test_an_engine_that_joins_votes_in_no_term_that_was_named(clock: ManualClock):
     ours = Ours(clock, joined=False)
-    ours.engine.vote_no_more_below(5)
+    ours.engine.abstain_through(5)
     ours.engine.join()
     for term in (4, 5):
         ours.receives(2, ask_vote(term))
@@ -233,10 +233,10 @@ def test_an_engine_that_joins_votes_in_no_term_that_was_named(clock: HandClock):
     assert [message["type"] for _, message in ours.sends()] == ["response_vote"]
 
 
-def test_an_engine_that_knows_a_later_term_keeps_it(clock: HandClock):
+def test_an_engine_that_knows_a_later_term_keeps_it(clock: ManualClock):
     ours = Ours(clock, joined=False)
-    ours.engine.vote_no_more_below(9)
-    ours.engine.vote_no_more_below(5)
+    ours.engine.abstain_through(9)
+    ours.engine.abstain_through(5)
     assert ours.engine.term == 9
 
 
@@ -244,42 +244,42 @@ def test_an_engine_that_knows_a_later_term_keeps_it(clock: HandClock):
 
 
 def test_what_the_members_said():
-    joining = Joining(frozenset({2, 3}))
-    assert (joining.missing, joining.may_found) == ([2, 3], False)
-    joining.note(2, 4, Report(blank=True, last_index=1))
-    assert (joining.missing, joining.may_found) == ([3], False)
-    joining.note(3, 7, Report(blank=False, last_index=9))
-    assert (joining.missing, joining.may_found) == ([], False)
+    joining = PeerReports(frozenset({2, 3}))
+    assert (joining.missing, joining.may_bootstrap) == ([2, 3], False)
+    joining.note(2, 4, LogReport(blank=True, last_index=1))
+    assert (joining.missing, joining.may_bootstrap) == ([3], False)
+    joining.note(3, 7, LogReport(blank=False, last_index=9))
+    assert (joining.missing, joining.may_bootstrap) == ([], False)
     assert joining.highest_term == 7
 
 
 def test_the_first_answer_of_a_member_counts_and_the_highest_term():
-    joining = Joining(frozenset({2}))
-    joining.note(2, 4, Report(blank=True, last_index=1))
-    joining.note(2, 5, Report(blank=False, last_index=9))
-    assert joining.may_found
+    joining = PeerReports(frozenset({2}))
+    joining.note(2, 4, LogReport(blank=True, last_index=1))
+    joining.note(2, 5, LogReport(blank=False, last_index=9))
+    assert joining.may_bootstrap
     assert joining.highest_term == 5
 
 
 def test_new_members_that_outnumber_the_old_ones_say_that_they_can_never_take_part():
     """One node held locks; two more were added to the file at once."""
-    reports = Joining(frozenset({1, 3}))
-    reports.note(1, 5, Report(blank=False, last_index=90))
-    reports.note(3, 5, Report(blank=True, last_index=1))
-    assert (reports.missing, reports.may_found) == ([], False)
+    reports = PeerReports(frozenset({1, 3}))
+    reports.note(1, 5, LogReport(blank=False, last_index=90))
+    reports.note(3, 5, LogReport(blank=True, last_index=1))
+    assert (reports.missing, reports.may_bootstrap) == ([], False)
     reports.begin_search()
-    reports.note(1, 5, Report(blank=False, last_index=90))
+    reports.note(1, 5, LogReport(blank=False, last_index=90))
     reports.end_search()  # node 3 has not reported again
-    reports.note(3, 5, Report(blank=True, last_index=1))
+    reports.note(3, 5, LogReport(blank=True, last_index=1))
     with pytest.raises(Fatal, match="are no majority"):
         reports.end_search()
 
 
 @pytest.mark.parametrize(("blank", "others"), [({3}, {1, 3, 4, 5}), (set(), {1, 3}), ({5}, {1, 2, 3, 5})])
 def test_members_that_have_a_majority_are_waited_for(blank: set[int], others: set[int]):
-    reports = Joining(frozenset(others))
+    reports = PeerReports(frozenset(others))
     for peer in others:
-        reports.note(peer, 5, Report(blank=peer in blank, last_index=90))
+        reports.note(peer, 5, LogReport(blank=peer in blank, last_index=90))
     reports.end_search()
 
 

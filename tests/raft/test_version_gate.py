@@ -135,7 +135,7 @@ def test_an_older_release_does_not_open_a_state_with_newer_rules():
     behind.process.call(behind.replica.stop)
     cluster.run(0.1)
     behind.process.alive = False
-    key, _ = codec.NEWER_RULES
+    key, _ = codec.VERSION_MARKER
     assert key in behind.disk.records, "releases without the gate refuse a record that they do not know"
     with pytest.raises(Fatal, match=f"machine version {NEXT}.*Upgrade this node"):
         change(behind, FIRST)

@@ -10,7 +10,7 @@ from lockd.machine import commands as c
 from lockd.machine.outcomes import Answer, Granted, Queued
 from lockd.raft.errors import NoLeader, OutcomeUnknown
 from lockd.raft.pending_calls import Calls, Patience, Told
-from lockd.raft.withdrawals import COME_BACK_S
+from lockd.raft.withdrawals import RECONNECT_GRACE_S
 from tests.raft.cluster import Cluster, Member, acquire
 
 NAME = "wanted"
@@ -40,7 +40,7 @@ def test_a_cancelled_caller_leaves_the_queue(cluster: Cluster):
     waiting = start(node, 2, wait_ms=-1)
     cluster.until(lambda: node.replica.state.waiters)
     node.process.call(waiting.cancel)
-    cluster.run(COME_BACK_S / 2)
+    cluster.run(RECONNECT_GRACE_S / 2)
     assert node.replica.state.waiters  # its client may come back through another node
     cluster.until(lambda: not node.replica.state.waiters)
     cluster.until(lambda: not len(node.replica.calls))
@@ -76,12 +76,12 @@ def test_a_call_that_was_queued_is_sent_until_it_is_known_what_became_of_it(clus
     cluster.until(lambda: done)
     assert isinstance(done[0], Queued)
     leader = (cluster.leader.id, cluster.leader.replica.engine.term)
-    calls.send_all_again()
-    (queued,) = calls.errands.values()
+    calls.resend_all()
+    (queued,) = calls.batches.values()
     assert queued.is_queued
     (command,) = queued.commands.values()
-    assert [one.commands for one in calls.to_send(leader, 1000.0)] == [[command]]
-    assert [one.commands for one in calls.to_send(leader, 1001.0)] == [[command]]  # the first was lost
+    assert [one.commands for one in calls.take_unsent(leader, 1000.0)] == [[command]]
+    assert [one.commands for one in calls.take_unsent(leader, 1001.0)] == [[command]]  # the first was lost
 
 
 def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster):
@@ -90,7 +90,7 @@ def test_one_opening_of_the_nodes_lease_is_on_its_way_at_a_time(cluster: Cluster
     for number in range(5):
         start(follower, number)
         cluster.run(4.0)
-    asked = [errand.commands[number] for number, errand in follower.replica.calls.errands.items()]
+    asked = [errand.commands[number] for number, errand in follower.replica.calls.batches.items()]
     assert len([command for command in asked if isinstance(command, c.OpenNode)]) == 1
 
 

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
-from lockd.raft.transport import Limits
+from lockd.raft.transport import LinkLimits
 from lockd.raft.transport.frames import framed
-from lockd.raft.transport.tls_stream import Secured
+from lockd.raft.transport.tls_stream import TlsStream
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.raft.transport.wire import Raw, links, security_of
 from tests.support.certificates import Authority
@@ -86,14 +86,14 @@ def test_a_handshake_that_goes_no_further_is_closed_in_time(loop, start, securit
 def test_a_flood_of_handshakes_is_bounded_and_keeps_nobody_out(loop, security):
     async def scenario():
         context = security(2).client
-        async with links(1, members=3, security=security, strangers_max=4, handshake_s=60.0) as nodes:
+        async with links(1, members=3, security=security, unauthenticated_max=4, handshake_s=60.0) as nodes:
             flood = [await Raw.dial(nodes[1][0]) for _ in range(20)]
             for raw in flood:
                 raw.write(Client(context).says())
             for raw in flood[:16]:
                 await raw.ended()
-            assert nodes[1][0]._door is not None
-            assert len(nodes[1][0]._door._strangers) == 4
+            assert nodes[1][0]._acceptor is not None
+            assert len(nodes[1][0]._acceptor._unauthenticated) == 4
             await gets_through(nodes, security)
             for raw in flood[16:]:
                 await raw.close()
@@ -111,7 +111,7 @@ def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security
     async def scenario():
         hello = Client(security(2).client).says()
         async with links(1, members=2, security=security, redial_s_min=30.0, redial_s_max=60.0) as nodes:
-            door = nodes[1][0]._door
+            door = nodes[1][0]._acceptor
             assert door is not None
             gc.collect()
             gc.disable()
@@ -125,8 +125,8 @@ def test_the_memory_of_a_handshake_is_freed_without_the_collector(loop, security
                 for _ in range(3):
                     await gets_through(nodes, security)
                     nodes[1][1].frames.clear()
-                await async_eventually(lambda: not door._strangers and not door._admitted, 5.0)
-                held = [each for each in gc.get_objects() if isinstance(each, Secured) and each._tls is not None]
+                await async_eventually(lambda: not door._unauthenticated and not door._authenticated, 5.0)
+                held = [each for each in gc.get_objects() if isinstance(each, TlsStream) and each._tls is not None]
                 assert len(held) <= 1  # the one that dials node 2
                 assert alive() - before <= 3  # asyncio's own, of the three that got through
             finally:
@@ -236,7 +236,7 @@ class Above(asyncio.Protocol):
 
 def layer(security, node, *, server):
     below, above = Below(), Above()
-    secured = Secured(above, security(node), server=server, host="127.0.0.1", bytes_max=Limits().tls_bytes_max)
+    secured = TlsStream(above, security(node), server=server, host="127.0.0.1", bytes_max=LinkLimits().tls_bytes_max)
     secured.connection_made(below)
     return below, secured, above
 
@@ -265,9 +265,9 @@ def test_what_is_written_arrives_however_the_stream_is_cut(security, cut, sizes)
     acceptor[1].bytes_max = dialler[1].bytes_max = None
     exchange(dialler, acceptor, cut)
     assert (dialler[2].heard, acceptor[2].heard) == (sent, b"back")
-    assert dialler[1].names(2)
-    assert acceptor[1].names(1)
-    assert not dialler[1].names(1)
+    assert dialler[1].has_certificate_of(2)
+    assert acceptor[1].has_certificate_of(1)
+    assert not dialler[1].has_certificate_of(1)
     assert not dialler[0].over
     assert not acceptor[0].over
 
@@ -288,7 +288,7 @@ def test_a_handshake_that_was_tampered_with_authenticates_nobody(security, secon
     victim_says, victim[0].written = victim[0].written, b""
     other[1].data_received(victim_says)
     exchange(dialler, acceptor)
-    assert not (dialler[1].names(2) and acceptor[1].names(1)) or place in HARMLESS
+    assert not (dialler[1].has_certificate_of(2) and acceptor[1].has_certificate_of(1)) or place in HARMLESS
     for below, secured, above in (dialler, acceptor):
         if below.over:
             secured.connection_lost(None)
@@ -305,6 +305,6 @@ def test_nothing_that_a_stranger_sends_reaches_what_is_above(security, data):
     below, secured, above = layer(security, 1, server=True)
     secured.data_received(data)
     assert above.heard == b""
-    assert not secured.names(2)
+    assert not secured.has_certificate_of(2)
     secured.connection_lost(None)
     assert (above.lost[0] is not None) == below.over

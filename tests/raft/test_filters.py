@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from lockd.raft.engine.filters import Message
 from lockd.raft.errors import Diverged
 from lockd.raft.journal import LogEntry
-from tests.raft.rig import HandClock, Ours, append
+from tests.raft.rig import ManualClock, Ours, append
 
 FOLLOWERS_TERMS, LEADERS_TERMS, LEADER = (1, 3, 5), (2, 4, 6), 7
 
@@ -84,7 +84,7 @@ def messages(draw: st.DrawFn, leader: list[LogEntry]) -> Message:
 
 
 def follower_like(model: Model) -> Ours:
-    ours = Ours(HandClock(), 1, (2, 3))
+    ours = Ours(ManualClock(), 1, (2, 3))
     ours.receives(2, append(5, 1, 0, model.log[1:], model.commit))
     ours.ticks()
     ours.journal.compact(model.first)
