@@ -49,7 +49,7 @@ def check_client() -> None:
     if found != __version__:
         raise ImportError(
             f"lockd {__version__} works with lockd_client {__version__}, and this process has loaded {found} from "
-            f"{loaded}. lockd brings its own: pip uninstall lockd-client, or import lockd first."
+            f"{loaded}. lockd includes its own client: run pip uninstall lockd-client, or import lockd first."
         )
 
 

@@ -35,8 +35,8 @@ def read_private(path: Path) -> tuple[bytes, tuple[str, ...]]:
     with path.open("rb") as file:
         mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
         if mode & _OTHERS:
-            raise NotPrivate(f"{path} is open to every user (mode {mode:04o}); {how_to_close(path)}")
-        warnings = (f"{path} is open to its group (mode {mode:04o})",) if mode & _GROUP else ()
+            raise NotPrivate(f"{path} is accessible to all users (mode {mode:04o}); {how_to_close(path)}")
+        warnings = (f"{path} is accessible to its group (mode {mode:04o})",) if mode & _GROUP else ()
         return file.read(), warnings
 
 

@@ -108,7 +108,7 @@ def _go_nodes(content: Any, source: str) -> tuple[NodeAddress, ...]:
 
 def _go_node(id: int, value: object, source: str) -> NodeAddress:
     if not isinstance(value, str) or whole(value) is not None:
-        raise ConfigError(f'"{id}"', f"is {native(value)!r}; the Go lockd's form has host:port there", source)
+        raise ConfigError(f'"{id}"', f"must be host:port in the Go lockd's format, not {native(value)!r}", source)
     host, port = split_address(value, f'"{id}"', source)
     down = port > PORT_MAX - GO_PEER_PORT_OFFSET
     peer_port = port - GO_PEER_PORT_OFFSET if down else port + GO_PEER_PORT_OFFSET
@@ -141,7 +141,7 @@ class _Reader(Reader):
         top = self.mapping(content, "the file", _FIELDS)
         entries = top.get("nodes")
         if not isinstance(entries, list) or not entries:
-            raise self.error("nodes", "is a list of nodes, each with id, host, port and peer_port")
+            raise self.error("nodes", "must be a list of nodes, each with id, host, port and peer_port")
         timing = Timing(**self.numbers(top, _TIMING_FIELDS))
         derived = {"ttl_min_ms": 2 * timing.election_timeout_max_ms}
         given = top.get("limits")
@@ -167,12 +167,14 @@ class _Reader(Reader):
         node = self.mapping(entry, prefix, _NODE_FIELDS)
         numbers = self.numbers(node, ("id", "port", "http_port", "peer_port"), f"{prefix}.")
         if "id" not in numbers:
-            raise self.error(f"{prefix}.id", "is missing; it is a number from 1, another for every node")
+            raise self.error(f"{prefix}.id", "is missing; give each node a unique number, starting from 1")
         host = self.text(node, "host", "a host name or an address", f"{prefix}.")
         if host is None:
-            raise self.error(f"{prefix}.host", "is missing; it is where the other nodes and clients reach this one")
+            raise self.error(
+                f"{prefix}.host", "is missing; give the address at which peers and clients reach this node"
+            )
         if number(host) is not None:
-            raise self.error(f"{prefix}.host", f"is {host}; it is a host name or an address")
+            raise self.error(f"{prefix}.host", f"must be a host name or an address, not {host}")
         port = numbers.get("port", DEFAULT_PORT)
         peer_port = numbers.get("peer_port", port + PEER_PORT_OFFSET)
         return NodeAddress(

@@ -20,12 +20,12 @@ class Reader:
     def mapping(self, content: object, name: str, known: Iterable[str]) -> Mapping[str, object]:
         """Returns `content` after checking that it is a mapping with only the known keys."""
         if not isinstance(content, dict):
-            raise self.error(name, f"has no fields; it takes {', '.join(known)}")
+            raise self.error(name, f"must be a mapping; its fields are {', '.join(known)}")
         for key in content:
             if key not in known:
                 near = difflib.get_close_matches(str(key), list(known), n=1)
-                hint = f"did you mean {near[0]}?" if near else f"known are {', '.join(known)}"
-                raise self.error(str(key) if name == "the file" else f"{name}.{key}", f"is not known; {hint}")
+                hint = f"did you mean {near[0]}?" if near else f"the valid fields are {', '.join(known)}"
+                raise self.error(str(key) if name == "the file" else f"{name}.{key}", f"is not a valid field; {hint}")
         return content
 
     def numbers(self, content: Mapping[str, object], names: Iterable[str], prefix: str = "") -> dict[str, int]:
@@ -37,7 +37,7 @@ class Reader:
                 continue
             number = whole(value)
             if number is None:
-                raise self.error(f"{prefix}{name}", f"is {native(value)!r}; it is a whole number in plain decimals")
+                raise self.error(f"{prefix}{name}", f"must be a decimal integer, not {native(value)!r}")
             values[name] = number
         return values
 
@@ -46,7 +46,7 @@ class Reader:
         value = content.get(name)
         result = False if value is None else truth(value)
         if result is None:
-            raise self.error(name, f"is {native(value)!r}; it is true or false")
+            raise self.error(name, f"must be true or false, not {native(value)!r}")
         return result
 
     def text(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> str | None:
@@ -57,7 +57,7 @@ class Reader:
         value = content.get(name)
         if value is not None and not isinstance(value, str):
             raise self.error(
-                f"{prefix}{name}", f"is no text; it is {expected}"
+                f"{prefix}{name}", f"must be a string: {expected}"
             )  # The value is omitted: it may be a secret.
         return None if value is None else str(value)
 
@@ -67,7 +67,7 @@ class Reader:
         if value is None:
             return ()
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-            raise self.error(name, f"is no list of texts; it is {expected}")
+            raise self.error(name, f"must be {expected}")
         return tuple(map(str, value))
 
     def path(self, content: Mapping[str, object], name: str, prefix: str = "") -> str | None:
@@ -80,7 +80,7 @@ class Reader:
         except UnicodeEncodeError:
             encoded = b""
         if not encoded or b"\0" in encoded:
-            raise self.error(f"{prefix}{name}", f"is {value!r}; it is a path")
+            raise self.error(f"{prefix}{name}", f"must be a path, not {value!r}")
         return value
 
     def error(self, name: str, what: str) -> ConfigError:

@@ -47,9 +47,9 @@ class ClusterCertificates:
         """
         ca_files = {config.tls.ca for config in self._configs.values() if config.tls is not None}
         if not ca_files:
-            raise ConfigError("tls", "is missing: it names the files of certificates", self._source)
+            raise ConfigError("tls", "is missing; it must name the certificate files", self._source)
         if len(ca_files) > 1:
-            raise ConfigError("tls.ca", "is another file for every node; they have one authority", self._source)
+            raise ConfigError("tls.ca", "differs between nodes; all nodes must share one CA", self._source)
         return Place.of_authority(ca_files.pop())
 
     def node(self, id: int) -> tuple[Place, tuple[str, ...]]:
@@ -60,9 +60,9 @@ class ClusterCertificates:
         config = self._configs.get(id)
         if config is None:
             known = ", ".join(map(str, self._configs))
-            raise ConfigError("--id", f"{id} is not among the nodes, which are {known}", self._source)
+            raise ConfigError("--id", f"{id} is not a listed node; the nodes are {known}", self._source)
         if config.tls is None:
-            raise ConfigError("tls", "is missing: it names the files of certificates", self._source)
+            raise ConfigError("tls", "is missing; it must name the certificate files", self._source)
         return Place(config.tls.cert, config.tls.key), _hosts(config.me)
 
     def make_missing(self) -> Iterator[Written]:
@@ -75,7 +75,7 @@ class ClusterCertificates:
         tokens = [token.file for token in first.auth.tokens if token.file is not None] if first.auth else []
         if first.tls is None and peer_secret is None and not tokens:
             raise ConfigError(
-                "tls", "is missing, and so are peer_secret_file and auth: there is nothing to make", self._source
+                "tls", "is missing, and so are peer_secret_file and auth: there is nothing to create", self._source
             )
         self._check_distinct_files(peer_secret)
         if first.tls is not None:
@@ -114,8 +114,8 @@ class ClusterCertificates:
             ids = ", ".join(map(str, missing))
             raise ConfigError(
                 "tls.ca",
-                f"{ca.cert} is there and {ca.key} is not: certificates of the nodes {ids} are issued "
-                "where that key is. To begin anew, move the certificate away",
+                f"{ca.cert} exists but {ca.key} does not: issue the certificates of nodes {ids} "
+                "on the host that has that key. To start over, move the certificate away",
                 self._source,
             )
         else:
@@ -151,8 +151,8 @@ class ClusterCertificates:
             if other != use:
                 raise ConfigError(
                     use,
-                    f"{path} is {other}, too; in tls, {{id}} stands for the node's id, or make the files of one "
-                    "node at a time: lockd certs node",
+                    f"{path} is also used as {other}; put {{id}} in the tls paths, or create the files for one "
+                    "node at a time with: lockd certs node",
                     self._source,
                 )
 

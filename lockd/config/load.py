@@ -137,7 +137,7 @@ def resolve(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], is_l
         source=cluster.source,
     )
     if cluster.peer_secret is not None and cluster.peer_secret_file is not None:
-        raise ConfigError("peer_secret", "stands beside peer_secret_file; keep one of them", cluster.source)
+        raise ConfigError("peer_secret", "cannot be used together with peer_secret_file", cluster.source)
     has_secret = cluster.peer_secret is not None or cluster.peer_secret_file is not None
     validate(config, cluster.source, has_secret=has_secret)
     return replace(config, warnings=_warnings(cluster, flags, config))
@@ -156,7 +156,7 @@ def _loopback_warnings(config: Config, hosts: HostLookups) -> tuple[str, ...]:
         return ()
     where = next(iter(phrases.values()))
     fields = " and ".join(f"{field}: 0.0.0.0" for field in phrases)
-    warning = f"nodes: {where}: other hosts will not reach this node. Say where it binds, beside its host: {fields}"
+    warning = f"nodes: {where}: other hosts cannot reach this node. Add this to its entry: {fields}"
     return (warning,)
 
 
@@ -172,7 +172,7 @@ def _loopback_of(host: str, hosts: HostLookups) -> str:
 def _single_node(flags: Flags) -> ClusterFile:
     """Returns the ClusterFile of a single node that runs without --cluster."""
     if flags.id is not None:
-        raise ConfigError("--id", "chooses a node of --cluster, which is not given")
+        raise ConfigError("--id", "requires --cluster")
     host, port = split_address(flags.listen, "--listen") if flags.listen else (DEFAULT_HOST, DEFAULT_PORT)
     step = 1 if port + 2 <= PORT_MAX else -1
     node = NodeAddress(id=1, host=host, port=port, http_port=port + step, peer_port=port + 2 * step)
@@ -201,13 +201,13 @@ def _choose_me(
     local = [node for node in cluster.nodes if is_local(node.host)]
     if not local:
         raise ConfigError(
-            "nodes", f"none has an address of this machine: {listed}; say which one this is with --id", cluster.source
+            "nodes", f"no node has an address of this machine: {listed}; choose one with --id", cluster.source
         )
     if len(local) > 1:
         several = ", ".join(f"{node.id} ({node.host})" for node in local)
         raise ConfigError(
             "nodes",
-            f"several have an address of this machine: {several}; say which one this is with --id",
+            f"several nodes have an address of this machine: {several}; choose one with --id",
             cluster.source,
         )
     return local[0]
@@ -216,7 +216,7 @@ def _choose_me(
 def _by_id(cluster: ClusterFile, id: int, name: str, listed: str) -> NodeAddress:
     me = next((node for node in cluster.nodes if node.id == id), None)
     if me is None:
-        raise ConfigError(name, f"{id} is not among the nodes, which are {listed}", cluster.source)
+        raise ConfigError(name, f"{id} is not a listed node; the nodes are {listed}", cluster.source)
     return me
 
 
@@ -277,20 +277,20 @@ def _warnings(cluster: ClusterFile, flags: Flags, config: Config) -> tuple[str, 
     if addresses := exposed(config):
         warnings.append(_insecure(config, ", ".join(addresses)))
     if config.auth is not None and "admin" not in _roles(config.auth):
-        warnings.append("auth: nothing there has the role admin: only a token that the cluster keeps can make more")
+        warnings.append("auth: no entry has the role admin, so only an admin token created earlier can create tokens")
     for field, prefix in _prefixes(config.auth):
         if prefix.endswith("*"):
             warnings.append(
-                f"{field}: {prefix!r} is taken letter by letter: it means names that have a * there. "
-                f"Names that begin with {prefix[:-1]!r} are meant by that alone"
+                f"{field}: {prefix!r} is not a wildcard: it matches only names with a literal * there. "
+                f"For all names that begin with {prefix[:-1]!r}, leave out the *"
             )
     if len(config.nodes) % 2 == 0:
         count = len(config.nodes)
-        warnings.append(f"nodes: {count} survive the loss of no more nodes than {count - 1} would; use an odd number")
+        warnings.append(f"nodes: {count} nodes tolerate no more failures than {count - 1}; use an odd number")
     if cluster.peer_secret is not None:
-        warnings.append(f"peer_secret: whoever reads {cluster.source} has it; peer_secret_file keeps it apart")
+        warnings.append(f"peer_secret: anyone who can read {cluster.source} knows it; use peer_secret_file instead")
     if config.persistence == "memory":
-        warnings.append("--persistence memory: every lock is forgotten when this node stops")
+        warnings.append("--persistence memory: all locks are lost when this node stops")
         if flags.data_dir is not None:
             warnings.append("--data-dir: is not used with --persistence memory")
     return tuple(warnings)
@@ -313,7 +313,7 @@ def _insecure(config: Config, addresses: str) -> str:
             f"insecure: no tokens and no certificates on {addresses}: anybody who reaches it can take and release locks"
         )
     if config.auth is not None:
-        return f"insecure: no TLS on {addresses}: tokens travel in the clear, and whoever sees one can use it"
+        return f"insecure: no TLS on {addresses}: tokens are sent unencrypted, and anyone who sees one can use it"
     return f"insecure: no TLS on {addresses}: anybody who reaches it can take and release locks"
 
 

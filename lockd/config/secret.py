@@ -29,7 +29,7 @@ def checked_secret(text: bytes, field: str, source: str) -> bytes:
     """Returns the secret as files.secret() normalises it. Raises ConfigError if it is too short."""
     secret = files.secret(text)
     if len(secret) < SECRET_BYTES_MIN:
-        raise ConfigError(field, f"has {len(secret)} bytes; the least is {SECRET_BYTES_MIN}", source)
+        raise ConfigError(field, f"has {len(secret)} bytes; the minimum is {SECRET_BYTES_MIN}", source)
     return secret
 
 
@@ -73,5 +73,5 @@ def users_secret(folder: Path) -> bytes:
             FIELD, f"is not configured, and {path} cannot be used: {error.strerror}; name a file in cluster.yml"
         ) from error
     if mode & _NOT_MINE:
-        raise ConfigError(FIELD, f"{path} is open to other users (mode {mode:04o}); say: chmod 600 {path}")
+        raise ConfigError(FIELD, f"{path} is accessible to other users (mode {mode:04o}); run: chmod 600 {path}")
     return checked_secret(text, str(path), "")

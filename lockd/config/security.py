@@ -29,7 +29,7 @@ PREFIX_BYTES_MAX = 512
 DECLARED_MAX = 1000
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@:-]{0,63}")
-NAME_IS = "1 to 64 letters, digits, and . _ @ : -, of which the first is a letter or a digit"
+NAME_IS = "1 to 64 letters, digits or . _ @ : -, starting with a letter or a digit"
 
 _TLS_FIELDS = ("ca", "cert", "key", "client_certificates")
 _AUTH_FIELDS = ("tokens", "certificates")
@@ -50,7 +50,7 @@ def tls_section(reader: Reader, content: object) -> Tls:
     for name in ("ca", "cert", "key"):
         path = reader.path(section, name, "tls.")
         if path is None:
-            raise reader.error(f"tls.{name}", "is missing; tls needs the paths ca, cert and key, of files in PEM")
+            raise reader.error(f"tls.{name}", "is missing; tls requires ca, cert and key, the paths of PEM files")
         paths[name] = Path(path)
     wanted = _choice(reader, section, "client_certificates", get_args(ClientCertificates), "tls.", default="none")
     return Tls(**paths, client_certificates=cast(ClientCertificates, wanted))
@@ -73,16 +73,16 @@ def auth_section(reader: Reader, content: object) -> Auth:
     names = [grant.name for grant in auth.certificates]
     for index, name in enumerate(names):
         if name in names[:index]:
-            raise reader.error(f"auth.certificates[{index}].name", f"{name} is that of another entry, too")
+            raise reader.error(f"auth.certificates[{index}].name", f"{name} is also used by another entry")
     return auth
 
 
 def _entries(reader: Reader, section: Mapping[str, object], name: str) -> list[object]:
     entries = section.get(name, [])
     if not isinstance(entries, list):
-        raise reader.error(f"auth.{name}", "is a list; each entry has a name and a role")
+        raise reader.error(f"auth.{name}", "must be a list of entries, each with a name and a role")
     if len(entries) > DECLARED_MAX:
-        raise reader.error(f"auth.{name}", f"has {len(entries)} entries; the most is {DECLARED_MAX}")
+        raise reader.error(f"auth.{name}", f"has {len(entries)} entries; the limit is {DECLARED_MAX}")
     return entries
 
 
@@ -91,14 +91,14 @@ def _token(reader: Reader, entry: object, field: str) -> DeclaredToken:
     token = cast(Mapping[str, object], entry)
     file, hash = reader.path(token, "file", f"{field}."), token.get("sha256")
     if (file is None) == (hash is None):
-        both = "stands beside sha256; keep one of them" if file else "is missing, and so is sha256; give one of them"
+        both = "cannot be used together with sha256" if file else "is missing, and so is sha256; give one of them"
         raise reader.error(f"{field}.file", both)
     if file is not None:
         return DeclaredToken(**grant, sha256=_UNREAD, file=Path(file))
     digits = _HASH.fullmatch(hash) if isinstance(hash, str) else None
     if digits is None:  # The value might be the secret itself, so the message omits it.
         raise reader.error(
-            f"{field}.sha256", "is not 64 hexadecimal digits; make them with: printf %s SECRET | sha256sum"
+            f"{field}.sha256", "must be 64 hexadecimal digits; compute them with: printf %s SECRET | sha256sum"
         )
     return DeclaredToken(**grant, sha256=bytes.fromhex(digits[1]))
 
@@ -107,9 +107,9 @@ def _grant(reader: Reader, entry: object, field: str, known: tuple[str, ...]) ->
     grant = reader.mapping(entry, field, known)
     name = reader.text(grant, "name", NAME_IS, f"{field}.")
     if name is None:
-        raise reader.error(f"{field}.name", f"is missing; it is {NAME_IS}")
+        raise reader.error(f"{field}.name", f"is missing; it must be {NAME_IS}")
     if not NAME.fullmatch(name):
-        raise reader.error(f"{field}.name", f"is {name!r}; it is {NAME_IS}")
+        raise reader.error(f"{field}.name", f"is {name!r}; it must be {NAME_IS}")
     role = _choice(reader, grant, "role", get_args(RoleName), f"{field}.")
     return {"name": name, "role": role, "prefixes": _prefixes(reader, grant, f"{field}.prefixes")}
 
@@ -119,9 +119,9 @@ def _prefixes(reader: Reader, grant: Mapping[str, object], field: str) -> tuple[
         return ()
     prefixes = grant["prefixes"]
     if not isinstance(prefixes, list) or not prefixes:  # An empty list could be read as either no names or all.
-        raise reader.error(field, "is a list of prefixes of lock names; without the field it is all names")
+        raise reader.error(field, "must be a non-empty list of lock name prefixes; omit it to allow all names")
     if len(prefixes) > PREFIXES_MAX:
-        raise reader.error(field, f"has {len(prefixes)} prefixes; the most is {PREFIXES_MAX}")
+        raise reader.error(field, f"has {len(prefixes)} prefixes; the limit is {PREFIXES_MAX}")
     for number, prefix in enumerate(prefixes):
         _check_prefix(reader, prefix, f"{field}[{number}]")
     return tuple(map(str, prefixes))
@@ -129,15 +129,15 @@ def _prefixes(reader: Reader, grant: Mapping[str, object], field: str) -> tuple[
 
 def _check_prefix(reader: Reader, prefix: object, field: str) -> None:
     if not isinstance(prefix, str):
-        raise reader.error(field, f"is {prefix!r}; it is text that names of locks begin with")
+        raise reader.error(field, f"must be a string, not {prefix!r}")
     try:
         size = len(prefix.encode())
     except UnicodeEncodeError as error:
         raise reader.error(field, f"is {prefix!r}, which is not UTF-8") from error
     if not 1 <= size <= PREFIX_BYTES_MAX:
-        raise reader.error(field, f"has {size} bytes; it takes 1 to {PREFIX_BYTES_MAX}")
+        raise reader.error(field, f"has {size} bytes; it must have 1 to {PREFIX_BYTES_MAX}")
     if any(unicodedata.category(character) == "Cc" for character in prefix):
-        raise reader.error(field, f"is {prefix!r}; names of locks have no control characters")
+        raise reader.error(field, f"is {prefix!r}; lock names cannot contain control characters")
 
 
 def _choice(
@@ -150,10 +150,10 @@ def _choice(
 ) -> str:
     what = f"{', '.join(known[:-1])} or {known[-1]}"
     if name not in content and default is None:
-        raise reader.error(f"{prefix}{name}", f"is missing; it is {what}")
+        raise reader.error(f"{prefix}{name}", f"is missing; it must be {what}")
     value = content.get(name, default)
     if value not in known:
-        raise reader.error(f"{prefix}{name}", f"is {native(value)!r}; it is {what}")
+        raise reader.error(f"{prefix}{name}", f"must be {what}, not {native(value)!r}")
     return str(value)
 
 
@@ -180,7 +180,7 @@ def read_tokens(auth: Auth, source: str) -> tuple[Auth, tuple[str, ...]]:
         if first != index:
             raise ConfigError(
                 f"auth.tokens[{index}]",
-                f"{token.name} has the secret of auth.tokens[{first}], {tokens[first].name}; each has one of its own",
+                f"{token.name} has the same secret as auth.tokens[{first}], {tokens[first].name}; each needs its own",
                 source,
             )
         tokens.append(token)
@@ -192,10 +192,10 @@ def _hash_of(content: bytes, path: Path, field: str, source: str) -> bytes:
     if not SECRET_CHARACTERS_MIN <= len(secret) <= SECRET_CHARACTERS_MAX:
         raise ConfigError(
             field,
-            f"{path}: the secret has {len(secret)} characters; it takes {SECRET_CHARACTERS_MIN} to "
+            f"{path}: the secret has {len(secret)} characters; it must have {SECRET_CHARACTERS_MIN} to "
             f"{SECRET_CHARACTERS_MAX}. Make one with: openssl rand -hex 32",
             source,
         )
     if not all(0x21 <= byte <= 0x7E for byte in secret):
-        raise ConfigError(field, f"{path}: the secret is one word of printable ASCII, without blanks", source)
+        raise ConfigError(field, f"{path}: the secret must be printable ASCII without spaces", source)
     return hashlib.sha256(secret).digest()

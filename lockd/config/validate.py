@@ -83,7 +83,7 @@ def exposed(config: Config) -> tuple[str, ...]:
 
 def _check_nodes(config: Config, source: str) -> None:
     if len(config.nodes) > NODES_MAX:
-        raise ConfigError("nodes", f"has {len(config.nodes)} nodes; the most is {NODES_MAX}", source)
+        raise ConfigError("nodes", f"has {len(config.nodes)} nodes; the limit is {NODES_MAX}", source)
     me = config.me
     if (config.listen_host, config.listen_port) != (me.listen or (me.host, me.port)) or not source:
         _check_listen(config)
@@ -96,11 +96,13 @@ def _check_nodes(config: Config, source: str) -> None:
         _check_address("--http", config.http, "")
     for origin in config.http_origins:
         if not ORIGIN.fullmatch(origin):
-            raise ConfigError("http_origins", f"{origin!r} is no origin, as https://console.example.org is", source)
+            raise ConfigError(
+                "http_origins", f"{origin!r} is not an origin such as https://console.example.org", source
+            )
     if config.persistence == "memory" and len(config.nodes) > 1:
         raise ConfigError(
             "--persistence",
-            f"memory is for one node, and nodes has {len(config.nodes)}: a node that forgets its votes breaks Raft",
+            f"memory requires a single node, not {len(config.nodes)}: a node that forgets its votes breaks Raft",
             source,
         )
 
@@ -110,7 +112,7 @@ def _check_listen(config: Config) -> None:
     me = config.me
     for kind, port in (("http_port", me.http_port), ("peer_port", config.peer_place[1])):
         if port == config.listen_port:
-            raise ConfigError("--listen", f"{port} is the {kind} of node {me.id} already")
+            raise ConfigError("--listen", f"{port} is already the {kind} of node {me.id}")
 
 
 def _check_address(name: str, host_port: tuple[str, int], source: str) -> None:
@@ -121,13 +123,13 @@ def _check_address(name: str, host_port: tuple[str, int], source: str) -> None:
 def _check_node(node: NodeAddress, source: str, *, alone: bool) -> None:
     name = f"nodes: id {node.id}"
     if not 1 <= node.id <= ID_MAX:
-        raise ConfigError(name, f"is not in 1 to {ID_MAX}", source)
+        raise ConfigError(name, f"must be between 1 and {ID_MAX}", source)
     check_host(f"{name}: host", node.host, source)
     if node.host in ("0.0.0.0", "::") and not alone:  # noqa: S104  # refused, not bound
         raise ConfigError(
             f"{name}: host",
-            f"{node.host} is no address that other nodes could dial. host is what they are told; where this node binds "
-            f"is said beside it: listen: {node.host} and peer_listen: {node.host}",
+            f"{node.host} is not an address that other nodes can connect to. Set host to the advertised address, "
+            f"and to bind to all interfaces add listen: {node.host} and peer_listen: {node.host}",
             source,
         )
     _check_port(f"{name}: port", node.port, source, lowest=1)
@@ -146,7 +148,7 @@ def check_host(name: str, host: str, source: str) -> None:
 
 def _check_port(name: str, port: int, source: str, *, lowest: int) -> None:
     if not lowest <= port <= PORT_MAX:
-        raise ConfigError(name, f"{port} is not in {lowest} to {PORT_MAX}", source)
+        raise ConfigError(name, f"{port} is not between {lowest} and {PORT_MAX}", source)
 
 
 def _check_unique(config: Config, source: str) -> None:
@@ -154,7 +156,7 @@ def _check_unique(config: Config, source: str) -> None:
     taken: dict[tuple[str, int], str] = {}
     for node in config.nodes:
         if node.id in ids:
-            raise ConfigError("nodes", f"two have the id {node.id}", source)
+            raise ConfigError("nodes", f"two nodes have the id {node.id}", source)
         ids.add(node.id)
         for kind, port in (("port", node.port), ("http_port", node.http_port), ("peer_port", node.peer_port)):
             host_port, user = (node.host.lower(), port), f"{kind} of node {node.id}"
@@ -167,9 +169,9 @@ def _check_ranges(config: Config, source: str) -> None:
     for name, value in _numbers(config):
         low, high = RANGES[name]
         if value < low:
-            raise ConfigError(name, f"{value} is below {low}", source)
+            raise ConfigError(name, f"{value} is below the minimum of {low}", source)
         if value > high:
-            raise ConfigError(name, f"{value} is above {high}", source)
+            raise ConfigError(name, f"{value} is above the maximum of {high}", source)
 
 
 def _numbers(config: Config) -> Iterator[tuple[str, int]]:
@@ -223,8 +225,7 @@ def _check_grants(config: Config, source: str) -> None:
     if wanted != "required":
         raise ConfigError(
             "auth.certificates",
-            f"has {len(config.auth.certificates)} entries, and tls.client_certificates, which must be required for "
-            f"them, is {wanted}",
+            f"requires tls.client_certificates to be required, but it is {wanted}",
             source,
         )
 
@@ -239,15 +240,15 @@ def _check_exposure(config: Config, source: str, has_secret: bool) -> None:
     if addresses and not config.insecure:
         raise ConfigError(
             "insecure" if config.tls is None else "auth",
-            f"{', '.join(addresses)} is beyond loopback, and {_missing_protection(config)}. "
-            "Say --insecure, or insecure: true, if the network is trusted",
+            f"{', '.join(addresses)} is not a loopback address, and {_missing_protection(config)}. "
+            "If the network is trusted, use --insecure or insecure: true",
             source,
         )
     remote = [node for node in config.nodes if not is_loopback(node.host)]
     if len(config.nodes) > 1 and remote and not has_secret:
         raise ConfigError(
             "peer_secret_file",
-            f"is missing; nodes beyond loopback need a secret that all of them know (node {remote[0].id} is at "
+            f"is missing; nodes that are not on loopback require a shared secret (node {remote[0].id} is at "
             f"{remote[0].host}). Make one with: openssl rand -hex 32 > FILE; chmod 600 FILE",
             source,
         )
@@ -257,10 +258,10 @@ def _missing_protection(config: Config) -> str:
     if config.tls is not None:
         return (
             "there is neither auth nor client_certificates: required: anybody who reaches it could take and release "
-            "locks. Give callers tokens in a section auth"
+            "locks. Add an auth section with access tokens"
         )
     if config.auth is not None:
-        what = "tokens would travel in the clear. Add a section tls"
+        what = "tokens would be sent unencrypted. Add a tls section"
     else:
-        what = "anybody who reaches it could take and release locks. Add sections tls and auth"
-    return f"there is no TLS: {what}; `lockd certs init --cluster FILE` makes the files that they name"
+        what = "anybody who reaches it could take and release locks. Add tls and auth sections"
+    return f"there is no TLS: {what}; `lockd certs init --cluster FILE` creates the files"

@@ -310,7 +310,7 @@ class Node:
         try:
             config = self._reload()
         except ConfigError as error:
-            log.error("cluster.yml is not taken", reason=str(error))
+            log.error("cluster.yml is invalid and was not reloaded", reason=str(error))
             return
         self.services.allow_origins(config)
         self._reloader.reload(config)
@@ -324,7 +324,7 @@ class Node:
         self._link.meet({node.id: (node.host, node.peer_port) for node in nodes})
         self.services.meet(nodes)
         self.replica.members.read(frozenset(node.id for node in nodes))
-        log.info("nodes read again", nodes=[node.id for node in nodes])
+        log.info("node list reloaded", nodes=[node.id for node in nodes])
 
     def _apply_auth(self, auth: Auth) -> None:
         self._policy.declare(auth)
@@ -380,17 +380,15 @@ class Node:
                 remind_at = loop.time() + JOIN_REMINDER_S
                 store = "comes from a backup" if replica.journal.restored else "is new"
                 if replica.entering.waits and replica.journal.last > 1:
-                    log.info(
-                        "this node was let in, and gets all that the cluster holds", applied=replica.journal.applied
-                    )
+                    log.info("this node was added to the cluster and is catching up", applied=replica.journal.applied)
                 elif replica.entering.waits:
                     log.info(
-                        "this node waits to be let in. If it lost its disk, the others do that by themselves",
+                        "this node is waiting to be added. A member that lost its disk is re-added automatically",
                         type=f"lockd member add {replica.me}",
                     )
                 else:
                     log.info(
-                        f"joining: this node's store {store}, every other member is asked",
+                        f"joining: this node's store {store}, so it waits to hear from every other member",
                         missing=replica.entering.missing,
                     )
             await asyncio.sleep(HEALTH_INTERVAL_S)

@@ -84,9 +84,9 @@ class Renewal:
         """
         started = self._started
         if ignored := needs_restart(started, config):
-            log.warning("changes of cluster.yml that need a new start", fields=ignored)
+            log.warning("some changes to cluster.yml require a restart", fields=ignored)
         if "tls" in ignored or "auth" in ignored:
-            log.warning("to begin or to end with tls or auth takes a new start")
+            log.warning("turning tls or auth on or off requires a restart")
         if "tls" in ignored:
             config = replace(config, tls=self._config.tls)
         if "auth" in ignored:
@@ -95,7 +95,9 @@ class Renewal:
         self._renew_certificates()
         if config.auth is not None:
             self._apply_auth(config.auth)
-            log.info("tokens read again", tokens=len(config.auth.tokens), certificates=len(config.auth.certificates))
+            log.info(
+                "access tokens reloaded", tokens=len(config.auth.tokens), certificates=len(config.auth.certificates)
+            )
 
     def _renew_certificates(self) -> None:
         try:
@@ -104,7 +106,7 @@ class Renewal:
             if material is not None and is_new:
                 self._apply_certificates(material)
         except CertificateError as error:
-            self._certificates.failed("certificates stay as they are", error)
+            self._certificates.failed("certificates were not reloaded", error)
             return
         self._certificates.succeeded()
         if material is None or not is_new:
@@ -119,13 +121,13 @@ class Renewal:
         try:
             auth = reread_tokens(self._config.auth)
         except ConfigError as error:
-            self._tokens.failed("declared tokens stay as they are", error)
+            self._tokens.failed("access tokens were not reloaded", error)
             return
         self._tokens.succeeded()
         if auth != self._config.auth:
             self._config = replace(self._config, auth=auth)
             self._apply_auth(auth)
-            log.info("tokens read again", tokens=len(auth.tokens), certificates=len(auth.certificates))
+            log.info("access tokens reloaded", tokens=len(auth.tokens), certificates=len(auth.certificates))
 
 
 class _FileGroup:

@@ -46,8 +46,8 @@ def _not_routed(request: Request, error: Exception) -> Response:
     """
     assert isinstance(error, HTTPException)
     if error.status_code == 404:
-        return problems.of(Problem(404, "there is nothing at this path"))
+        return problems.of(Problem(404, "no such path"))
     at_path = [route for route in request.app.routes if route.matches(request.scope)[0] is not Match.NONE]
     methods = {method for route in at_path for method in getattr(route, "methods", None) or ()}
     allowed = {"allow": ", ".join(sorted(methods))}
-    return problems.of(Problem(error.status_code, "this path has no such method", headers=allowed))
+    return problems.of(Problem(error.status_code, "method not allowed for this path", headers=allowed))

@@ -106,7 +106,7 @@ class Guard:
         if not self._is_known(host):
             raise Problem(
                 421,
-                "this node is not known by that name",
+                "unknown host name",
                 f"The request names the host {host[:200]!r}. Use the node's address, or add "
                 f"{scope['scheme']}://{host[:200]} to {self._origins_in}.",
             )
@@ -114,8 +114,8 @@ class Guard:
         if origin and origin not in (own, _other_scheme(own)):
             raise Problem(
                 403,
-                "a page of another site may not ask",
-                f"The page is of {origin[:200]!r}. Add it to {self._origins_in} if it is yours.",
+                "cross-origin request refused",
+                f"The request comes from the origin {origin[:200]!r}. If you trust it, add it to {self._origins_in}.",
             )
 
     def _is_known(self, host: str) -> bool:

@@ -154,7 +154,7 @@ class Edge:
 
 def _internal_error(error: Exception, path: str) -> Refused:
     """Logs an unexpected exception, and returns an INTERNAL error that reveals no details to the caller."""
-    log.error("a request over HTTP failed", path=path, exc_info=error)
+    log.error("HTTP request failed", path=path, exc_info=error)
     return Refused(Reason.INTERNAL)
 
 
@@ -200,4 +200,4 @@ def query(scope: Scope) -> list[tuple[str, str]]:
     try:
         return parse_qsl(scope["query_string"].decode("ascii"), keep_blank_values=True, errors="strict")
     except ValueError:
-        raise Refused(Reason.INVALID_ARGUMENT, "the query is not UTF-8") from None
+        raise Refused(Reason.INVALID_ARGUMENT, "the query string is not valid UTF-8") from None

@@ -90,7 +90,7 @@ class Door:
             if not self._is_optional:
                 raise
             log.warning(
-                "no HTTP: its port is taken; choose another with http_port or --http",
+                "HTTP is disabled because its port is in use; choose another with http_port or --http",
                 port=address[1],
                 reason=error.strerror or str(error),
             )

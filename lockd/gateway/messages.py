@@ -26,12 +26,12 @@ def from_json(kind: Descriptor, body: bytes, fields: Mapping[str, str]) -> Messa
     try:
         text = body.decode().strip() or "{}"
         if not text.startswith("{"):  # The parser would accept an empty list or string.
-            raise _invalid(f"the body is no {kind.name} in JSON: it is no object")
+            raise _invalid(f"the body is not a valid {kind.name}: it must be a JSON object")
         json_format.Parse(text, message)
     except UnicodeDecodeError:
-        raise _invalid("the body is not UTF-8") from None
+        raise _invalid("the body is not valid UTF-8") from None
     except (json_format.ParseError, ValueError, RecursionError) as error:
-        raise _invalid(f"the body is no {kind.name} in JSON: {error}") from None
+        raise _invalid(f"the body is not a valid {kind.name} in JSON: {error}") from None
     return _set_fields(message, fields.items())
 
 
@@ -50,7 +50,7 @@ def _set_fields(message: Message, fields: Iterable[tuple[str, str]]) -> Message:
     for name, text in fields:
         field = known.get(name)
         if field is None or field.message_type is not None:
-            raise _invalid(f"{name!r} is no field that a query of {kind.name} has")
+            raise _invalid(f"{name!r} is not a query parameter of {kind.name}")
         value = _value(field, text)
         if field.is_repeated:
             values.setdefault(field.json_name, []).append(value)
@@ -61,20 +61,20 @@ def _set_fields(message: Message, fields: Iterable[tuple[str, str]]) -> Message:
     try:
         json_format.ParseDict(values, message)
     except (json_format.ParseError, ValueError) as error:
-        raise _invalid(f"the query is no {kind.name}: {error}") from None
+        raise _invalid(f"the query is not a valid {kind.name}: {error}") from None
     return message
 
 
 def _value(field: Any, text: str) -> Any:
     """Converts a query value to protobuf's JSON form, in which numbers and enum names may remain strings."""
     if field.enum_type is not None and text not in field.enum_type.values_by_name:
-        raise _invalid(f"{field.name} is one of {', '.join(field.enum_type.values_by_name)}, not {text[:100]!r}")
+        raise _invalid(f"{field.name} must be one of {', '.join(field.enum_type.values_by_name)}, not {text[:100]!r}")
     if field.cpp_type != FieldDescriptor.CPPTYPE_BOOL:
         return text
     try:
         return _BOOLS[text.lower()]
     except KeyError:
-        raise _invalid(f"{field.name} is true or false, not {text!r}") from None
+        raise _invalid(f"{field.name} must be true or false, not {text!r}") from None
 
 
 def _invalid(detail: str) -> Refused:

@@ -52,11 +52,11 @@ async def body(receive: Receive, bytes_max: int) -> bytes:
                     raise CallerGone
                 parts += message.get("body", b"")
                 if len(parts) > bytes_max:
-                    raise Problem(413, "the body is too long", f"message_bytes: the bound is {bytes_max}")
+                    raise Problem(413, "the body is too large", f"message_bytes: the limit is {bytes_max}")
                 if not message.get("more_body", False):
                     return bytes(parts)
     except TimeoutError:
-        raise Problem(408, "the body did not arrive", f"The whole of it is due within {BODY_S:.0f} s.") from None
+        raise Problem(408, "the body did not arrive", f"The whole body must arrive within {BODY_S:.0f} s.") from None
 
 
 async def json_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
@@ -68,8 +68,8 @@ async def json_body(scope: Scope, receive: Receive, bytes_max: int) -> bytes:
     data = await body(receive, bytes_max)
     kind = Headers(scope=scope).get("content-type", "").partition(";")[0].strip().lower()
     if data and not (kind == "application/json" or kind.endswith("+json")):
-        actual = f"this one says {kind!r}" if kind else "this one says none"
-        raise Problem(415, "the body is no JSON", f"It needs the header Content-Type: application/json; {actual}.")
+        actual = f"this request has {kind!r}" if kind else "this request has none"
+        raise Problem(415, "the body is not JSON", f"Send the header Content-Type: application/json; {actual}.")
     if data.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         try:
             return files.text(data).encode()
@@ -93,11 +93,11 @@ def parts_of_path(scope: Scope, before: str, after: str, count: int) -> list[str
     parts = raw[len(head) : len(raw) - len(tail)].split(b"/", count - 1)
     matches = raw.startswith(head) and raw.endswith(tail) and len(raw) >= len(head) + len(tail)
     if not matches or len(parts) < count:
-        raise Problem(404, "there is nothing at this path")
+        raise Problem(404, "no such path")
     try:
         return [unquote_to_bytes(part).decode() for part in parts]
     except UnicodeDecodeError:
-        raise Refused(Reason.INVALID_ARGUMENT, "the path is not UTF-8") from None
+        raise Refused(Reason.INVALID_ARGUMENT, "the path is not valid UTF-8") from None
 
 
 async def while_there(work: Awaitable[T], receive: Receive) -> T:

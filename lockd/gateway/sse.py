@@ -124,5 +124,5 @@ class _EventStream:
 
 def _revision(text: str) -> int:
     if not (text.isascii() and text.isdecimal() and len(text) < 20):
-        raise Refused(Reason.INVALID_ARGUMENT, f"Last-Event-ID is {text[:40]!r}; it is a revision")
+        raise Refused(Reason.INVALID_ARGUMENT, f"Last-Event-ID must be a revision, not {text[:40]!r}")
     return int(text)

@@ -49,11 +49,11 @@ class Disk:
         if space.is_little and (self._warned_at is None or now - self._warned_at >= REMIND_S):
             self._warned_at = now
             log.warning(
-                "the disk is nearly full: without room this node stops, and no lock is lost",
+                "the disk is nearly full: if it fills up, this node stops, but no lock is lost",
                 free_bytes=space.free,
                 size_bytes=space.size,
                 data_dir=str(self._data_dir),
             )
         elif self._warned_at is not None and not space.is_little:
             self._warned_at = None
-            log.info("the disk has room again", free_bytes=space.free)
+            log.info("the disk has enough free space again", free_bytes=space.free)

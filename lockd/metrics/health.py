@@ -32,25 +32,27 @@ class Health:
         return {
             "running": "the node is stopping" if self._admission.is_stopping else "",
             "disk": self._disk(SLOW_S),
-            "store": "" if self._admission.replica.has_joined else "it is new, and the other nodes are asked first",
+            "store": ""
+            if self._admission.replica.has_joined
+            else "the store is new; waiting to hear from the other nodes",
             "leader": self._leader(),
             "certificate": f"it expired at {expires:%Y-%m-%d %H:%M} UTC" if expires and is_expired else "",
         }
 
     def _disk(self, limit_s: float) -> str:
         writing_s = self._admission.replica.writing_s
-        return f"a write has not ended for {writing_s:.0f} s" if writing_s > limit_s else ""
+        return f"a write has been pending for {writing_s:.0f} s" if writing_s > limit_s else ""
 
     def _leader(self) -> str:
         replica = self._admission.replica
         if replica.monitor.is_quarantined:
             return " ".join(problem.message for problem in replica.monitor.problems if problem.node == replica.me)
         if not replica.reaches_leader:
-            return "this node knows of no leader that it can reach"
+            return "this node cannot reach a leader"
         members = len(replica.others) + 1
         reached = len(replica.connected) + 1
         if replica.is_leader and 2 * reached <= members:
-            return f"this node leads and reaches {reached} of {members} nodes, which is no majority"
+            return f"this node is the leader but reaches only {reached} of {members} nodes, which is not a quorum"
         return ""
 
 

@@ -50,8 +50,8 @@ class Leaderless:
         reached, members = len(self._member.connected) + 1, len(self._member.others) + 1
         if 2 * reached <= members:
             down = ", ".join(map(str, sorted(self._member.others - self._member.connected)))
-            return f"this node reaches {reached} of {members} nodes, which is no majority; not node {down}"
+            return f"this node reaches {reached} of {members} nodes, which is not a quorum; unreachable: {down}"
         return (
-            f"{reached} of {members} nodes are connected, and elect nobody. If messages between them take longer than "
-            f"some tenths of a second, raise election_timeout_max_ms ({self._election_max_ms} now) on all nodes"
+            f"{reached} of {members} nodes are connected but cannot elect a leader. If their latency exceeds "
+            f"a few tenths of a second, raise election_timeout_max_ms ({self._election_max_ms} now) on all nodes"
         )

@@ -32,23 +32,27 @@ from lockd.raft.safeguards.problems import Kind
 ROLES = ("follower", "candidate", "leader", "joining")
 
 _LOCKS: tuple[tuple[str, str, Callable[[State], int]], ...] = (
-    ("locks_held", "Grants that are held in the cluster. One may span several names.", lambda state: len(state.holds)),
-    ("waiters", "Requests that wait for a lock in the cluster.", lambda state: len(state.waiters)),
+    ("locks_held", "Holds in the cluster. One hold may cover several lock names.", lambda state: len(state.holds)),
+    ("waiters", "Requests waiting for a lock in the cluster.", lambda state: len(state.waiters)),
     ("sessions", "Sessions in the cluster.", lambda state: state.sessions_count),
-    ("request_records", "Requests that the cluster remembers, to act once.", lambda state: len(state.records)),
-    ("state_size_bytes", "Memory for all that the cluster remembers, about.", lambda state: state.bytes),
+    ("request_records", "Request IDs that the cluster keeps to deduplicate retries.", lambda state: len(state.records)),
+    ("state_size_bytes", "Estimated memory used by the replicated state.", lambda state: state.bytes),
     ("tokens", "Access tokens that were created and not revoked.", lambda state: len(state.credentials)),
-    ("registry_entries", "Clients and resources that are registered.", lambda state: len(state.registry)),
+    ("registry_entries", "Registered clients and resources.", lambda state: len(state.registry)),
 )
 _RAFT: tuple[tuple[str, str, Callable[[Replica], float]], ...] = (
-    ("leader_id", "The node that leads, if this one can reach it; else 0.", lambda replica: replica.leader or 0),
-    ("leader_silence_seconds", "Since this node heard of a leader.", lambda replica: replica.news_age_ms / 1000),
-    ("term", "Raft's term, which rises with each election.", lambda replica: replica.engine.term),
-    ("commit_index", "The last log entry known as committed.", lambda replica: replica.journal.commit),
-    ("applied_index", "The last log entry that this node has applied.", lambda replica: replica.journal.applied),
-    ("last_index", "The last log entry that this node has.", lambda replica: replica.journal.last),
-    ("log_entries", "Log entries that this node keeps.", lambda replica: len(replica.journal)),
-    ("log_size_bytes", "The log entries that this node keeps.", lambda replica: replica.journal.bytes),
+    ("leader_id", "The leader's node ID, or 0 if this node cannot reach one.", lambda replica: replica.leader or 0),
+    (
+        "leader_silence_seconds",
+        "Time since this node last heard from a leader.",
+        lambda replica: replica.news_age_ms / 1000,
+    ),
+    ("term", "The Raft term, which increases with each election.", lambda replica: replica.engine.term),
+    ("commit_index", "Index of the last log entry known to be committed.", lambda replica: replica.journal.commit),
+    ("applied_index", "Index of the last log entry applied on this node.", lambda replica: replica.journal.applied),
+    ("last_index", "Index of the last entry in this node's log.", lambda replica: replica.journal.last),
+    ("log_entries", "Number of entries in this node's log.", lambda replica: len(replica.journal)),
+    ("log_size_bytes", "Total size of the entries in this node's log.", lambda replica: replica.journal.bytes),
 )
 
 
@@ -117,7 +121,7 @@ class Families(Collector):
     def _node(self) -> Iterator[Metric]:
         sources = self._sources
         about = {"version": __version__, "machine_version": str(VERSION), "node_id": str(sources.replica.me)}
-        yield Info("lockd_node", "This node, and its version of lockd.", about)
+        yield Info("lockd_node", "This node's ID and lockd version.", about)
         if cluster_id := sources.replica.cluster_id:
             yield Info("lockd_cluster", "The ID of the cluster that this node belongs to.", {"cluster_id": cluster_id})
         problems = Gauge(
@@ -127,7 +131,9 @@ class Families(Collector):
             problems.add_metric([kind.value], sum(each.kind is kind for each in sources.replica.monitor.problems))
         yield problems
         yield Gauge(
-            "lockd_ready", "1 while this node can serve, as /readyz says.", int(all_hold(sources.health.ready()))
+            "lockd_ready",
+            "1 if this node is ready to serve, as reported by /readyz.",
+            int(all_hold(sources.health.ready())),
         )
         if expires := sources.expires():
             yield Gauge(
@@ -137,20 +143,20 @@ class Families(Collector):
             )
 
         if (room := sources.disk.room()).size:
-            yield Gauge("lockd_disk_free_bytes", "Room for the node's data on its file system.", room.free)
-            yield Gauge("lockd_disk_size_bytes", "The whole file system with the node's data.", room.size)
+            yield Gauge("lockd_disk_free_bytes", "Free space on the data directory's file system.", room.free)
+            yield Gauge("lockd_disk_size_bytes", "Size of the data directory's file system.", room.size)
 
     def _calls(self) -> Iterator[Metric]:
         sources = self._sources
         yield counter(
             "lockd_calls",
-            "Calls that have ended at this node, by method, and by the outcome or the reason of the refusal.",
+            "Calls completed on this node, by method and by outcome or refusal reason.",
             ("method", "outcome"),
             sources.calls.counts().items(),
         )
         yield histogram(
             "lockd_call_duration_seconds",
-            "How long answered calls took. A Lock that waited for others is not among them.",
+            "Duration of answered calls, excluding Lock calls that had to wait.",
             "method",
             sources.calls.durations,
         )
@@ -161,7 +167,9 @@ class Families(Collector):
             ("limit",),
             (((name,), count) for name, count in limits.items()),
         )
-        yield Gauge("lockd_calls_pending", "Calls that wait for their answer at this node.", len(sources.replica.calls))
+        yield Gauge(
+            "lockd_calls_pending", "Calls on this node that have not been answered yet.", len(sources.replica.calls)
+        )
         streams = Gauge("lockd_open_streams", "Streams that are open at this node, by method.", labels=["method"])
         for method, count in sources.open.items():
             streams.add_metric([method], count())
@@ -171,10 +179,12 @@ class Families(Collector):
         for name, help, value in _LOCKS:
             yield Gauge(f"lockd_{name}", help, value(self._sources.replica.state))
         if limit := self._sources.state_bytes_max:
-            yield Gauge("lockd_state_size_max_bytes", "From there on nodes take in nothing new.", limit)
+            yield Gauge(
+                "lockd_state_size_max_bytes", "State size above which requests for more memory are refused.", limit
+            )
         yield counter(
             "lockd_lock_events",
-            "What happened to locks in the cluster since this node began. Every node counts all of it.",
+            "Lock events since this node started. Every node counts the events of the whole cluster.",
             ("event",),
             (((what,), count) for what, count in self._sources.locks.events().items()),
         )
@@ -183,10 +193,8 @@ class Families(Collector):
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""
         quotas = self._sources.authority.quotas(self._credential)
         labels = ["prefix", "identity", "counted"]
-        used = Gauge(
-            "lockd_quota_used", "What a quota counts in the cluster: holds, waiters or sessions.", labels=labels
-        )
-        limit = Gauge("lockd_quota_max", "How many there may be.", labels=labels)
+        used = Gauge("lockd_quota_used", "Holds, waiters or sessions counted against a quota.", labels=labels)
+        limit = Gauge("lockd_quota_max", "The limit that a quota sets.", labels=labels)
         for quota in quotas:
             values = [quota.prefix, quota.identity, quota.counts.name.lower()]
             used.add_metric(values, quota.used)
@@ -196,8 +204,8 @@ class Families(Collector):
 
     def _times(self) -> Iterator[Metric]:
         for name, help, times in (
-            ("wait", "From a request to its grant, by the lock's name without its numbers.", self._sources.locks.waits),
-            ("hold", "From a grant to its end, by the lock's name without its numbers.", self._sources.locks.holds),
+            ("wait", "Time from a request to its grant, by lock name template.", self._sources.locks.waits),
+            ("hold", "Time for which locks were held, by lock name template.", self._sources.locks.holds),
         ):
             visible = {template: durations for template, durations in times.items() if self._can_see(head(template))}
             yield histogram(f"lockd_lock_{name}_seconds", help, "name", visible)
@@ -212,15 +220,17 @@ class Families(Collector):
         for name, help, value in _RAFT:
             yield Gauge(f"lockd_raft_{name}", help, value(replica))
         sizes = {"": writes.entries}
-        yield histogram("lockd_raft_entry_size_bytes", "Log entries that this node wrote, by their size.", "", sizes)
+        yield histogram("lockd_raft_entry_size_bytes", "Size of the log entries written by this node.", "", sizes)
         times = {"": writes.durations}
-        yield histogram("lockd_store_write_duration_seconds", "Until a write of this node was on disk.", "", times)
+        yield histogram("lockd_store_write_duration_seconds", "Duration of this node's synced disk writes.", "", times)
 
     def _peers(self) -> Iterator[Metric]:
         replica = self._sources.replica
         connected = Gauge("lockd_raft_peer_connected", "1 while this node is connected to the peer.", labels=["peer"])
         lag = Gauge(
-            "lockd_raft_peer_lag_entries", "Log entries that the peer lacks. Only the leader knows.", labels=["peer"]
+            "lockd_raft_peer_lag_entries",
+            "Log entries that the peer is missing. Only the leader reports this.",
+            labels=["peer"],
         )
         for peer in sorted(replica.others):
             connected.add_metric([str(peer)], int(peer in replica.connected))

@@ -7,8 +7,8 @@ unknown whether the last write happened. The other errors are raised before anyt
 from pathlib import Path
 
 REMEDY = (
-    "Nothing was repaired and nothing is served from it. A member of a cluster: move the directory away and start "
-    "this node again, it fetches everything from the others. A single node: restore a backup (lockd restore)."
+    "Nothing was repaired or served from it. For a cluster member, move the directory away and restart the node; it "
+    "will fetch the state from the others. For a single node, restore a backup (lockd restore)."
 )
 
 
@@ -22,8 +22,8 @@ class StoreInUse(StoreError):
     def __init__(self, path: Path) -> None:
         self.path = path
         super().__init__(
-            f"data directory {path} is in use by another process. Stop the lockd that runs on it, "
-            "or give this one a directory of its own."
+            f"data directory {path} is in use by another process. Stop the lockd that is using it, "
+            "or give this node its own directory."
         )
 
 
@@ -58,7 +58,7 @@ class StoreForeign(StoreError):
         self.wanted = wanted
         super().__init__(
             f"data directory {path} belongs to node {found}; this is node {wanted}. "
-            "Check --id and --data-dir: a node that runs on another's votes breaks the cluster's promises."
+            "Check --id and --data-dir: using another node's votes would break the cluster's guarantees."
         )
 
 
@@ -73,8 +73,8 @@ class StoreFailed(StoreError):
         self.path = path
         self.reason = reason
         super().__init__(
-            f"{path}: {reason}. What was acknowledged is on disk. Remove the cause (free space, limits, permissions, "
-            "the device) and start this node again."
+            f"{path}: {reason}. All acknowledged writes are on disk. Fix the cause (free space, limits, permissions, "
+            "the device) and restart this node."
         )
 
 

@@ -399,7 +399,7 @@ def _translate(path: Path, error: plyvel.Error) -> StoreError:
     if isinstance(error, plyvel.CorruptionError):
         return StoreCorrupt(path, message)
     if message.endswith(".ldb: Invalid argument"):  # LevelDB has read beyond the end of the file
-        return StoreCorrupt(path, f"a table is shorter than it was written: {message}")
+        return StoreCorrupt(path, f"a table file is truncated: {message}")
     return StoreInUse(path) if message.startswith("IO error: lock ") else StoreFailed(path, message)
 
 

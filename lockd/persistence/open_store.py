@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from lockd.persistence import leveldb, wal
-from lockd.persistence.errors import StoreCorrupt, StoreFailed, StoreForeign, StoreTooNew
+from lockd.persistence.errors import REMEDY, StoreCorrupt, StoreFailed, StoreForeign, StoreTooNew
 from lockd.persistence.leveldb import (
     IDENTITY,
     MARK_NAME,
@@ -30,11 +30,7 @@ FORMAT = 2
 _FORMAT_FIELD = struct.Struct(">H")
 _IDENTITY_FIELDS = struct.Struct(">HQ")
 
-_REMEDY_FOR_TRUNCATION = (
-    "Nothing was repaired and nothing is served from it. A member of a cluster: move the directory away and start "
-    "this node again, it fetches everything from the others. A single node: restore a backup (lockd restore), or, "
-    f"to go on without what is gone, delete the file {MARK_NAME} in it."
-)
+_REMEDY_FOR_TRUNCATION = f"{REMEDY} To continue without the lost writes, delete the file {MARK_NAME} in the directory."
 
 
 def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> LevelStore:
@@ -123,7 +119,7 @@ def _check_identity(path: Path, record: tuple[bytes, bytes], node_id: int) -> in
     """Verifies that the identity record belongs to this node, and returns the store's format."""
     key, value = record
     if key != IDENTITY or len(value) < _FORMAT_FIELD.size:
-        raise StoreCorrupt(path, "there are records, but not the one that says which node wrote them")
+        raise StoreCorrupt(path, "it has records, but the identity record is missing")
     (found_format,) = _FORMAT_FIELD.unpack_from(value)
     if found_format > FORMAT:
         raise StoreTooNew(path, found=found_format, known=FORMAT)

@@ -55,17 +55,15 @@ def chain(
     last = path[-1]
     what = f"{cert} " if last == own else f"{cert}: the intermediate certificate {_name(last.subject)} "
     if any(candidate.subject == last.issuer for candidate in cas):
-        why = (
-            "the one of that name has another key, may not issue certificates, or signs in a way that is not supported"
-        )
+        why = "the CA of that name has a different key, may not issue certificates, or uses an unsupported signature"
     else:
         more = len(cas) - NAMES_MAX
-        why = f"there are {', '.join(_name(candidate.subject) for candidate in cas[:NAMES_MAX])}"
+        why = f"the trusted CAs are {', '.join(_name(candidate.subject) for candidate in cas[:NAMES_MAX])}"
         why += f" and {more} more" if more > 0 else ""
     raise CertificateError(
         "tls.cert",
-        f"{what}was not issued by an authority in {ca}: its issuer is {_name(last.issuer)}, and {why}. Intermediate "
-        "certificates stand behind the node's own in its file",
+        f"{what}was not issued by a CA in {ca}: its issuer is {_name(last.issuer)}, and {why}. Intermediate "
+        "certificates go after the node's own certificate in its file",
     )
 
 
@@ -98,17 +96,17 @@ def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: st
     for position, certificate in enumerate(chain):
         field, what = "tls.cert", cert
         if position == len(chain) - 1:
-            field, what = "tls.ca", f"{ca}: the authority {_name(certificate.subject)}"
+            field, what = "tls.ca", f"{ca}: the CA {_name(certificate.subject)}"
         elif position:
             what = f"{cert}: the intermediate certificate {_name(certificate.subject)}"
         if certificate.not_valid_after_utc <= now:
-            renew = "; renew it" if position else "; renew it, with `lockd certs node --renew` where lockd made it"
+            renew = "; renew it" if position else "; renew it, with `lockd certs node --renew` if lockd created it"
             raise CertificateError(field, f"{what} expired at {certificate.not_valid_after_utc.strftime(_TIME)}{renew}")
         if certificate.not_valid_before_utc > now:
             raise CertificateError(
                 field,
-                f"{what} is valid only from {certificate.not_valid_before_utc.strftime(_TIME)}, and here it is "
-                f"{now.strftime(_TIME)}; is the clock of this host right?",
+                f"{what} is valid only from {certificate.not_valid_before_utc.strftime(_TIME)}, but the time here is "
+                f"{now.strftime(_TIME)}; check this host's clock",
             )
         expiries.append(Ending(certificate.not_valid_after_utc, position, field, what))
     return min(reversed(expiries), key=lambda expiry: expiry.at)
@@ -123,11 +121,11 @@ def check_uses(own: x509.Certificate, cert: str) -> None:
     if uses is None or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in uses:
         return
     for use, name, why in (
-        (ExtendedKeyUsageOID.SERVER_AUTH, "serverAuth", "a node serves clients and peers"),
-        (ExtendedKeyUsageOID.CLIENT_AUTH, "clientAuth", "a node dials its peers"),
+        (ExtendedKeyUsageOID.SERVER_AUTH, "serverAuth", "a node requires it to serve clients and peers"),
+        (ExtendedKeyUsageOID.CLIENT_AUTH, "clientAuth", "a node requires it to connect to its peers"),
     ):
         if use not in uses:
-            raise CertificateError("tls.cert", f"{cert} is not good for {name} (extended key usage), and {why}")
+            raise CertificateError("tls.cert", f"{cert} does not allow {name} (extended key usage), and {why}")
 
 
 def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
@@ -144,7 +142,7 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
         ours = any(uri.startswith((NODE, CLIENT)) for uri in uris)
         needs = node_uri(id) if ours else f"{node_uri(id)} or {host}"
         raise CertificateError(
-            "tls.cert", f"{cert} is not that of node {id}: its names are {listed}; it needs {needs} among them"
+            "tls.cert", f"{cert} does not identify node {id}: its names are {listed}; they must include {needs}"
         )
     wildcard = f"*.{expected_host.partition('.')[2]}"
     if expected_host not in (addresses if _is_address(expected_host) else names) and (
@@ -153,7 +151,7 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
         kind = "IP address" if _is_address(expected_host) else "DNS name"
         raise CertificateError(
             "tls.cert",
-            f"{cert} has not the {kind} {host} among its names, by which clients reach node {id}; they are {listed}",
+            f"{cert} does not include the {kind} {host}, at which clients reach node {id}; its names are {listed}",
         )
 
 

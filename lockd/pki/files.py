@@ -100,11 +100,11 @@ def read(
 def _how_to_replace(expiry: checks.Ending, id: int, cluster: str) -> str:
     if expiry.field == CA:
         return (
-            "All certificates that it issued end with it. To make the next one: lockd certs init next. "
-            'docs/security.md says under "Renewing" how nodes and clients go over to it'
+            "All certificates that it issued expire with it. To create a new CA, run: lockd certs init next. "
+            "See docs/security.md for how to move nodes and clients to it"
         )
     if expiry.position:
-        return "Whoever issued it has to issue another"
+        return "Ask its issuer for a new one"
     return f"To replace it while the node runs: lockd certs node --cluster {shlex.quote(cluster)} --id {id} --renew"
 
 
@@ -184,8 +184,8 @@ def _certificates(pem: bytes, path: Path, field: str) -> list[x509.Certificate]:
         # These fields are parsed lazily, so access them now to detect damage.
         _ = [(each.subject, each.issuer, each.extensions) for each in certificates], certificates[0].public_key()
     except _UNREADABLE as error:
-        what = "a certificate that is damaged" if b"-----BEGIN CERTIFICATE-----" in pem else "no certificate in PEM"
-        raise CertificateError(field, f"{path} holds {what}") from error
+        what = "a damaged certificate" if b"-----BEGIN CERTIFICATE-----" in pem else "no PEM certificate"
+        raise CertificateError(field, f"{path} contains {what}") from error
     return certificates
 
 
@@ -197,12 +197,12 @@ def _check_key_matches(own: x509.Certificate, cert: Path, pem_key: bytes, key: P
             KEY, f"{key} is encrypted; a node needs it without a passphrase: openssl pkey -in {key} -out FILE"
         ) from error
     except (ValueError, UnsupportedAlgorithm) as error:
-        raise CertificateError(KEY, f"{key} holds no private key in PEM") from error
+        raise CertificateError(KEY, f"{key} contains no PEM private key") from error
     if not isinstance(private_key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-        raise CertificateError(KEY, f"{key} is neither an EC nor an RSA key, and gRPC takes no other")
+        raise CertificateError(KEY, f"{key} is neither an EC nor an RSA key, and gRPC supports no other type")
     if own.public_key() != private_key.public_key():
         raise CertificateError(
-            KEY, f"{key} does not fit the certificate in {cert}; the node's own certificate is the first one there"
+            KEY, f"{key} does not match the certificate in {cert}; the node's certificate must be first in that file"
         )
 
 

@@ -33,7 +33,7 @@ class Place:
         """
         key = cert.with_suffix(".key")
         if key == cert:
-            raise CannotIssue(f"{cert} is the certificate of an authority, whose key would have the same name")
+            raise CannotIssue(f"{cert} cannot be a CA certificate, because the CA's key would have the same name")
         return cls(cert, key)
 
     def exists(self) -> bool:
@@ -42,7 +42,7 @@ class Place:
         if len(existing) == 1:
             missing = self.key if existing == [self.cert] else self.cert
             raise CannotIssue(
-                f"{existing[0]} is there and {missing} is not; the two are made together. Move it away first"
+                f"{existing[0]} exists but {missing} does not; they are created together. Move it away first"
             )
         return bool(existing)
 
@@ -84,18 +84,18 @@ def issue_client(ca_paths: Place, paths: Place, name: str, *, days: float, renew
 
 def _issue(ca_paths: Place, paths: Place, make: Callable[[Pair], Pair], renew: bool) -> list[Written]:
     if paths.exists() and not renew:
-        raise FileExistsError(f"{paths.cert} is there already; --renew replaces it and its key")
+        raise FileExistsError(f"{paths.cert} already exists; --renew replaces it and its key")
     if not ca_paths.key.exists():
-        raise CannotIssue(f"{ca_paths.key} is not there: certificates are issued where the key of the authority is")
+        raise CannotIssue(f"{ca_paths.key} does not exist: issue certificates on the host that has the CA's key")
     try:
         ca = Pair(
             saved.pem(ca_paths.cert.read_bytes(), "CERTIFICATE"), saved.pem(ca_paths.key.read_bytes(), "PRIVATE KEY")
         )
         pair = make(ca)
     except saved.BadFile as error:
-        raise CannotIssue(f"a file of the authority {ca_paths.cert} {error}") from error
+        raise CannotIssue(f"a file of the CA {ca_paths.cert} {error}") from error
     except CannotIssue as error:
-        raise CannotIssue(f"the authority {ca_paths.cert} cannot issue: {error}") from error
+        raise CannotIssue(f"the CA {ca_paths.cert} cannot issue certificates: {error}") from error
     return _write(paths, pair, renew=renew)
 
 

@@ -91,12 +91,12 @@ def _load_ca(ca: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey | r
     except TypeError as error:
         raise CannotIssue("its key is encrypted") from error
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
-        raise CannotIssue("it is no certificate and private key in PEM") from error
+        raise CannotIssue("its files are not a PEM certificate and private key") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise CannotIssue("its key is neither an EC nor an RSA key")
     issuer = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
     if issuer is None:
-        raise CannotIssue("its key does not fit its certificate")
+        raise CannotIssue("its key does not match its certificate")
     if issuer.not_valid_after_utc <= datetime.now(UTC):
         raise CannotIssue(f"it expired at {issuer.not_valid_after_utc:%Y-%m-%d %H:%M UTC}")
     return issuer, key

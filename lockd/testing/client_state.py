@@ -29,7 +29,9 @@ class Doing(NamedTuple):
 
 def doings(engine: Engine, reaches: Reaches) -> frozenset[Doing]:
     """Returns the client's pings and calls that will finish without the clock advancing."""
-    pings = [Doing(link, f"a question to {link.endpoint}") for link in engine.links.all if _is_busy(link, reaches)]
+    pings = [
+        Doing(link, f"a status request to {link.endpoint}") for link in engine.links.all if _is_busy(link, reaches)
+    ]
     calls = [
         Doing(operation, operation.call.method.path)
         for operation in engine.unfinished

@@ -134,7 +134,7 @@ class Clients:
         if isinstance(driver, AioTransport) and driver.loop is running_loop():
             inside(driver)
         elif not self._run_on_client(driver, inside, False):
-            raise RuntimeError("the event loop of this client does not run")
+            raise RuntimeError("this client's event loop is not running")
 
     # ---- one client
 
@@ -146,7 +146,9 @@ class Clients:
                 return False
             if time.monotonic() > deadline:
                 what = ", ".join(sorted(map(str, original)))
-                raise TimeoutError(f"time stands still: a client is busy for {self._patience} s with {what}")
+                raise TimeoutError(
+                    f"cannot advance the clock: a client has been busy for {self._patience} s with {what}"
+                )
             time.sleep(pause)
             pause, polls = min(1.2 * pause, POLL_MAX_S), polls + 1
             current = self._run_on_client(driver, self._run_due, NOTHING)
@@ -180,7 +182,7 @@ class Clients:
         current = doings(engine, self._reaches)
         if driver.is_idle:
             return current
-        return current | {Doing(driver, "an answer that is not taken, or a callback of on_lost() or on_state()")}
+        return current | {Doing(driver, "an undelivered response, or an on_lost() or on_state() callback")}
 
     # ---- loops
 
@@ -236,7 +238,7 @@ class Clients:
             if not loop.is_running():
                 return done.is_set()
             if time.monotonic() > deadline:
-                raise TimeoutError(f"time stands still: a client's event loop is blocked for {self._patience} s")
+                raise TimeoutError(f"cannot advance the clock: a client's loop has been blocked for {self._patience} s")
         return True
 
 

@@ -71,7 +71,7 @@ class InProcessLockd:
     def __init__(self, *, patience: float = PATIENCE_S) -> None:
         """Raises ValueError unless `patience` is positive."""
         if not patience > 0:
-            raise ValueError(f"patience is {patience}; it is a number of seconds, more than 0")
+            raise ValueError(f"patience must be a positive number of seconds, not {patience}")
         self._patience = min(patience, threading.TIMEOUT_MAX)
         self._moving = threading.Lock()
         self._open: ExitStack | None = None
@@ -83,7 +83,7 @@ class InProcessLockd:
         process.
         """
         if not _instance_lock.acquire(blocking=False):
-            raise RuntimeError("an InProcessLockd is open in this process: close it first, time has one hand")
+            raise RuntimeError("an InProcessLockd is open in this process: close it first, since they share a clock")
         with ExitStack() as stack:
             stack.callback(_instance_lock.release)
             self._clients: list[LockdClient] = []
@@ -179,7 +179,7 @@ class InProcessLockd:
         """
         _refuse_in_loop("advance()", "await advance_async()")
         if not (math.isfinite(seconds) and seconds >= 0):
-            raise ValueError(f"seconds is {seconds}; it is a number of seconds, 0 or more")
+            raise ValueError(f"seconds must be finite and at least 0, not {seconds}")
         with self._exclusive():
             idle = self._settle()
             end = self._clock.now + seconds + (OVERSHOOT_S if seconds else 0.0)
@@ -258,7 +258,7 @@ class InProcessLockd:
         event loop it raises RuntimeError; use `await advance_async(0)` there.
         """
         _refuse_in_loop("until_waiting()", "await advance_async(0)")
-        self._until(lambda: len(self.waiters(name)) >= count, f"{count} wait for {name!r}")
+        self._until(lambda: len(self.waiters(name)) >= count, f"{count} waiting for {name!r}")
         return self.waiters(name)
 
     def until_asking(self, client: LockdClient, count: int = 1) -> None:
@@ -267,7 +267,7 @@ class InProcessLockd:
         Use this after starting threads that are about to make a call. It raises the same errors as until_waiting().
         """
         _refuse_in_loop("until_asking()", "await advance_async(0)")
-        self._until(lambda: self._all_clients.calls(client._transport) >= count, f"{count} calls are made")
+        self._until(lambda: self._all_clients.calls(client._transport) >= count, f"{count} calls in flight")
 
     # ---- internals
 
@@ -275,13 +275,13 @@ class InProcessLockd:
         deadline = time.monotonic() + self._patience
         while not condition():
             if time.monotonic() > deadline:
-                raise TimeoutError(f"not so after {self._patience} s: {what}")
+                raise TimeoutError(f"timed out after {self._patience} s; expected {what}")
             time.sleep(UNTIL_POLL_S)
 
     @contextmanager
     def _exclusive(self) -> Iterator[None]:
         if not self._moving.acquire(blocking=False):
-            raise RuntimeError("time is being moved: by another thread, or by the one that runs this callback")
+            raise RuntimeError("the clock is already being advanced, by another thread or by this callback's caller")
         self._busy_rounds = 0
         try:
             yield
@@ -319,7 +319,7 @@ class InProcessLockd:
     def _proxies_of(self, client: LockdClient | AsyncLockdClient) -> list[Way]:
         proxies = [self._proxies[endpoint] for endpoint in client.endpoints if endpoint in self._proxies]
         if not proxies:
-            raise ValueError(f"this client goes to {', '.join(client.endpoints)}, and not to this lockd")
+            raise ValueError(f"this client connects to {', '.join(client.endpoints)}, not to this lockd")
         return proxies
 
     def _close_clients(self) -> None:

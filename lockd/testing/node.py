@@ -74,11 +74,11 @@ class NodeThread:
         """
         if not self.is_running:
             work.close()
-            raise RuntimeError("the node does not run: it is closed, or it has failed")
+            raise RuntimeError("the node is not running: it was closed, or it has failed")
         try:
             return asyncio.run_coroutine_threadsafe(work, self._loop).result(self._patience)
         except CancelledError as error:
-            raise RuntimeError("the node has failed meanwhile") from error
+            raise RuntimeError("the node failed during this call") from error
 
     def do(self, work: Callable[[], None]) -> None:
         """Calls a function on the node's loop, and waits for it to return."""
@@ -122,9 +122,9 @@ class NodeThread:
         state = self._node.replica.state
         leases = {state.holds[token].lease for token in state.lock(name).holders}
         if not leases:
-            raise LookupError(f"nobody holds {name!r}")
+            raise LookupError(f"{name!r} is not held")
         if 0 in leases:
-            raise ValueError(f"{name!r} is held without a lease (ttl=0): it ends when it is unlocked")
+            raise ValueError(f"{name!r} is held without a lease (ttl=0), so it cannot expire")
         for lease in leases:
             state.put_lease(replace(state.leases[lease], deadline_ms=state.scalars.clock_ms - 1))
         await self._commit_entry()

@@ -55,7 +55,7 @@ def test_it_does_not_wait_for_the_names_of_other_nodes(tmp_path: Path):
 
 
 def test_a_file_for_other_hosts_is_still_a_configuration_error(tmp_path: Path):
-    with fake_dns(RECORDS), pytest.raises(ConfigError, match="none has an address of this machine") as error:
+    with fake_dns(RECORDS), pytest.raises(ConfigError, match="no node has an address of this machine") as error:
         load_to_serve(Flags(cluster=write_file(tmp_path, (2, 3))))
     assert not isinstance(error.value, UnresolvedHost)
 

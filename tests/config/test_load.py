@@ -53,7 +53,7 @@ def test_a_listen_address_that_is_none(listen: str) -> None:
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "10.0.0.1", "db1", "localhost.example.com"])
 def test_beyond_loopback_needs_insecure_and_is_said(host: str) -> None:
     listen = f"[{host}]:2080" if ":" in host else f"{host}:2080"
-    with pytest.raises(ConfigError, match="is beyond loopback") as raised:
+    with pytest.raises(ConfigError, match="is not a loopback address") as raised:
         load(Flags(listen=listen), HOME)
     assert listen in str(raised.value)
     (warning,) = load(Flags(listen=listen, insecure=True), HOME).warnings
@@ -61,7 +61,7 @@ def test_beyond_loopback_needs_insecure_and_is_said(host: str) -> None:
 
 
 def test_peers_beyond_loopback_need_insecure_and_a_secret() -> None:
-    with pytest.raises(ConfigError, match="10.0.0.1:2082, 10.0.0.2:2082, 10.0.0.3:2082 is beyond loopback"):
+    with pytest.raises(ConfigError, match="10.0.0.1:2082, 10.0.0.2:2082, 10.0.0.3:2082 is not a loopback address"):
         resolved(THREE, Flags(id=1))
     with pytest.raises(ConfigError, match="peer_secret_file: is missing; .*node 1 is at 10.0.0.1"):
         resolved(THREE, Flags(id=1, insecure=True))
@@ -73,7 +73,7 @@ def test_listening_elsewhere_than_the_file_says() -> None:
     config = resolved(LOCAL, Flags(id=1, listen="0.0.0.0:2085", insecure=True))
     assert (config.listen_host, config.listen_port, config.me.endpoint) == ("0.0.0.0", 2085, "127.0.0.1:2080")
     assert "0.0.0.0:2085" in config.warnings[0]
-    with pytest.raises(ConfigError, match="--listen: 2082 is the peer_port of node 1 already"):
+    with pytest.raises(ConfigError, match="--listen: 2082 is already the peer_port of node 1"):
         resolved(LOCAL, Flags(id=1, listen="127.0.0.1:2082"))
 
 
@@ -93,11 +93,11 @@ def test_which_node_this_is(flags: Flags, environ: dict[str, str], here: tuple[s
 @pytest.mark.parametrize(
     ("flags", "environ", "here", "message"),
     [
-        (Flags(id=4), {}, (), r"--id: 4 is not among the nodes, which are 1 \(10.0.0.1\), 2"),
-        (Flags(), {"LOCKD_ID": "4"}, (), "LOCKD_ID: 4 is not among"),
+        (Flags(id=4), {}, (), r"--id: 4 is not a listed node; the nodes are 1 \(10.0.0.1\), 2"),
+        (Flags(), {"LOCKD_ID": "4"}, (), "LOCKD_ID: 4 is not a listed node"),
         (Flags(), {"LOCKD_ID": "two"}, (), r"LOCKD_ID: 'two' is not a number; the nodes are 1 \(10.0.0.1\)"),
-        (Flags(), {}, (), r"none has an address of this machine: 1 \(10.0.0.1\), 2 \(10.0.0.2\), 3"),
-        (Flags(), {}, ("10.0.0.1", "10.0.0.3"), r"several .*: 1 \(10.0.0.1\), 3 \(10.0.0.3\); say"),
+        (Flags(), {}, (), r"no node has an address of this machine: 1 \(10.0.0.1\), 2 \(10.0.0.2\), 3"),
+        (Flags(), {}, ("10.0.0.1", "10.0.0.3"), r"several .*: 1 \(10.0.0.1\), 3 \(10.0.0.3\); choose"),
     ],
 )
 def test_not_knowing_which_node_this_is(
@@ -108,7 +108,7 @@ def test_not_knowing_which_node_this_is(
 
 
 def test_an_id_without_a_cluster() -> None:
-    with pytest.raises(ConfigError, match="--id: chooses a node of --cluster"):
+    with pytest.raises(ConfigError, match="--id: requires --cluster"):
         load(Flags(id=1), HOME)
 
 
@@ -136,17 +136,17 @@ def test_memory_is_for_one_node() -> None:
     config = load(Flags(persistence="memory", data_dir=Path("x")), HOME)
     assert config.data_dir is None
     assert [warning.split()[0] for warning in config.warnings] == ["--persistence", "--data-dir:"]
-    with pytest.raises(ConfigError, match="--persistence: memory is for one node, and nodes has 3"):
+    with pytest.raises(ConfigError, match="--persistence: memory requires a single node, not 3"):
         resolved(OPEN, Flags(id=1, persistence="memory"))
 
 
 def test_an_even_number_of_nodes_is_warned_of() -> None:
     (warning,) = resolved("nodes: [{id: 1, host: 127.0.0.1}, {id: 2, host: 127.0.0.2}]", Flags(id=1)).warnings
-    assert warning.startswith("nodes: 2 survive the loss of no more nodes than 1 would")
+    assert warning.startswith("nodes: 2 nodes tolerate no more failures than 1")
 
 
 def test_two_secrets() -> None:
-    with pytest.raises(ConfigError, match="peer_secret: stands beside peer_secret_file"):
+    with pytest.raises(ConfigError, match="peer_secret: cannot be used together with peer_secret_file"):
         resolved(OPEN + "peer_secret_file: x\n", Flags(id=1))
 
 
@@ -175,8 +175,8 @@ def test_a_secret_file_beside_the_cluster_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "mode", "message"),
     [
-        ("0123456789abcdef", 0o644, r"is open to every user \(mode 0644\); say: chmod 600"),
-        ("0123456789abcde\n", 0o600, "has 15 bytes; the least is 16"),
+        ("0123456789abcdef", 0o644, r"is accessible to all users \(mode 0644\); run: chmod 600"),
+        ("0123456789abcde\n", 0o600, "has 15 bytes; the minimum is 16"),
     ],
 )
 def test_a_secret_file_that_will_not_do(tmp_path: Path, text: str, mode: int, message: str) -> None:
@@ -186,7 +186,7 @@ def test_a_secret_file_that_will_not_do(tmp_path: Path, text: str, mode: int, me
 
 def test_a_secret_file_open_to_its_group_is_warned_of(tmp_path: Path) -> None:
     (warning,) = load(with_secret(tmp_path, "0123456789abcdef", 0o640), HOME).warnings
-    assert "is open to its group (mode 0640)" in warning
+    assert "is accessible to its group (mode 0640)" in warning
 
 
 def test_a_secret_file_that_is_not_there(tmp_path: Path) -> None:
@@ -217,7 +217,7 @@ def test_nodes_that_start_at_once_agree_on_the_secret(tmp_path: Path) -> None:
 def test_a_users_secret_open_to_others(tmp_path: Path) -> None:
     users_secret(tmp_path)
     (tmp_path / "peer-secret").chmod(0o640)
-    with pytest.raises(ConfigError, match="is open to other users"):
+    with pytest.raises(ConfigError, match="is accessible to other users"):
         users_secret(tmp_path)
 
 
@@ -270,8 +270,8 @@ nodes:
     [
         ("listen: a b", "nodes: id 1: listen: 'a b' is not a host name"),
         ("listen: 'db1:x'", r"nodes\[0\].listen: 'db1:x' is not host:port"),
-        ("peer_listen: 'db1:0'", "nodes: id 1: peer_listen: 0 is not in 1 to 65535"),
-        ("peer_listen: [a]", r"nodes\[0\].peer_listen: is no text; it is HOST or HOST:PORT"),
+        ("peer_listen: 'db1:0'", "nodes: id 1: peer_listen: 0 is not between 1 and 65535"),
+        ("peer_listen: [a]", r"nodes\[0\].peer_listen: must be a string: HOST or HOST:PORT"),
     ],
 )
 def test_places_that_are_none(fields: str, message: str) -> None:
@@ -282,7 +282,7 @@ def test_places_that_are_none(fields: str, message: str) -> None:
 def test_binding_beyond_loopback_needs_protection() -> None:
     for field, port in (("listen", 2080), ("peer_listen", 2082)):
         text = f"nodes: [{{id: 1, host: 127.0.0.1, {field}: 0.0.0.0}}, {{id: 2, host: 127.0.0.2}}]"
-        with pytest.raises(ConfigError, match=f"0.0.0.0:{port} is beyond loopback"):
+        with pytest.raises(ConfigError, match=f"0.0.0.0:{port} is not a loopback address"):
             resolved(text, Flags(id=1))
 
 
@@ -298,9 +298,9 @@ def test_a_name_that_leads_to_loopback_is_warned_of(tmp_path: Path, monkeypatch:
 
     (warning,) = warnings("")
     assert warning.startswith("nodes: db1 is 127.0.1.1 on this machine, a loopback address")
-    assert warning.endswith("beside its host: listen: 0.0.0.0 and peer_listen: 0.0.0.0")
+    assert warning.endswith("Add this to its entry: listen: 0.0.0.0 and peer_listen: 0.0.0.0")
     (warning,) = warnings(", listen: 0.0.0.0")
-    assert warning.endswith("beside its host: peer_listen: 0.0.0.0")
+    assert warning.endswith("Add this to its entry: peer_listen: 0.0.0.0")
     assert warnings(", listen: 0.0.0.0, peer_listen: 10.0.0.1") == []
 
 

@@ -79,21 +79,24 @@ auth:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("tls:", "tls: has no fields; it takes ca, cert, key, client_certificates"),
-        ("tls: {}", "tls.ca: is missing; tls needs the paths ca, cert and key"),
+        ("tls:", "tls: must be a mapping; its fields are ca, cert, key, client_certificates"),
+        ("tls: {}", "tls.ca: is missing; tls requires ca, cert and key"),
         ("tls: {ca: a, cert: b}", "tls.key: is missing"),
         ("tls: {ca: a, cert: b, key: }", "tls.key: is missing"),
-        ("tls: {ca: a, cert: b, key: [7]}", "tls.key: is no text; it is a path"),
-        ('tls: {ca: "a\\0b", cert: b, key: c}', "tls.ca: is 'a\\x00b'; it is a path"),
-        ("tls: {ca: a, cert: b, keys: c}", "tls.keys: is not known; did you mean key?"),
-        ("tls: {ca: a, cert: b, key: c, client_certificates: yes}", "is True; it is none or required"),
-        ("tls: {ca: a, cert: b, key: c, client_certificates: }", "tls.client_certificates: is None; it is none or"),
-        ("tls: {ca: a, cert: b, key: c, client_certificates: [x]}", "is ['x']; it is none or required"),
-        ("auth:", "auth: has no fields; it takes tokens, certificates"),
-        ("auth: {token: []}", "auth.token: is not known; did you mean tokens?"),
-        ("auth: {tokens: }", "auth.tokens: is a list"),
-        ("auth: {tokens: {name: a}}", "auth.tokens: is a list"),
-        ("auth: {tokens: [7]}", "auth.tokens[0]: has no fields; it takes name, role, prefixes, file, sha256"),
+        ("tls: {ca: a, cert: b, key: [7]}", "tls.key: must be a string: a path"),
+        ('tls: {ca: "a\\0b", cert: b, key: c}', "tls.ca: must be a path, not 'a\\x00b'"),
+        ("tls: {ca: a, cert: b, keys: c}", "tls.keys: is not a valid field; did you mean key?"),
+        ("tls: {ca: a, cert: b, key: c, client_certificates: yes}", "must be none or required, not True"),
+        (
+            "tls: {ca: a, cert: b, key: c, client_certificates: }",
+            "tls.client_certificates: must be none or required, not None",
+        ),
+        ("tls: {ca: a, cert: b, key: c, client_certificates: [x]}", "must be none or required, not ['x']"),
+        ("auth:", "auth: must be a mapping; its fields are tokens, certificates"),
+        ("auth: {token: []}", "auth.token: is not a valid field; did you mean tokens?"),
+        ("auth: {tokens: }", "auth.tokens: must be a list"),
+        ("auth: {tokens: {name: a}}", "auth.tokens: must be a list"),
+        ("auth: {tokens: [7]}", "auth.tokens[0]: must be a mapping; its fields are name, role, prefixes, file, sha256"),
     ],
 )
 def test_sections_that_are_refused(text: str, message: str) -> None:
@@ -103,33 +106,36 @@ def test_sections_that_are_refused(text: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("entry", "message"),
     [
-        ("{role: lock, file: f}", "name: is missing; it is 1 to 64 letters, digits"),
-        ("{name: [7], role: lock, file: f}", "name: is no text; it is 1 to 64 letters"),
-        ("{name: '', role: lock, file: f}", "name: is ''; it is 1 to 64 letters"),
-        ("{name: -a, role: lock, file: f}", "name: is '-a'; it is 1 to 64 letters"),
-        ("{name: a b, role: lock, file: f}", "name: is 'a b'; it is"),
-        ('{name: "a\\n", role: lock, file: f}', "name: is 'a\\n'; it is"),
-        (f"{{name: {'a' * 65}, role: lock, file: f}}", "aaa'; it is 1 to 64 letters"),
-        ("{name: é, role: lock, file: f}", "name: is 'é'; it is"),
-        ("{name: a, file: f}", "role: is missing; it is read, lock or admin"),
-        ("{name: a, role: root, file: f}", "role: is 'root'; it is read, lock or admin"),
-        ("{name: a, role: [lock], file: f}", "role: is ['lock']; it is read, lock or admin"),
-        ("{name: a, role: lock, secret: abc}", "secret: is not known; known are name, role, prefixes, file, sha256"),
+        ("{role: lock, file: f}", "name: is missing; it must be 1 to 64 letters, digits"),
+        ("{name: [7], role: lock, file: f}", "name: must be a string: 1 to 64 letters"),
+        ("{name: '', role: lock, file: f}", "name: is ''; it must be 1 to 64 letters"),
+        ("{name: -a, role: lock, file: f}", "name: is '-a'; it must be 1 to 64 letters"),
+        ("{name: a b, role: lock, file: f}", "name: is 'a b'; it must be"),
+        ('{name: "a\\n", role: lock, file: f}', "name: is 'a\\n'; it must be"),
+        (f"{{name: {'a' * 65}, role: lock, file: f}}", "aaa'; it must be 1 to 64 letters"),
+        ("{name: é, role: lock, file: f}", "name: is 'é'; it must be"),
+        ("{name: a, file: f}", "role: is missing; it must be read, lock or admin"),
+        ("{name: a, role: root, file: f}", "role: must be read, lock or admin, not 'root'"),
+        ("{name: a, role: [lock], file: f}", "role: must be read, lock or admin, not ['lock']"),
+        (
+            "{name: a, role: lock, secret: abc}",
+            "secret: is not a valid field; the valid fields are name, role, prefixes, file, sha256",
+        ),
         ("{name: a, role: lock}", "file: is missing, and so is sha256; give one of them"),
-        (f"{{name: a, role: lock, file: f, sha256: {HASH}}}", "file: stands beside sha256; keep one of them"),
-        ("{name: a, role: lock, file: {}}", "file: is no text; it is a path"),
-        (f"{{name: a, role: lock, sha256: {HASH}0}}", "sha256: is not 64 hexadecimal digits"),
-        (f"{{name: a, role: lock, sha256: '{HASH[:-1]} '}}", "sha256: is not 64 hexadecimal digits"),
-        (f"{{name: a, role: lock, sha256: {'1' * 63}}}", "sha256: is not 64 hexadecimal digits"),
-        ("{name: a, role: lock, file: f, prefixes: }", "prefixes: is a list of prefixes of lock names; without"),
-        ("{name: a, role: lock, file: f, prefixes: []}", "prefixes: is a list of prefixes of lock names; without"),
-        ("{name: a, role: lock, file: f, prefixes: ci/}", "prefixes: is a list of prefixes of lock names; without"),
-        ("{name: a, role: lock, file: f, prefixes: [[7]]}", "prefixes[0]: is ['7']; it is text"),
-        ("{name: a, role: lock, file: f, prefixes: [a, '']}", "prefixes[1]: has 0 bytes; it takes 1 to 512"),
-        (f"{{name: a, role: lock, file: f, prefixes: [{'東' * 171}]}}", "prefixes[0]: has 513 bytes; it takes"),
-        ('{name: a, role: lock, file: f, prefixes: ["a\\x85"]}', "prefixes[0]: is 'a\\x85'; names of locks have no"),
+        (f"{{name: a, role: lock, file: f, sha256: {HASH}}}", "file: cannot be used together with sha256"),
+        ("{name: a, role: lock, file: {}}", "file: must be a string: a path"),
+        (f"{{name: a, role: lock, sha256: {HASH}0}}", "sha256: must be 64 hexadecimal digits"),
+        (f"{{name: a, role: lock, sha256: '{HASH[:-1]} '}}", "sha256: must be 64 hexadecimal digits"),
+        (f"{{name: a, role: lock, sha256: {'1' * 63}}}", "sha256: must be 64 hexadecimal digits"),
+        ("{name: a, role: lock, file: f, prefixes: }", "prefixes: must be a non-empty list of lock name prefixes"),
+        ("{name: a, role: lock, file: f, prefixes: []}", "prefixes: must be a non-empty list of lock name prefixes"),
+        ("{name: a, role: lock, file: f, prefixes: ci/}", "prefixes: must be a non-empty list of lock name prefixes"),
+        ("{name: a, role: lock, file: f, prefixes: [[7]]}", "prefixes[0]: must be a string, not ['7']"),
+        ("{name: a, role: lock, file: f, prefixes: [a, '']}", "prefixes[1]: has 0 bytes; it must have 1 to 512"),
+        (f"{{name: a, role: lock, file: f, prefixes: [{'東' * 171}]}}", "prefixes[0]: has 513 bytes; it must have"),
+        ('{name: a, role: lock, file: f, prefixes: ["a\\x85"]}', "prefixes[0]: is 'a\\x85'; lock names cannot"),
         ('{name: a, role: lock, file: f, prefixes: ["\\ud800"]}', "prefixes[0]: is '\\ud800', which is not UTF-8"),
-        (f"{{name: a, role: lock, file: f, prefixes: {['a'] * 65}}}", "prefixes: has 65 prefixes; the most is 64"),
+        (f"{{name: a, role: lock, file: f, prefixes: {['a'] * 65}}}", "prefixes: has 65 prefixes; the limit is 64"),
     ],
 )
 def test_tokens_that_are_refused(entry: str, message: str) -> None:
@@ -150,7 +156,7 @@ def test_a_hash_as_sha256sum_prints_it(printed: str) -> None:
 def test_a_prefix_that_is_meant_as_a_pattern_is_warned_of() -> None:
     tokens = f"auth: {{tokens: [{{name: a, role: admin, prefixes: [db/, 'ci/*'], sha256: {HASH}}}]}}"
     (warning,) = resolved(NODE + tokens).warnings
-    assert warning.startswith("auth.tokens[0].prefixes: 'ci/*' is taken letter by letter")
+    assert warning.startswith("auth.tokens[0].prefixes: 'ci/*' is not a wildcard")
 
 
 def test_what_stands_where_the_hash_should_is_not_repeated() -> None:
@@ -161,7 +167,7 @@ def test_what_stands_where_the_hash_should_is_not_repeated() -> None:
 
 def test_too_many_tokens() -> None:
     entries = [{"name": f"n{number}", "role": "read", "file": "f"} for number in range(DECLARED_MAX + 1)]
-    assert f"has {DECLARED_MAX + 1} entries; the most is {DECLARED_MAX}" in refusal(
+    assert f"has {DECLARED_MAX + 1} entries; the limit is {DECLARED_MAX}" in refusal(
         f"{NODE}auth: {{tokens: {entries}}}"
     )
     resolved(f"{NODE}auth: {{tokens: {entries[1:]}}}")
@@ -174,18 +180,16 @@ def test_certificates_need_to_be_asked_for() -> None:
     assert resolved(NODE + MUTUAL + CERTIFICATE).auth
     for without in (NODE, NODE + TLS):
         said = refusal(without + CERTIFICATE)
-        assert said == (
-            "auth.certificates: has 2 entries, and tls.client_certificates, which must be required for them, is none"
-        )
+        assert said == ("auth.certificates: requires tls.client_certificates to be required, but it is none")
 
 
 def test_a_certificate_has_one_grant() -> None:
     said = refusal(NODE + MUTUAL + CERTIFICATE.replace("name: b", "name: a"))
-    assert said == "auth.certificates[1].name: a is that of another entry, too"
+    assert said == "auth.certificates[1].name: a is also used by another entry"
 
 
 def test_a_cluster_without_an_admin_is_warned_of() -> None:
-    warning = "auth: nothing there has the role admin: only a token that the cluster keeps can make more"
+    warning = "auth: no entry has the role admin, so only an admin token created earlier can create tokens"
     assert resolved(NODE + "auth: {}").warnings == (warning,)
     assert resolved(NODE + AUTH.replace("admin", "lock")).warnings == (warning,)
     assert resolved(NODE + AUTH).warnings == ()
@@ -201,12 +205,32 @@ SECRET_FILE = "peer_secret_file: x\n"
 @pytest.mark.parametrize(
     ("text", "flags", "message"),
     [
-        (FAR, Flags(id=1), "insecure: 10.0.0.1:2080 is beyond loopback, and there is no TLS: anybody who reaches it"),
-        (FAR + AUTH, Flags(id=1), "insecure: 10.0.0.1:2080 is beyond loopback, and there is no TLS: tokens would"),
-        (FAR + TLS, Flags(id=1), "auth: 10.0.0.1:2080 is beyond loopback, and there is neither auth nor"),
-        (NODE + TLS, Flags(id=1, listen="0.0.0.0:2080"), "auth: 0.0.0.0:2080 is beyond loopback, and there is neither"),
-        (NODE + AUTH, Flags(id=1, listen="0.0.0.0:2080"), "insecure: 0.0.0.0:2080 is beyond loopback, and there is no"),
-        (THREE + AUTH + SECRET_FILE, Flags(id=1), "10.0.0.1:2082, 10.0.0.2:2082, 10.0.0.3:2082 is beyond loopback"),
+        (
+            FAR,
+            Flags(id=1),
+            "insecure: 10.0.0.1:2080 is not a loopback address, and there is no TLS: anybody who reaches it",
+        ),
+        (
+            FAR + AUTH,
+            Flags(id=1),
+            "insecure: 10.0.0.1:2080 is not a loopback address, and there is no TLS: tokens would",
+        ),
+        (FAR + TLS, Flags(id=1), "auth: 10.0.0.1:2080 is not a loopback address, and there is neither auth nor"),
+        (
+            NODE + TLS,
+            Flags(id=1, listen="0.0.0.0:2080"),
+            "auth: 0.0.0.0:2080 is not a loopback address, and there is neither",
+        ),
+        (
+            NODE + AUTH,
+            Flags(id=1, listen="0.0.0.0:2080"),
+            "insecure: 0.0.0.0:2080 is not a loopback address, and there is no",
+        ),
+        (
+            THREE + AUTH + SECRET_FILE,
+            Flags(id=1),
+            "10.0.0.1:2082, 10.0.0.2:2082, 10.0.0.3:2082 is not a loopback address",
+        ),
         (THREE + TLS + AUTH, Flags(id=1), "peer_secret_file: is missing"),
     ],
 )
@@ -235,7 +259,7 @@ def test_what_is_not_too_open(text: str, flags: Flags) -> None:
     ("text", "warning"),
     [
         (FAR, "insecure: no TLS on 10.0.0.1:2080: anybody who reaches it can take and release locks"),
-        (FAR + AUTH, "insecure: no TLS on 10.0.0.1:2080: tokens travel in the clear, and whoever sees one can use it"),
+        (FAR + AUTH, "insecure: no TLS on 10.0.0.1:2080: tokens are sent unencrypted, and anyone who sees one can use"),
         (FAR + TLS, "insecure: no tokens and no certificates on 10.0.0.1:2080: anybody who reaches it can take and"),
     ],
 )
@@ -270,7 +294,7 @@ def test_certificates_are_checked(tmp_path: Path) -> None:
     authority.node(1, days=40)
     assert loaded(tmp_path, text).warnings == ()
     authority.node(1, "10.0.0.1")
-    with pytest.raises(ConfigError, match="tls.cert: .* has not the IP address 127.0.0.1 among its names"):
+    with pytest.raises(ConfigError, match="tls.cert: .* does not include the IP address 127.0.0.1"):
         loaded(tmp_path, text)
 
 
@@ -287,20 +311,20 @@ def test_a_token_in_a_file(tmp_path: Path) -> None:
     (tmp_path / "token").chmod(0o640)
     (warning,) = loaded(tmp_path, TOKEN).warnings
     assert warning.startswith("auth.tokens[0].file: ")
-    assert warning.endswith("token is open to its group (mode 0640)")
+    assert warning.endswith("token is accessible to its group (mode 0640)")
 
 
 @pytest.mark.parametrize(
     ("content", "mode", "message"),
     [
-        (SECRET, 0o644, r"token is open to every user \(mode 0644\); say: chmod 600"),
-        (SECRET[1:] + "\n", 0o600, "the secret has 31 characters; it takes 32 to 512. Make one with: openssl"),
+        (SECRET, 0o644, r"token is accessible to all users \(mode 0644\); run: chmod 600"),
+        (SECRET[1:] + "\n", 0o600, "the secret has 31 characters; it must have 32 to 512. Make one with: openssl"),
         ("", 0o600, "the secret has 0 characters"),
         ("s" * 513, 0o600, "the secret has 513 characters"),
-        (SECRET + " " + SECRET, 0o600, "is one word of printable ASCII, without blanks"),
-        (SECRET + "\n" + SECRET, 0o600, "is one word of printable ASCII"),
-        (SECRET + "é", 0o600, "is one word of printable ASCII"),
-        (SECRET.encode() + b"\x00" + SECRET.encode(), 0o600, "is one word of printable ASCII"),
+        (SECRET + " " + SECRET, 0o600, "must be printable ASCII without spaces"),
+        (SECRET + "\n" + SECRET, 0o600, "must be printable ASCII without spaces"),
+        (SECRET + "é", 0o600, "must be printable ASCII without spaces"),
+        (SECRET.encode() + b"\x00" + SECRET.encode(), 0o600, "must be printable ASCII without spaces"),
     ],
 )
 def test_a_token_file_that_will_not_do(tmp_path: Path, content: str | bytes, mode: int, message: str) -> None:
@@ -321,7 +345,7 @@ def test_a_secret_belongs_to_one_token(tmp_path: Path) -> None:
     entry = f"{{name: b, role: read, sha256: {hash}}}"
     for other in (entry, "{name: b, role: read, file: token}"):
         text = TOKEN.replace("]}", f", {other}]}}")
-        with pytest.raises(ConfigError, match=r"auth.tokens\[1\]: b has the secret of auth.tokens\[0\], a; each has"):
+        with pytest.raises(ConfigError, match=r"auth.tokens\[1\]: b has the same secret as auth.tokens\[0\], a;"):
             loaded(tmp_path, text)
     write(tmp_path / "token", "t" * 32)
     same_name = TOKEN.replace("]}", f", {entry.replace('name: b', 'name: a')}]}}")

@@ -43,7 +43,7 @@ def test_certificates_that_cannot_be_used_are_not_taken(config: Config, tmp_path
         for _ in range(3):
             renewal.look()
     assert [(line["event"], line["reason"]) for line in said] == [
-        ("certificates stay as they are", "tls: they cannot be used")
+        ("certificates were not reloaded", "tls: they cannot be used")
     ]
     assert renewal.material == before
     refuses = False

@@ -98,8 +98,8 @@ def secret_of(name: str) -> str:
     ("body", "error"),
     [
         (b"{}", "the body has no ID"),
-        (b'{"ID": 7}', "ID is no text"),
-        (b"", "the body is no JSON"),
+        (b'{"ID": 7}', "ID must be a string"),
+        (b"", "the body is not valid JSON"),
         (b'{"ID": "\\ud800"}', "ID is not"),
     ],
 )

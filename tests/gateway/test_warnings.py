@@ -63,7 +63,7 @@ def said(member: Member, *moments: float) -> list[str]:
 
 def test_why_there_is_no_leader():
     (alone,) = said(Member(), FIRST_S - 1, FIRST_S, FIRST_S + 1)
-    assert "reaches 1 of 3 nodes, which is no majority; not node 2, 3" in alone
+    assert "reaches 1 of 3 nodes, which is not a quorum; unreachable: 2, 3" in alone
     (slow,) = said(Member(connected=frozenset({2, 3})), FIRST_S)
     assert "raise election_timeout_max_ms (1000 now)" in slow
     assert said(Member(reaches_leader=True), FIRST_S, 2 * FIRST_S) == []

@@ -52,10 +52,10 @@ def test_a_node_outlives_every_renewal(tmp_path: Path) -> None:
             for damage in DAMAGES.values():
                 right = make_node(secured.authority.pair, 1, ["127.0.0.1"], days=90)
                 refused, renewed = (
-                    len(node.said(event)) for event in ("certificates stay as they are", "certificates renewed")
+                    len(node.said(event)) for event in ("certificates were not reloaded", "certificates renewed")
                 )
                 put(damage(right))
-                cluster.wait_for_log(1, "certificates stay as they are", after=refused)
+                cluster.wait_for_log(1, "certificates were not reloaded", after=refused)
                 put(Pair(by_windows(right.cert), by_windows(right.key)))
                 cluster.wait_for_log(1, "certificates renewed", after=renewed)
             load.wait_for_progress()

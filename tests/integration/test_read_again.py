@@ -73,11 +73,11 @@ def with_another(cluster: Cluster, secret: str) -> dict[str, Any]:
 def test_tokens_come_and_go(cluster: Cluster) -> None:
     secret = new_secret()
     assert not is_known(cluster, secret)
-    with logs(cluster, "tokens read again") as said:
+    with logs(cluster, "access tokens reloaded") as said:
         hang_up(cluster, auth=with_another(cluster, secret))
     assert said[0]["tokens"] == 4
     assert is_known(cluster, secret)
-    with logs(cluster, "tokens read again"):
+    with logs(cluster, "access tokens reloaded"):
         hang_up(cluster)
     assert not is_known(cluster, secret)
 
@@ -93,28 +93,31 @@ def test_what_needs_a_new_start_is_named_and_the_rest_is_taken(
     cluster: Cluster, changes: dict[str, Any], fields: list[str]
 ) -> None:
     secret = new_secret()
-    with logs(cluster, "tokens read again"), logs(cluster, "changes of cluster.yml that need a new start") as said:
+    with (
+        logs(cluster, "access tokens reloaded"),
+        logs(cluster, "some changes to cluster.yml require a restart") as said,
+    ):
         hang_up(cluster, **changes, auth=with_another(cluster, secret))
     assert said[0]["fields"] == fields
     assert said[0]["level"] == "warning"
     assert is_known(cluster, secret)
-    with logs(cluster, "tokens read again"):
+    with logs(cluster, "access tokens reloaded"):
         hang_up(cluster)
 
 
 def test_to_ask_clients_for_certificates_needs_a_new_start(cluster: Cluster) -> None:
     tls = {**cluster.settings["tls"], "client_certificates": "required"}
-    with logs(cluster, "changes of cluster.yml that need a new start") as said:
+    with logs(cluster, "some changes to cluster.yml require a restart") as said:
         hang_up(cluster, tls=tls)
     assert said[0]["fields"] == ["tls.client_certificates"]
     assert is_known(cluster, cluster.secured.secret("ci")), "and nobody is asked meanwhile"
-    with logs(cluster, "tokens read again"):
+    with logs(cluster, "access tokens reloaded"):
         hang_up(cluster)
 
 
 @pytest.mark.parametrize("changes", [{"tls": None}, {"auth": None}, {"tls": None, "auth": None}])
 def test_to_end_with_tls_or_auth_needs_a_new_start(cluster: Cluster, changes: dict[str, Any]) -> None:
-    with logs(cluster, "to begin or to end with tls or auth takes a new start") as said:
+    with logs(cluster, "turning tls or auth on or off requires a restart") as said:
         hang_up(cluster, **changes)
     assert said[0]["level"] == "warning"
     assert is_known(cluster, cluster.secured.secret("ci"))
@@ -138,29 +141,29 @@ def test_http_origins_come_and_go(tmp_path: Path) -> None:
 
 
 def test_a_file_that_is_wrong_is_not_taken(cluster: Cluster) -> None:
-    with logs(cluster, "cluster.yml is not taken") as said:
+    with logs(cluster, "cluster.yml is invalid and was not reloaded") as said:
         hang_up(cluster, auth={"tokens": [{"name": "admin", "role": "king", "file": "pki/admin.token"}]})
     assert "auth.tokens[0].role: is 'king'" in said[0]["reason"]
     assert said[0]["level"] == "error"
-    with logs(cluster, "cluster.yml is not taken") as said:
+    with logs(cluster, "cluster.yml is invalid and was not reloaded") as said:
         cluster.file.unlink()
         cluster.nodes[1].send(signal.SIGHUP)
     assert "No such file" in said[0]["reason"]
-    with logs(cluster, "tokens read again"):
+    with logs(cluster, "access tokens reloaded"):
         hang_up(cluster)
 
 
 def test_with_certificates_that_cannot_be_used_nothing_of_the_file_is_taken(cluster: Cluster) -> None:
     secret = new_secret()
     tls = {**cluster.settings["tls"], "cert": "pki/nowhere.crt"}
-    with logs(cluster, "cluster.yml is not taken") as said:
+    with logs(cluster, "cluster.yml is invalid and was not reloaded") as said:
         hang_up(cluster, tls=tls, auth=with_another(cluster, secret))
     assert "nowhere.crt: No such file" in said[0]["reason"]
     assert not is_known(cluster, secret)
-    with logs(cluster, "tokens read again"):
+    with logs(cluster, "access tokens reloaded"):
         hang_up(cluster, auth=with_another(cluster, secret))
     assert is_known(cluster, secret)
-    with logs(cluster, "tokens read again"):
+    with logs(cluster, "access tokens reloaded"):
         hang_up(cluster)
 
 
@@ -177,7 +180,7 @@ def test_certificates_that_are_broken_for_a_while(cluster: Cluster) -> None:
         ("of another authority", [NewFile(key, foreign.key), NewFile(cert, foreign.cert, 0o644)]),
         ("expired", expired(authority)),
     ):
-        with logs(cluster, "certificates stay as they are") as said:
+        with logs(cluster, "certificates were not reloaded") as said:
             replace(*files)
         assert said[0]["reason"], broken
         assert is_known(cluster, cluster.secured.secret("ci")), broken
@@ -197,12 +200,12 @@ def test_tokens_that_are_broken_for_a_while(cluster: Cluster) -> None:
     secured = cluster.secured
     path, right = secured.folder / "dashboard.token", secured.secret("dashboard")
     for content, mode in ((b"short", 0o600), (right.encode(), 0o644)):
-        with logs(cluster, "declared tokens stay as they are") as said:
+        with logs(cluster, "access tokens were not reloaded") as said:
             replace(NewFile(path, content, mode))
         assert "auth.tokens[2].file" in said[0]["reason"]
         assert is_known(cluster, right)
         following = new_secret()
-        with logs(cluster, "tokens read again"):
+        with logs(cluster, "access tokens reloaded"):
             secured.write("dashboard.token", following)
         assert not is_known(cluster, right)
         assert is_known(cluster, following)
@@ -211,7 +214,7 @@ def test_tokens_that_are_broken_for_a_while(cluster: Cluster) -> None:
 
 def test_a_token_whose_file_is_gone_is_good_until_the_file_is_there_again(cluster: Cluster) -> None:
     path, right = cluster.secured.folder / "dashboard.token", cluster.secured.secret("dashboard")
-    with logs(cluster, "declared tokens stay as they are"):
+    with logs(cluster, "access tokens were not reloaded"):
         path.unlink()
     assert is_known(cluster, right)
     following = new_secret()

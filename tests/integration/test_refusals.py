@@ -64,7 +64,7 @@ def test_a_second_daemon_on_one_directory(tmp_path):
             take(client, LOCKS)
         second = cluster.run_to_its_end(1, "--listen", f"127.0.0.1:{free_port()}")
         assert second.returncode == IO
-        assert "is in use by another process. Stop the lockd that runs on it" in message(second)
+        assert "is in use by another process. Stop the lockd that is using it" in message(second)
         assert str(cluster.nodes[1].data) in message(second)
         assert held(cluster) == LOCKS, "the first one goes on"
 
@@ -107,7 +107,7 @@ def test_a_corrupted_store(stopped):
     refused = stopped.run_to_its_end(1)
     assert refused.returncode == DATA
     assert f"is damaged: {log.name} cannot be read at byte" in message(refused)
-    assert "move the directory away and start this node again" in message(refused)
+    assert "move the directory away and restart the node" in message(refused)
     log.write_bytes(sound)
     check_that_it_starts_with_everything(stopped)
 
@@ -129,7 +129,7 @@ def test_a_disk_that_is_full(tmp_path):
         assert cluster.wait_for_exit(1) == IO
         (line,) = cluster.nodes[1].said(str(cluster.nodes[1].data))
         assert line["level"] == "error"
-        assert "File too large. What was acknowledged is on disk. Remove the cause" in line["event"]
+        assert "File too large. All acknowledged writes are on disk. Fix the cause" in line["event"]
         assert not any("Traceback" in str(line) for line in cluster.nodes[1].log_lines())
         cluster.start(1)
         cluster.wait_until_whole()
@@ -183,7 +183,7 @@ def test_a_cluster_in_memory(tmp_path):
     with Cluster(tmp_path) as cluster:
         refused = cluster.run_to_its_end(1, "--persistence", "memory")
         assert refused.returncode == CONFIG
-        assert "--persistence: memory is for one node, and nodes has 3" in message(refused)
+        assert "--persistence: memory requires a single node, not 3" in message(refused)
         assert not cluster.nodes[1].data.exists()
 
 
@@ -191,15 +191,15 @@ def test_a_cluster_in_memory(tmp_path):
     ("content", "said"),
     [
         ("nodes: [", "the file: is neither YAML nor JSON"),
-        ("", "the file: has no fields"),
-        ("nodes: []\n", "nodes: is a list of nodes"),
-        ("nodes: [{id: 1, host: 127.0.0.1, prot: 2080}]\n", "nodes[0].prot: is not known; did you mean port?"),
-        ("nodes: [{id: 2, host: 127.0.0.1}]\n", "--id: 1 is not among the nodes, which are 2 (127.0.0.1)"),
+        ("", "the file: must be a mapping"),
+        ("nodes: []\n", "nodes: must be a list of nodes"),
+        ("nodes: [{id: 1, host: 127.0.0.1, prot: 2080}]\n", "nodes[0].prot: is not a valid field; did you mean port?"),
+        ("nodes: [{id: 2, host: 127.0.0.1}]\n", "--id: 1 is not a listed node; the nodes are 2 (127.0.0.1)"),
         ("nodes: [{id: 1, host: 127.0.0.1, port: 99999, peer_port: 1}]\n", "nodes: id 1: port: 99999 is not in 1 to"),
         ("nodes: [{id: 1, host: 127.0.0.1}]\nheartbeat_ms: 300\n", "heartbeat_ms: 300 is not below a third of"),
-        ("nodes: [{id: 1, host: 10.1.2.3}]\n", "insecure: 10.1.2.3:2080 is beyond loopback"),
+        ("nodes: [{id: 1, host: 10.1.2.3}]\n", "insecure: 10.1.2.3:2080 is not a loopback address"),
         ('{"1": "127.0.0.1"}', "\"1\": '127.0.0.1' is not host:port"),
-        ('{"1": "127.0.0.1:2080", "1": "127.0.0.1:2090"}', "1 stands there twice"),
+        ('{"1": "127.0.0.1:2080", "1": "127.0.0.1:2090"}', "1 appears twice"),
     ],
 )
 def test_a_wrong_cluster_file(tmp_path, content, said):

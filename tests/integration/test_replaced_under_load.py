@@ -198,10 +198,13 @@ def test_tokens_are_replaced(tmp_path: Path) -> None:
             secured.write("caller.token", third.secret)
             assert admin.revoke_token(second.id)
         secret = new_secret()
-        with turn.step("the file of a declared token replaced that is not in use"), turn.nodes_say("tokens read again"):
+        with (
+            turn.step("the file of a declared token replaced that is not in use"),
+            turn.nodes_say("access tokens reloaded"),
+        ):
             secured.write("ci-next.token", secret)
         cluster.settings["auth"]["tokens"][2]["name"] = "ci"  # of which there are two, and so they are one caller
-        with turn.step("SIGHUP, with another name for a token"), turn.nodes_say("tokens read again"):
+        with turn.step("SIGHUP, with another name for a token"), turn.nodes_say("access tokens reloaded"):
             cluster.write_file(cluster.file)
             for node in cluster.nodes.values():
                 node.send(signal.SIGHUP)

@@ -270,7 +270,7 @@ def test_a_table_deleted(tables: Path):
 def test_a_table_cut_short(tables: Path):
     table = sorted(tables.glob("*.ldb"))[0]
     table.write_bytes(table.read_bytes()[:-100])
-    with pytest.raises(StoreCorrupt, match="shorter than it was written"):
+    with pytest.raises(StoreCorrupt, match="a table file is truncated"):
         held(tables)
 
 

@@ -88,7 +88,7 @@ def test_a_leveldb_of_something_else_is_not_taken_over(tmp_path: Path):
     db = plyvel.DB(str(tmp_path), create_if_missing=True)
     db.put(b"theirs", b"1")
     db.close()
-    with pytest.raises(StoreCorrupt, match="which node"):
+    with pytest.raises(StoreCorrupt, match="identity record is missing"):
         contents(tmp_path)
 
 

@@ -119,7 +119,7 @@ def test_a_certificate_that_expires_soon_is_warned_of(files: Files) -> None:
     files.of(ROOT, forge.node(ROOT, days=(-1, 40)))
     (warning,) = files.read().warnings  # the authority has 30 days
     assert "tls.ca: " in warning
-    assert "in 29 days. All certificates that it issued end with it." in warning
+    assert "in 29 days. All certificates that it issued expire with it." in warning
     lasting = forge.authority(days=(-1, 100))
     files.of(lasting, forge.node(lasting, days=(-1, 40)))
     assert files.read().warnings == ()
@@ -134,7 +134,7 @@ def test_a_key_open_to_its_group_is_warned_of(files: Files) -> None:
     files.of(lasting, forge.node(lasting, days=(-1, 40))).paths[2].chmod(0o640)
     (warning,) = files.read().warnings
     assert warning.startswith("tls.key: ")
-    assert warning.endswith("node.key is open to its group (mode 0640)")
+    assert warning.endswith("node.key is accessible to its group (mode 0640)")
 
 
 # ---- what will not
@@ -153,9 +153,9 @@ def test_a_file_that_cannot_be_read(files: Files, place: int, field: str) -> Non
 @pytest.mark.parametrize(
     ("place", "message"),
     [
-        (0, "tls.ca: {} holds no certificate in PEM"),
-        (1, "tls.cert: {} holds no certificate in PEM"),
-        (2, "tls.key: {} holds no private key in PEM"),
+        (0, "tls.ca: {} contains no PEM certificate"),
+        (1, "tls.cert: {} contains no PEM certificate"),
+        (2, "tls.key: {} contains no PEM private key"),
     ],
 )
 def test_a_file_of_something_else(files: Files, content: bytes, place: int, message: str) -> None:
@@ -170,7 +170,7 @@ def test_every_truncation_is_refused(files: Files) -> None:
         begin = pem.index(b"\n")
         for cut in range(0, len(pem) - 2, 7):
             files.of(ROOT, node).paths[place].write_bytes(pem[:cut])
-            assert (" is cut off: " if cut >= begin else " in PEM") in files.refusal()
+            assert (" is cut off: " if cut >= begin else " contains no PEM ") in files.refusal()
 
 
 def saved_by_others(clean: bytes) -> dict[str, bytes]:
@@ -222,7 +222,7 @@ def test_a_certificate_in_der(files: Files) -> None:
 
 def test_a_damaged_certificate(files: Files) -> None:
     damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
-    assert files.write(ROOT.cert, damaged, forge.node(ROOT).key).refusal().endswith("a certificate that is damaged")
+    assert files.write(ROOT.cert, damaged, forge.node(ROOT).key).refusal().endswith("a damaged certificate")
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -265,7 +265,7 @@ def test_damage_that_is_found_late(files: Files, old: bytes, new: bytes) -> None
     damaged = (
         b"-----BEGIN CERTIFICATE-----\n" + base64.encodebytes(der.replace(old, new)) + b"-----END CERTIFICATE-----\n"
     )
-    assert files.write(ROOT.cert, damaged, node.key).refusal().endswith("node.crt holds a certificate that is damaged")
+    assert files.write(ROOT.cert, damaged, node.key).refusal().endswith("node.crt contains a damaged certificate")
 
 
 def test_a_long_list_of_authorities_is_cut(files: Files) -> None:
@@ -279,7 +279,7 @@ def test_a_long_list_of_authorities_is_cut(files: Files) -> None:
 def test_a_key_open_to_others(files: Files, mode: int) -> None:
     path = files.of(ROOT, forge.node(ROOT)).paths[2]
     path.chmod(mode)
-    assert files.refusal() == f"tls.key: {path} is open to every user (mode {mode:04o}); say: chmod 600 {path}"
+    assert files.refusal() == f"tls.key: {path} is accessible to all users (mode {mode:04o}); run: chmod 600 {path}"
 
 
 def test_a_key_with_a_passphrase(files: Files) -> None:
@@ -289,9 +289,9 @@ def test_a_key_with_a_passphrase(files: Files) -> None:
 
 def test_a_key_of_another_certificate(files: Files) -> None:
     node = forge.node(ROOT)
-    assert "does not fit the certificate" in files.write(ROOT.cert, node.cert, forge.node(ROOT).key).refusal()
+    assert "does not match the certificate" in files.write(ROOT.cert, node.cert, forge.node(ROOT).key).refusal()
     said = files.write(ROOT.cert, ROOT.cert + node.cert, node.key).refusal()
-    assert "the node's own certificate is the first one there" in said
+    assert "the node's certificate must be first in that file" in said
 
 
 def test_a_key_that_grpc_does_not_take(files: Files) -> None:
@@ -300,9 +300,9 @@ def test_a_key_that_grpc_does_not_take(files: Files) -> None:
 
 def test_another_authority(files: Files) -> None:
     said = files.of(forge.authority("other"), forge.node(ROOT)).refusal()
-    assert 'its issuer is "root", and there are "other"' in said
+    assert 'its issuer is "root", and the trusted CAs are "other"' in said
     said = files.of(forge.authority("root"), forge.node(ROOT)).refusal()
-    assert "the one of that name has another key" in said
+    assert "the CA of that name has a different key" in said
 
 
 def test_an_issuer_that_is_no_authority(files: Files) -> None:
@@ -314,9 +314,9 @@ def test_an_intermediate_that_is_missing(files: Files) -> None:
     between = forge.authority("between", ROOT)
     node = forge.node(between)
     said = files.of(ROOT, node).refusal()
-    assert 'its issuer is "between", and there are "root". Intermediate certificates stand behind' in said
+    assert 'its issuer is "between", and the trusted CAs are "root". Intermediate certificates go after' in said
     files.write(forge.authority("other").cert, node.cert + between.cert, node.key)
-    assert 'the intermediate certificate "between" was not issued by an authority' in files.refusal()
+    assert 'the intermediate certificate "between" was not issued by a CA' in files.refusal()
 
 
 def test_certificates_that_issue_each_other_end(files: Files) -> None:
@@ -325,7 +325,7 @@ def test_certificates_that_issue_each_other_end(files: Files) -> None:
     one_again = forge.authority("one", two, private=one.private)
     node = forge.node(one)
     said = files.write(forge.authority("other").cert, node.cert + one_again.cert + two.cert, node.key).refusal()
-    assert "was not issued by an authority" in said
+    assert "was not issued by a CA" in said
 
 
 def test_what_only_openssl_finds(files: Files) -> None:
@@ -340,9 +340,9 @@ def test_certificates_out_of_their_time(files: Files) -> None:
     said = files.of(ROOT, forge.node(ROOT, days=(-9, -1))).refusal()
     assert "node.crt expired at 2" in said
     assert "`lockd certs node --renew`" in said
-    assert "is the clock of this host right?" in files.of(ROOT, forge.node(ROOT, days=(1, 9))).refusal()
+    assert "check this host's clock" in files.of(ROOT, forge.node(ROOT, days=(1, 9))).refusal()
     old = forge.authority("old", days=(-9, -1))
-    assert 'ca.crt: the authority "old" expired at 2' in files.of(old, forge.node(old)).refusal()
+    assert 'ca.crt: the CA "old" expired at 2' in files.of(old, forge.node(old)).refusal()
     between = forge.authority("between", ROOT, days=(-9, -1))
     node = forge.node(between)
     files.write(ROOT.cert, node.cert + between.cert, node.key)
@@ -351,23 +351,23 @@ def test_certificates_out_of_their_time(files: Files) -> None:
 
 @pytest.mark.parametrize(("uses", "missing"), [((SERVER,), "clientAuth"), ((CLIENT,), "serverAuth")])
 def test_a_use_that_is_missing(files: Files, uses, missing: str) -> None:
-    assert f"is not good for {missing}" in files.of(ROOT, forge.node(ROOT, uses=uses)).refusal()
+    assert f"does not allow {missing}" in files.of(ROOT, forge.node(ROOT, uses=uses)).refusal()
 
 
 @pytest.mark.parametrize(
     ("names", "host", "message"),
     [
-        ((), "db1", "its names are none; it needs urn:lockd:node:1 or db1 among them"),
-        (("db2",), "db1", "is not that of node 1: its names are db2; it needs urn:lockd:node:1 or db1"),
-        (("urn:lockd:node:2", "db1"), "db1", "it needs urn:lockd:node:1 among them"),
-        (("urn:lockd:client:x", "db1"), "db1", "it needs urn:lockd:node:1 among them"),
-        (("urn:lockd:node:11", "db1"), "db1", "it needs urn:lockd:node:1 among them"),
-        (("urn:lockd:node:1", "db2"), "db1", "has not the DNS name db1 among its names, by which clients reach node 1"),
-        (("urn:lockd:node:1", "10.0.0.2"), "10.0.0.1", "has not the IP address 10.0.0.1 among"),
-        (("urn:lockd:node:1", "*.example"), "a.b.example", "has not the DNS name a.b.example among"),
-        (("urn:lockd:node:1", "*"), "db1", "has not the DNS name db1 among"),
-        (("urn:lockd:node:1",), "0.0.0.0", "has not the IP address 0.0.0.0 among"),
-        (("urn:lockd:node:2", "db1"), "::", "it needs urn:lockd:node:1 among them"),
+        ((), "db1", "its names are none; they must include urn:lockd:node:1 or db1"),
+        (("db2",), "db1", "does not identify node 1: its names are db2; they must include urn:lockd:node:1 or db1"),
+        (("urn:lockd:node:2", "db1"), "db1", "they must include urn:lockd:node:1"),
+        (("urn:lockd:client:x", "db1"), "db1", "they must include urn:lockd:node:1"),
+        (("urn:lockd:node:11", "db1"), "db1", "they must include urn:lockd:node:1"),
+        (("urn:lockd:node:1", "db2"), "db1", "does not include the DNS name db1, at which clients reach node 1"),
+        (("urn:lockd:node:1", "10.0.0.2"), "10.0.0.1", "does not include the IP address 10.0.0.1"),
+        (("urn:lockd:node:1", "*.example"), "a.b.example", "does not include the DNS name a.b.example"),
+        (("urn:lockd:node:1", "*"), "db1", "does not include the DNS name db1"),
+        (("urn:lockd:node:1",), "0.0.0.0", "does not include the IP address 0.0.0.0"),
+        (("urn:lockd:node:2", "db1"), "::", "they must include urn:lockd:node:1"),
     ],
 )
 def test_another_nodes_certificate(files: Files, names: tuple[str, ...], host: str, message: str) -> None:
@@ -376,7 +376,7 @@ def test_another_nodes_certificate(files: Files, names: tuple[str, ...], host: s
 
 def test_an_address_that_is_written_as_a_dns_name_is_none(files: Files) -> None:
     node = forge.node(ROOT, ("urn:lockd:node:1", "x127.0.0.1"))
-    assert "has not the IP address 127.0.0.1" in files.of(ROOT, node).refusal()
+    assert "does not include the IP address 127.0.0.1" in files.of(ROOT, node).refusal()
 
 
 # ---- changes

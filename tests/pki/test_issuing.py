@@ -18,5 +18,5 @@ def test_an_authority_as_windows_saves_it(tmp_path: Path) -> None:
     issue_node(authority, node, 1, ["127.0.0.1"], days=90)
     assert read(authority.cert, node.cert, node.key, 1, "127.0.0.1")
     authority.key.write_bytes(clean[:80])
-    with pytest.raises(CannotIssue, match="a file of the authority .*ca.crt is cut off: a block has no -----END"):
+    with pytest.raises(CannotIssue, match="a file of the CA .*ca.crt is cut off: a block has no -----END"):
         issue_node(authority, node, 1, ["127.0.0.1"], days=90, renew=True)

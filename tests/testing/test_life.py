@@ -28,7 +28,7 @@ def test_it_starts_within_a_second():
 
 
 def test_there_is_one_at_a_time():
-    with InProcessLockd(), pytest.raises(RuntimeError, match="time has one hand"):
+    with InProcessLockd(), pytest.raises(RuntimeError, match="they share a clock"):
         InProcessLockd().start()
     with InProcessLockd() as lockd:
         assert lockd.holders("a") == ()
@@ -129,7 +129,7 @@ def test_what_is_asked_of_one_that_is_closed_is_refused():
     lockd = InProcessLockd()
     with lockd:
         pass
-    with pytest.raises(RuntimeError, match="the node does not run"):
+    with pytest.raises(RuntimeError, match="the node is not running"):
         lockd.client()
 
 
@@ -137,13 +137,13 @@ def test_the_node_s_failure_is_not_waited_for():
     with InProcessLockd() as lockd:
         lockd._node._loop.call_soon_threadsafe(lockd._node._node.stop)
         eventually(lambda: not lockd._node.is_running, WITHIN_S)
-        with pytest.raises(RuntimeError, match="the node does not run"):
+        with pytest.raises(RuntimeError, match="the node is not running"):
             lockd.advance(1)
 
 
 @pytest.mark.parametrize("patience", [0, -1, float("nan")])
 def test_patience_is_more_than_nothing(patience):
-    with pytest.raises(ValueError, match="it is a number of seconds, more than 0"):
+    with pytest.raises(ValueError, match="must be a positive number of seconds"):
         InProcessLockd(patience=patience)
 
 

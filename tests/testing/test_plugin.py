@@ -73,7 +73,7 @@ def test_its_fixtures_say_what_they_are(run):
     result.stdout.fnmatch_lines(
         [
             "lockd_server -- *plugin.py*",
-            "    A lockd of this test's own, whose time stands still until advance() moves it.",
+            "    Provides a fresh in-process lockd, whose clock stands still until advance() is called.",
             "lockd_client -- *plugin.py*",
             "lockd_async_client -- *plugin.py*",
         ]

@@ -155,7 +155,7 @@ def test_time_goes_as_far_as_it_is_moved(lockd_server):
 
 @pytest.mark.parametrize("seconds", [-1, math.inf, math.nan])
 def test_time_goes_forward_by_a_number_of_seconds(lockd_server, seconds):
-    with pytest.raises(ValueError, match="it is a number of seconds, 0 or more"):
+    with pytest.raises(ValueError, match="must be finite and at least 0"):
         lockd_server.advance(seconds)
 
 
@@ -163,7 +163,7 @@ def test_time_is_not_moved_from_two_places_at_once(lockd_server, lockd_client):
     refused = []
 
     def callback() -> None:
-        with pytest.raises(RuntimeError, match="time is being moved"):
+        with pytest.raises(RuntimeError, match="already being advanced"):
             lockd_server.advance(1)
         refused.append(True)
 
@@ -204,11 +204,11 @@ def test_threads_that_never_cease_to_lock_do_not_keep_time_from_being_moved(lock
 
 
 def test_who_does_not_come_to_rest_is_named(lockd_server, lockd_client):
-    lockd_server._parties._patience = 0.2
+    lockd_server._all_clients._patience = 0.2
     may_return = threading.Event()
     lock = lockd_client.lock("a", ttl=30, auto_renew=False)
     lock.on_lost(may_return.wait)
     lock.acquire()
-    with pytest.raises(TimeoutError, match="time stands still: .* a callback of on_lost"):
+    with pytest.raises(TimeoutError, match="cannot advance the clock: .* an on_lost"):
         lockd_server.advance(60)
     may_return.set()

@@ -88,7 +88,7 @@ def test_what_is_asked_at_once_after_a_partition_is_not_lost_on_a_broken_connect
 
 
 def test_a_connection_that_breaks_is_made_again_though_nobody_moves_time(lockd_server, lockd_client):
-    (way,) = lockd_server._ways_of(lockd_client)
+    (way,) = lockd_server._proxies_of(lockd_client)
     for _ in range(5):
         assert not lockd_client.is_locked("a")
         lockd_server._node.do(way.drop)
@@ -142,7 +142,7 @@ def test_clients_with_the_same_endpoint_are_cut_off_together(lockd_server, in_th
 def test_a_client_of_another_cluster_cannot_be_cut_off(lockd_server):
     with (
         LockdClient(endpoints=["127.0.0.1:1"]) as stranger,
-        pytest.raises(ValueError, match=r"goes to 127\.0\.0\.1:1, and not to this lockd"),
+        pytest.raises(ValueError, match=r"connects to 127\.0\.0\.1:1, not to this lockd"),
     ):
         lockd_server.partition(stranger)
 
@@ -181,7 +181,7 @@ def test_with_a_session_s_lease_all_ends_that_is_held_in_it(lockd_server, lockd_
 
 
 def test_only_a_lease_can_end(lockd_server, lockd_client):
-    with pytest.raises(LookupError, match="nobody holds 'a'"):
+    with pytest.raises(LookupError, match="'a' is not held"):
         lockd_server.expire("a")
     lockd_client.lock("a", ttl=0).acquire()
     with pytest.raises(ValueError, match="held without a lease"):

@@ -42,21 +42,21 @@ class Asked:
         try:
             value = json.loads(self.body.decode())
         except UnicodeDecodeError:
-            raise invalid("the body is not UTF-8") from None
+            raise invalid("the body is not valid UTF-8") from None
         except json.JSONDecodeError as error:
             hint = files.json_hint(error.doc, error.pos) if error.doc.strip() else "; it is empty"
-            raise invalid(f"the body is no JSON: {error}{hint}") from None
+            raise invalid(f"the body is not valid JSON: {error}{hint}") from None
         except (ValueError, RecursionError) as error:
-            raise invalid(f"the body is no JSON: {error}") from None
+            raise invalid(f"the body is not valid JSON: {error}") from None
         if not isinstance(value, dict):
-            raise invalid("the body is no JSON object")
+            raise invalid("the body must be a JSON object")
         return value
 
     def text(self, name: str) -> str:
         """Returns a string field of the JSON body. Raises Refused if it is missing or not a string."""
         value = self.json().get(name)
         if not isinstance(value, str):
-            raise invalid(f"{name} is missing" if value is None else f"{name} is no text")
+            raise invalid(f"{name} is missing" if value is None else f"{name} must be a string")
         return checked(name, value)
 
     def query(self, *known: str) -> dict[str, str]:
@@ -64,7 +64,9 @@ class Asked:
         parameters: dict[str, str] = {}
         for name, value in query(self.scope):
             if name not in known:
-                raise invalid(f"{name[:100]!r} is no field of this query; it has {', '.join(known) or 'none'}")
+                raise invalid(
+                    f"{name[:100]!r} is not a query parameter here; the valid ones are: {', '.join(known) or 'none'}"
+                )
             if name in parameters:
                 raise invalid(f"{name} is given twice")
             parameters[name] = value
@@ -105,7 +107,7 @@ def checked(name: str, text: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise invalid(f"{name} is not Unicode text") from None
+        raise invalid(f"{name} is not valid Unicode") from None
     return text
 
 

@@ -56,7 +56,7 @@ async def _ping(_request: Asked) -> Response:
 
 async def _lock(request: Asked) -> Response:
     if not request.body:
-        raise Problem(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "the body is empty; it is a lock request in JSON")
+        raise Problem(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "the body is empty; expected a lock request in JSON")
     arguments = request.json()
     client_name, resource_uri = (_unicode(arguments, name) for name in ("client_name", "resource_uri"))
     abandoned: list[int] = []
@@ -195,7 +195,7 @@ def _id(request: Asked, before: str) -> int:
     """Returns the numeric ID at the end of the path. Raises a 404 Problem if it is not a number."""
     text = request.rest_of_path(before)
     if not (text.isascii() and text.isdecimal() and len(text) <= ID_DIGITS_MAX):
-        raise Problem(HTTPStatus.NOT_FOUND, f"{text[:100]!r} is no id")
+        raise Problem(HTTPStatus.NOT_FOUND, f"{text[:100]!r} is not a valid ID")
     return int(text)
 
 

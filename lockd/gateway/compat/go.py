@@ -52,7 +52,7 @@ async def _unlock_by_path(request: Asked) -> Response:
 async def _get_by_query(request: Asked) -> Response:
     name = request.query("name").get("name")
     if name is None:
-        raise invalid("the query has no name")
+        raise invalid("the query parameter name is missing")
     return await _get(request, name)
 
 
@@ -84,7 +84,7 @@ async def _unlock(request: Asked, name: str) -> UnlockResponse:
 
 def _conflict_message(result: UnlockResponse) -> str:
     holder = result.holders[0]
-    return f"Held by {holder.owner or 'somebody'} with token {holder.token}, who did not lock it by its name alone"
+    return f"Held by {holder.owner or 'someone'} with fencing token {holder.token}, not through this API"
 
 
 def _holders(result: UnlockResponse) -> Any:

@@ -5,12 +5,12 @@ from lockd.gateway.openapi.schemas import OLDER, Part, answer, content, errors, 
 GO, ENSEMBL, TERRAFORM = "The Go lockd", "Ensembl's resource locks", "Terraform and OpenTofu"
 
 TAGS = [
-    {"name": GO, "description": "Locks by name alone, without a time limit."},
-    {"name": ENSEMBL, "description": "Read and write locks on resources. A lock's id is its fencing token."},
+    {"name": GO, "description": "Locks that are identified by name alone and never expire."},
+    {"name": ENSEMBL, "description": "Read and write locks on resources. A lock's ID is its fencing token."},
     {
         "name": TERRAFORM,
-        "description": "`lock_address` and `unlock_address` of their http backend. They send the methods LOCK and "
-        "UNLOCK, which OpenAPI cannot name; POST and DELETE do the same.",
+        "description": "The `lock_address` and `unlock_address` of their `http` backend. They send the methods LOCK "
+        "and UNLOCK, which OpenAPI cannot describe. POST and DELETE do the same.",
     },
 ]
 
@@ -63,7 +63,7 @@ SCHEMAS: Part = {
     "Deleted": {"type": "object", "required": ["id"], "properties": {"id": _ID}},
     "LockInfo": {
         "type": "object",
-        "description": "What Terraform says of a lock.",
+        "description": "Terraform's description of a lock.",
         "required": ["ID"],
         "properties": {
             "ID": {"type": "string", "minLength": 1},
@@ -90,18 +90,22 @@ def _error(description: str) -> Part:
 
 
 def _go() -> Part:
-    name = parameter("name", "path", _NAME, "The lock's name. `/` may be written as it is.")
-    success = answer("It is done.", schema("Nothing"))
-    locked, free = answer("It is locked.", schema("Nothing")), _error("It is not locked.")
-    already_held, not_released = _error("It is locked already."), _error("Nothing was unlocked.")
+    name = parameter("name", "path", _NAME, "The lock's name. `/` need not be escaped.")
+    success = answer("Success.", schema("Nothing"))
+    locked, free = answer("The lock is held.", schema("Nothing")), _error("The lock is free.")
+    already_held, not_released = _error("The lock is already held."), _error("Nothing was released.")
     paths = {
         "/lock/{name}": {
-            "get": older_operation(GO, "Whether a lock is held", {"200": locked, "404": free}, name),
-            "post": older_operation(GO, "Take a lock", {"200": success, "409": already_held}, name),
+            "get": older_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, name),
+            "post": older_operation(GO, "Acquire a lock", {"200": success, "409": already_held}, name),
             "delete": older_operation(
                 GO,
-                "Free a lock",
-                {"200": success, "404": free, "409": answer("It was taken in another way.", schema("KeptLock"))},
+                "Release a lock",
+                {
+                    "200": success,
+                    "404": free,
+                    "409": answer("The lock was acquired through another API.", schema("KeptLock")),
+                },
                 name,
             ),
         }
@@ -109,11 +113,11 @@ def _go() -> Part:
     by_query = parameter("name", "query", _NAME, is_required=True)
     for base in ("/api", ""):
         paths[f"{base}/lock"] = {
-            "get": older_operation(GO, "Whether a lock is held", {"200": locked, "404": free}, by_query),
-            "post": older_operation(GO, "Take a lock", {"200": success, "409": already_held}, asks=schema("Name")),
+            "get": older_operation(GO, "Check whether a lock is held", {"200": locked, "404": free}, by_query),
+            "post": older_operation(GO, "Acquire a lock", {"200": success, "409": already_held}, asks=schema("Name")),
         }
         paths[f"{base}/unlock"] = {
-            "post": older_operation(GO, "Free a lock", {"200": success, "409": not_released}, asks=schema("Name"))
+            "post": older_operation(GO, "Release a lock", {"200": success, "409": not_released}, asks=schema("Name"))
         }
     return paths
 
@@ -122,44 +126,44 @@ def _go() -> Part:
 
 
 def _ensembl() -> Part:
-    lock, conflict = schema("ResourceLock"), _error("Somebody is in the way.")
+    lock, conflict = schema("ResourceLock"), _error("Another client holds a conflicting lock.")
     filters = [parameter(name, "query", _TEXT) for name in ("client_name", "resource_uri", "lock_type")]
     paths: Part = {
         "/": {
             "get": {
                 "tags": [ENSEMBL],
-                "summary": "What this is",
-                "description": "A browser, which asks for HTML, is sent to the console.",
+                "summary": "Get the service's title",
+                "description": "A request that accepts HTML is redirected to the console.",
                 "responses": {
                     "200": _object({"title": _TEXT}),
-                    "307": {"description": "To the console."},
+                    "307": {"description": "A redirect to the console."},
                     **errors((403, 421), OLDER),
                 },
             }
         },
-        "/ping": {"get": older_operation(ENSEMBL, "Whether this node answers", {"200": _object({"status": _TEXT})})},
+        "/ping": {"get": older_operation(ENSEMBL, "Check that this node is up", {"200": _object({"status": _TEXT})})},
         "/locks": {
-            "get": older_operation(ENSEMBL, "Locks that fit all of the query", {"200": _list(lock)}, *filters),
+            "get": older_operation(ENSEMBL, "List the locks that match all filters", {"200": _list(lock)}, *filters),
             "post": older_operation(
                 ENSEMBL,
                 "Lock a resource",
-                {"200": answer("It is locked.", lock), "424": conflict},
+                {"200": answer("The lock was acquired.", lock), "424": conflict},
                 asks=schema("ResourceLockRequest"),
             ),
         },
         "/locks/{id}": _by_id("lock", lock, {}),
     }
-    in_use = {"400": _error("It has active locks.")}
+    in_use = {"400": _error("The entry has active locks.")}
     for path, field, kind in (
         ("/clients", "client_name", schema("ResourceClient")),
         ("/resources", "resource_uri", schema("Resource")),
     ):
         name = parameter(field, "query", {**_NAME, "maxLength": 64 if path == "/clients" else 512}, is_required=True)
         what = path[1:-1]
-        created = answer("The one of this name.", kind)
+        created = answer("The entry with this name.", kind)
         paths[path] = {
-            "get": older_operation(ENSEMBL, f"All {path[1:]}", {"200": _list(kind)}),
-            "post": older_operation(ENSEMBL, f"The {what} of a name, made if there is none", {"200": created}, name),
+            "get": older_operation(ENSEMBL, f"List all {path[1:]}", {"200": _list(kind)}),
+            "post": older_operation(ENSEMBL, f"Get or create a {what} by name", {"200": created}, name),
         }
         paths[f"{path}/{{id}}"] = _by_id(what, kind, in_use)
     return paths
@@ -167,30 +171,30 @@ def _ensembl() -> Part:
 
 def _by_id(what: str, kind: Part, delete_errors: Part) -> Part:
     id, none = parameter("id", "path", _ID), {"404": _error(f"There is no such {what}.")}
-    verb = "Unlock by its id" if what == "lock" else f"Delete a {what}"
+    verb = "Release a lock by ID" if what == "lock" else f"Delete a {what}"
     return {
-        "get": older_operation(ENSEMBL, f"One {what}", {"200": answer("There it is.", kind), **none}, id),
+        "get": older_operation(ENSEMBL, f"Get a {what}", {"200": answer("Success.", kind), **none}, id),
         "delete": older_operation(
-            ENSEMBL, verb, {"200": answer("It is done.", schema("Deleted")), **none, **delete_errors}, id
+            ENSEMBL, verb, {"200": answer("Success.", schema("Deleted")), **none, **delete_errors}, id
         ),
     }
 
 
 def _list(kind: Part) -> Part:
-    return answer("A list.", {"type": "array", "items": kind})
+    return answer("Success.", {"type": "array", "items": kind})
 
 
 def _object(fields: Part) -> Part:
-    return answer("It answers.", {"type": "object", "required": list(fields), "properties": fields})
+    return answer("Success.", {"type": "object", "required": list(fields), "properties": fields})
 
 
 # ---- Terraform
 
 
 def _terraform() -> Part:
-    name = parameter("name", "path", _NAME, "The lock's name. `/` may be written as it is.")
-    success, info = answer("It is done.", schema("Nothing")), schema("LockInfo")
-    held = {"description": "Others have it.", "content": content({"anyOf": [info, schema("Error")]})}
+    name = parameter("name", "path", _NAME, "The lock's name. `/` need not be escaped.")
+    success, info = answer("Success.", schema("Nothing")), schema("LockInfo")
+    held = {"description": "Someone else holds the lock.", "content": content({"anyOf": [info, schema("Error")]})}
     return {
         "/terraform/{name}": {
             "post": older_operation(TERRAFORM, "Lock a state", {"200": success, "423": held}, name, asks=info),

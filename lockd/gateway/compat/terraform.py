@@ -55,7 +55,7 @@ async def _lock(request: Asked) -> Response:
     if result.acquired or any(_info_of(holder).get("ID") == info["ID"] for holder in result.holders):
         return JSONResponse({})
     if not result.holders:
-        raise Problem(HTTPStatus.LOCKED, "the lock is free, and others wait for it or a lock delay goes on")
+        raise Problem(HTTPStatus.LOCKED, "the lock is free, but others are waiting for it or a lock delay applies")
     return JSONResponse(_conflict_info(result.holders[0]), HTTPStatus.LOCKED)
 
 
@@ -89,7 +89,7 @@ def _info(request: Asked) -> dict[str, str]:
     given = request.json()
     for key in _INFO_FIELDS:
         if not isinstance(given.get(key, ""), str):
-            raise invalid(f"{key} is no text")
+            raise invalid(f"{key} must be a string")
     info = {key: checked(key, given[key]) for key in _INFO_FIELDS if given.get(key)}
     if "ID" not in info:
         raise invalid("the body has no ID")
@@ -109,8 +109,11 @@ def _conflict_info(holder: pb.Holder) -> dict[str, str]:
     """Returns lock info to report a conflict. Terraform prints the ID, so for other holders the ID explains who they
     are.
     """
-    who = holder.owner or "somebody"
-    return _info_of(holder) or {"ID": f"none, it is held by {who} with token {holder.token}", "Who": holder.owner}
+    who = holder.owner or "someone"
+    return _info_of(holder) or {
+        "ID": f"none, it is held by {who} with fencing token {holder.token}",
+        "Who": holder.owner,
+    }
 
 
 class _BasicAuthAdapter:

@@ -120,7 +120,7 @@ def _operation(api: Api, route: Route, schemas: "_Schemas") -> Part:
     else:
         operation["parameters"] += [_parameter(field, "query", schemas) for field in fields if field not in path_fields]
     if "from_revision" in method.input_type.fields_by_name:
-        last_event_id = "The id of the last event that arrived: what follows it is sent."
+        last_event_id = "The ID of the last event received. The stream resumes after it."
         operation["parameters"].append(parameter("Last-Event-ID", "header", schemas.int64("uint64"), last_event_id))
     operation["responses"].update(errors(statuses))
     return operation
@@ -134,10 +134,10 @@ def _parameter(field: FieldDescriptor, where: str, schemas: "_Schemas") -> Part:
 def _response(method: MethodDescriptor, schemas: "_Schemas") -> Part:
     message_schema = schemas.response(method.output_type)
     if method.server_streaming:
-        id = ", and its id is the `revision` there" if "revision" in method.output_type.fields_by_name else ""
-        description = f"Server-sent events. The data of each is a {method.output_type.name}{id}."
+        id = ", and the event's ID is its `revision`" if "revision" in method.output_type.fields_by_name else ""
+        description = f"Server-sent events. The data of each event is a {method.output_type.name}{id}."
         return {"description": description, "content": content({"type": "string"}, "text/event-stream")}
-    return answer("It was answered.", message_schema)
+    return answer("Success.", message_schema)
 
 
 class _Schemas:
@@ -178,7 +178,7 @@ class _Schemas:
             "pattern": "^-?[0-9]{1,18}$" if lowest else "^[0-9]{1,19}$",
             "minimum": lowest,
             "maximum": highest,
-            "description": "A number of 64 bits. In answers it is text.",
+            "description": "A 64-bit integer. Responses encode it as a string.",
         }
         return schema(name)
 

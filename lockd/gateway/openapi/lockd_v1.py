@@ -6,12 +6,12 @@ from lockd.gateway.routes import ROUTES
 from lockd_client.proto import lockd_pb2 as pb
 
 _INTRODUCTION = """\
-Locks over HTTP. Any node takes any call, and the rules are those of gRPC.
+The HTTP API of lockd. Any node accepts any call, and each call behaves as it does over gRPC.
 
-- Expected answers, such as that somebody else holds a lock, have the status 200 and an `outcome`. Errors have a
+- Expected results, such as a lock that is held by someone else, have status 200 and an `outcome`. Errors have a
   `reason`.
-- Times are in milliseconds. Numbers of 64 bits are text in answers; in requests they may be either.
-- Where the cluster asks for tokens, send one: `Authorization: Bearer TOKEN`.
+- Times are in milliseconds. 64-bit integers are strings in responses, and may be strings or numbers in requests.
+- If the cluster requires access tokens, send one in the header `Authorization: Bearer TOKEN`.
 """
 
 API = Api(

@@ -10,12 +10,12 @@ from lockd.gateway import problems
 Part = dict[str, Any]
 
 _HTTP_ERRORS = {
-    403: "a web page of another site asks",
-    404: "there is nothing at this path",
+    403: "the request comes from another site's web page",
+    404: "no such path",
     408: "the body did not arrive in time",
-    413: "the body is too long, or there should be none",
-    415: "the body is no JSON",
-    421: "the request names a host that this node is not known by",
+    413: "the body is too large, or the request must not have one",
+    415: "the body is not JSON",
+    421: "the request names an unknown host",
 }
 """The descriptions of errors that only HTTP has, by status. They are listed beside the reasons shared with gRPC."""
 
@@ -97,7 +97,7 @@ def error_schemas() -> Part:
     return {
         "Problem": {
             "type": "object",
-            "description": "An error, as RFC 9457 has it.",
+            "description": "An error in the format of RFC 9457.",
             "required": ["type", "title", "status"],
             "properties": {
                 "type": {"type": "string", "examples": ["urn:lockd:reason:NO_LEADER", "about:blank"]},
@@ -109,7 +109,7 @@ def error_schemas() -> Part:
         },
         "Error": {
             "type": "object",
-            "description": "An error of an older form.",
+            "description": "An error from a compatibility API.",
             "required": ["error"],
             "properties": {"error": {"type": "string"}, "reason": reason},
         },
