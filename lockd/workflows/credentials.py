@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from lockd.workflows.settings import BadSetting, LockdSettings, get_text
+from lockd.workflows.settings import LockdSettings, get_file
 from lockd.workflows.steps import Failed
 from lockd_client._config import files
 from lockd_client._config.credentials import Credentials
@@ -30,13 +30,8 @@ class ServiceCredentials:
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "ServiceCredentials":
         """Reads and validates the settings. Raises BadSetting."""
-        paths = {name: get_text(values, name) for name in ("services_cacert", "event_token_file")}
-        for name, path in paths.items():
-            if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
-                raise BadSetting(f"{name} does not name a readable file")
-        return cls(
-            lockd=LockdSettings.of(values), cacert=paths["services_cacert"], token_file=paths["event_token_file"]
-        )
+        cacert, token_file = get_file(values, "services_cacert"), get_file(values, "event_token_file")
+        return cls(lockd=LockdSettings.of(values), cacert=cacert, token_file=token_file)
 
     def tls_context(self) -> ssl.SSLContext:
         """Returns a context that trusts the system's CAs, the lockd cluster's CA and services_cacert. Raises Failed."""

@@ -101,6 +101,21 @@ def get_text(values: Mapping[str, Any], name: str, default: str = "") -> str:
     return str(value).strip()
 
 
+def get_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
+    """Returns a setting that is given either as a YAML list or as a comma-separated string."""
+    value = values.get(name, "")
+    parts = [str(part) for part in value] if isinstance(value, list | tuple) else get_text(values, name).split(",")
+    return tuple(part.strip() for part in parts if part.strip())
+
+
+def get_file(values: Mapping[str, Any], name: str) -> str:
+    """Returns the path in a setting, or "" if it is not set. Raises BadSetting unless the file is readable."""
+    path = get_text(values, name)
+    if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
+        raise BadSetting(f"{name} does not name a readable file")
+    return path
+
+
 def default_data_dir(environ: Mapping[str, str], service: str) -> Path:
     """Returns a service's default data directory, next to that of `lockd serve`. Raises BadSetting without a home."""
     data = environ.get("XDG_DATA_HOME", "")
@@ -133,10 +148,8 @@ class LockdSettings:
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "LockdSettings":
         """Reads the lockd_* settings. Raises BadSetting."""
-        listed = values.get("lockd_endpoints", "")
-        endpoints = listed.split(",") if isinstance(listed, str) else listed
         paths = {name: get_text(values, f"lockd_{name}") or None for name in ("cacert", "cert", "key", "token_file")}
-        return cls(endpoints=tuple(str(each).strip() for each in endpoints if str(each).strip()) or None, **paths)
+        return cls(endpoints=get_list(values, "lockd_endpoints") or None, **paths)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,9 +175,8 @@ class SmtpSettings:
             raise BadSetting("smtp_user and smtp_password_file must be set together")
         if user and security == "none":
             raise BadSetting("smtp_security is none, so the password would be sent in clear text; use starttls or tls")
-        for name, path in (("smtp_cacert", cacert), ("smtp_password_file", password_file)):
-            if path and not (os.path.isfile(path) and os.access(path, os.R_OK)):
-                raise BadSetting(f"{name} does not name a readable file")
+        for name in ("smtp_cacert", "smtp_password_file"):
+            get_file(values, name)
         security = security or ("starttls" if user or cacert else "")
         return cls(security=security, cacert=cacert, user=user, password_file=password_file)
 

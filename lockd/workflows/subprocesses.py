@@ -39,12 +39,7 @@ def run(
 
     `pause` is called to sleep between polls. If it raises, the command is terminated and the exception propagates.
     """
-    request = {
-        "command": list(command),
-        "environment": dict(environment),
-        "input": input,
-        "silence": KEEPALIVE_TIMEOUT_S,
-    }
+    request = {"command": [*command], "environment": {**environment}, "input": input, "silence": KEEPALIVE_TIMEOUT_S}
     with tempfile.TemporaryFile() as result:
         program = [sys.executable, "-I", "-S", reaper.__file__]
         process = subprocess.Popen(

@@ -2,7 +2,6 @@
 
 import signal
 import threading
-from types import FrameType
 from typing import TYPE_CHECKING
 
 import structlog
@@ -23,7 +22,7 @@ def workers_of_service(
 ) -> "WorkerPool | BrokerNotifier":
     """Returns the component that gets a service's jobs run: a BrokerNotifier if there is a broker, or else a pool.
 
-    It has not been started. Both types have start(), stop(timeout), `is_alive` and `problem`.
+    It has not been started. Both types have start(), stop(timeout) and `problem`.
     """
     if common.broker_uri:
         from lockd.workflows.jobs.broker import BrokerNotifier
@@ -60,12 +59,8 @@ def run_worker(jobs: Jobs, workflow: Workflow, common: CommonSettings) -> None:
 
 def _run_until_signal(workers: WorkerPool) -> bool:
     ends = threading.Event()
-
-    def end(_number: int, _frame: FrameType | None) -> None:
-        ends.set()
-
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, end)
+        signal.signal(number, lambda _number, _frame: ends.set())
     workers.start()
     log.info("working")
     ends.wait()

@@ -94,7 +94,7 @@ def drop(address: Address, check: Callable[[], None] = lambda: None) -> bool:
         return False
     check()
     if address.engine == "sqlite":
-        with _translating_errors(address):
+        with translating_errors(address):
             remove_database(address.path)
         return True
     with connected(address.location, write=True) as connection:
@@ -125,7 +125,7 @@ def connected(address: Address, *, write: bool = False) -> Iterator[Connection]:
         creator=lambda: raw_connection(address, write=write),
         poolclass=NullPool,
     )
-    with _translating_errors(address), engine.begin() as connection:
+    with translating_errors(address), engine.begin() as connection:
         if address.engine == "sqlite":  # An explicit BEGIN gives all reads one snapshot.
             connection.exec_driver_sql("BEGIN IMMEDIATE" if write else "BEGIN")
         yield connection
@@ -165,12 +165,14 @@ def quoted(name: str) -> str:
 
 
 @contextmanager
-def _translating_errors(address: Address) -> Iterator[None]:
-    """Raises the errors of the drivers as TryAgain or Failed."""
+def translating_errors(address: Address) -> Iterator[None]:
+    """Converts driver and file system errors inside the `with` block to TryAgain or Failed."""
     try:
         yield
     except DBAPIError as error:
         raise translate_error(address, error.orig or error) from None
+    except sqlite3.Error as error:
+        raise translate_error(address, error) from None
     except OSError as error:
         raise TryAgain(f"{address}: {error.strerror or error}") from None
 

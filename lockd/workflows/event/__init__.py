@@ -10,13 +10,14 @@ client       sends follow-up events to another service
 portable     converts JSON to values that protobuf and every database can hold
 """
 
-from lockd.workflows.event import settings
 from lockd.workflows.event.service import Events
-from lockd.workflows.event.settings import Settings
-from lockd.workflows.event.values import AlreadyRunning, EventJob, Rejected, State, view_of
+from lockd.workflows.event.settings import NAMES, Settings
+from lockd.workflows.event.values import AlreadyRunning, EventJob, State, view_of
 from lockd.workflows.event.workflow import build_workflow
+from lockd.workflows.jobs.values import Rejected
 
 __all__ = [
+    "NAMES",
     "AlreadyRunning",
     "EventJob",
     "Events",
@@ -24,6 +25,5 @@ __all__ = [
     "Settings",
     "State",
     "build_workflow",
-    "settings",
     "view_of",
 ]

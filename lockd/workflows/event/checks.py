@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from lockd.workflows.event.lookups import Lookups, Process
 from lockd.workflows.event.portable import EXACT_MAX
-from lockd.workflows.event.values import Rejected
+from lockd.workflows.jobs.values import Rejected
 
 EVENT_MAX: Final = 100_000  # bytes of JSON; a command receives the event in one environment variable
 GENOME_MAX: Final = 255  # bytes

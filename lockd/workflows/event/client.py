@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 from lockd.workflows.credentials import ServiceCredentials, is_local
-from lockd.workflows.event.values import Rejected
+from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import TryAgain
 
 TIMEOUT_S: Final = 60

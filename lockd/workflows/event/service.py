@@ -20,7 +20,6 @@ from lockd.workflows.event.values import (
     KIND,
     AlreadyRunning,
     EventJob,
-    Rejected,
     State,
     lock_of,
     name_of,
@@ -28,8 +27,9 @@ from lockd.workflows.event.values import (
     view_of_foreign,
 )
 from lockd.workflows.jobs import Job, Jobs, UnknownJob, WrongState
+from lockd.workflows.jobs.store import RETRY_REQUEST
 from lockd.workflows.jobs.tables import ID_MAX as TASK_MAX
-from lockd.workflows.jobs.values import FINAL
+from lockd.workflows.jobs.values import FINAL, Rejected
 from lockd.workflows.jobs.values import State as EngineState
 from lockd.workflows.steps import Failed, TryAgain
 from lockd_client import LockdClient, LockdError
@@ -43,7 +43,6 @@ UNFINISHED: Final = frozenset(EngineState) - FINAL
 
 _ID: Final = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,17}")  # an id that fits into eHive's job table
-_RETRY_REQUEST: Final = "retry_request"  # the key in a job's memory for the request_id of its latest retry
 _UNSUCCESSFUL: Final = (EngineState.FAILED, EngineState.CANCELLED)
 # for ids that are derived from an event's content
 _NAMESPACE: Final = uuid.UUID("5d0e6a38-2f0c-4f4d-9f37-6d1b1c0f7a52")
@@ -148,7 +147,7 @@ class Events:
         if job is None:
             self.get(process, id)
             raise WrongState(f"{process} {id} was not started by an event; reset it with eHive's beekeeper.pl")
-        if request_id and job.memory.get(_RETRY_REQUEST) == request_id:
+        if request_id and job.memory.get(RETRY_REQUEST) == request_id:
             return self.view(job)
         state = view_of(job).state
         if state is not State.FAILED:
@@ -253,9 +252,8 @@ class Events:
             for process in processes:
                 labels = {"process": process.name, "genome": event["genome"]}
                 if others := self.jobs.list(kind=KIND, labels=labels, states=UNFINISHED, limit=1).jobs:
-                    raise AlreadyRunning(
-                        f"{process.name} is already running for {event['genome']}: job {name_of(others[0])[1]}"
-                    )
+                    _, id = name_of(others[0])
+                    raise AlreadyRunning(f"{process.name} is already running for {event['genome']}: job {id}")
             if not is_free:
                 held = [f"{each.name} is held by {self._owner_name(each.owner)}" for each in holders]
                 raise AlreadyRunning("; ".join(held) or "another event was submitted at the same moment")
@@ -273,7 +271,7 @@ def _rewind(request_id: str, job: Job) -> Job:
     """
     if not job.done:
         job = replace(job, memory={RESET_FAILED: True}, progress_complete=0)
-    return replace(job, memory={**job.memory, _RETRY_REQUEST: request_id})
+    return replace(job, memory={**job.memory, RETRY_REQUEST: request_id})
 
 
 def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str, ...]:

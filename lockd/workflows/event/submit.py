@@ -17,8 +17,9 @@ import structlog
 from lockd.workflows.databases import Address
 from lockd.workflows.event import ehive
 from lockd.workflows.event.lookups import Lookups, Process
-from lockd.workflows.event.values import KIND, Rejected
+from lockd.workflows.event.values import KIND
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Submission, UnknownJob
+from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import Failed, TryAgain
 
 _MAIL: Final = re.compile(r"[^\s@,;<>]{1,64}@[^\s@,;<>]{1,255}")

@@ -1,4 +1,4 @@
-"""The event service's view of a job, and the errors with which it refuses requests."""
+"""Converts stored jobs and eHive jobs to the form in which the event service's callers see them."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from lockd.workflows.event.ehive import JobState
 from lockd.workflows.event.portable import portable
-from lockd.workflows.jobs import Job
+from lockd.workflows.jobs import Job, WrongState
 from lockd.workflows.jobs import State as EngineState
 from lockd.workflows.passwords import hidden
 
@@ -30,16 +30,7 @@ class State(StrEnum):
         return self in (State.COMPLETE, State.FAILED, State.CANCELLED)
 
 
-class Rejected(ValueError):
-    """An event is invalid. The message names the field and the reason, and contains no password."""
-
-    def __init__(self, field: str, reason: str) -> None:
-        super().__init__(f"{field}: {reason}")
-        self.field = field
-        self.reason = reason
-
-
-class AlreadyRunning(ValueError):
+class AlreadyRunning(WrongState):
     """The request was refused because a process is still running."""
 
 

@@ -20,8 +20,9 @@ from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.portable import portable
 from lockd.workflows.event.service import RESET_FAILED, UNFINISHED, Events
 from lockd.workflows.event.submit import hive_of
-from lockd.workflows.event.values import KIND, Rejected, State, lock_of, name_of
+from lockd.workflows.event.values import KIND, State, lock_of, name_of
 from lockd.workflows.jobs import IdConflict
+from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, Step, Workflow
 
@@ -166,9 +167,8 @@ def _start_in_ehive(hive: Address, id: int, run: Run) -> None:
 def _report_state(run: Run, remote: ehive.JobState, last: ehive.JobState | None) -> None:
     """Stores the eHive job's progress, and adds a report if its status or message has changed."""
     run.progress(remote.complete, remote.total)
-    if remote.status is ehive.Status.COMPLETE or (
-        last and (remote.status, remote.message) == (last.status, last.message)
-    ):
+    is_unchanged = last and (remote.status, remote.message) == (last.status, last.message)
+    if remote.status is ehive.Status.COMPLETE or is_unchanged:
         return
     if remote.status is ehive.Status.FAILED:
         run.report(f"{remote.message}; {remote.working + remote.waiting} of its other jobs may still run", "WARN")

@@ -10,11 +10,12 @@ ensembl_services    calls Ensembl's services, which may perform some of the step
 """
 
 from lockd.workflows.handover.dry_run import Forecast, dry_run
-from lockd.workflows.handover.errors import Forbidden, Rejected
+from lockd.workflows.handover.errors import Forbidden
 from lockd.workflows.handover.resume import rewind
 from lockd.workflows.handover.settings import NAMES, Settings
 from lockd.workflows.handover.submission import check, is_repeat, locks
 from lockd.workflows.handover.workflow import build_workflow
+from lockd.workflows.jobs.values import Rejected
 
 __all__ = [
     "NAMES",

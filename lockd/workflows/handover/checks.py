@@ -8,13 +8,14 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected, exists, meta, tables
 from lockd.workflows.handover.access import SOURCE, TARGET, check_allowed, check_not_own, check_prefixes, is_covered
-from lockd.workflows.handover.errors import Rejected, rejecting
+from lockd.workflows.handover.errors import rejecting
 from lockd.workflows.handover.names import BadName, DatabaseName
-from lockd.workflows.handover.servers import with_known_host
+from lockd.workflows.handover.servers import is_on_known_server, with_known_host
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.handover.targets import check_target, requested_target, staging_target
 from lockd.workflows.jobs.tables import ID_MAX
+from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import Failed
 
 TEXT_MAX = 2000  # characters of a field
@@ -90,18 +91,12 @@ def check_access(settings: Settings, plan: Plan, target: Address | None = None) 
             continue
         try:
             check_prefixes(plan.prefixes, field, database)
-            if field == TARGET or not _is_on_known_server(settings, database):
+            # A source on a known server may have been submitted under an allowed alias, which has been replaced.
+            if field == TARGET or not is_on_known_server(settings, database):
                 check_allowed(settings, field, database)
         except Rejected as error:
             raise Failed(str(error)) from None
         check_not_own(settings, database)
-
-
-def _is_on_known_server(settings: Settings, source: Address) -> bool:
-    """Returns True if the source may have been submitted under an allowed alias, which with_known_host() replaced."""
-    return source.engine == "mysql" and any(
-        location.resource == source.location.resource for location in settings.known_locations
-    )
 
 
 def _field(given: Mapping[str, Any], name: str, needed: bool = True) -> str:

@@ -17,6 +17,7 @@ import httpx
 
 from lockd.workflows.credentials import ServiceCredentials, is_local
 from lockd.workflows.databases import Address
+from lockd.workflows.handover.settings import Settings
 from lockd.workflows.passwords import hidden
 from lockd.workflows.steps import Failed, Run, TryAgain
 
@@ -30,6 +31,8 @@ BACKOFF_FACTOR = 1.5  # each polling interval is this many times longer than the
 
 SERVER_ERRORS_MAX = 4  # submissions answered with status 500 before the job counts as refused
 REFUSALS_MAX = 5  # consecutive refused polls before a job counts as gone
+
+IN_PROGRESS = ("incomplete", "running", "submitted")  # statuses of the datacheck and metadata services
 
 _BUSY = (408, 425, 429)
 _DATABASE_ERROR = "DB error for job"  # Ensembl's services report an outage of their own database like this, as a 404
@@ -52,14 +55,6 @@ class Service:
     """The likely cause when the service keeps answering a submission with status 500."""
 
 
-@dataclass(frozen=True, slots=True)
-class PollLimits:
-    """The longest interval between two polls of a remote job, and the longest time that the job may take."""
-
-    retry_wait_s: float
-    service_max_s: float
-
-
 def run_remote_job(
     run: Run,
     key: str,
@@ -67,7 +62,7 @@ def run_remote_job(
     request: Mapping[str, Any],
     matches: Callable[[Mapping[str, Any]], bool],
     has_ended: Callable[[Mapping[str, Any]], bool],
-    limits: PollLimits,
+    settings: Settings,
 ) -> Mapping[str, Any]:
     """Submits a request unless an earlier attempt has, and returns the remote job once it has succeeded or failed.
 
@@ -89,9 +84,9 @@ def run_remote_job(
                 raise TryAgain(f"{service.name} returned no status for its job {id}")
             if has_ended(job):
                 return job
-        if time.time() - since > limits.service_max_s:
-            raise Failed(f"{service.name} has not finished its job {id} within {limits.service_max_s / 3600:g} hours")
-        run.pause(min(wait, limits.retry_wait_s))
+        if time.time() - since > settings.service_max_s:
+            raise Failed(f"{service.name} has not finished its job {id} within {settings.service_max_s / 3600:g} hours")
+        run.pause(min(wait, settings.retry_wait_s))
         wait *= BACKOFF_FACTOR
 
 
@@ -186,9 +181,8 @@ def call(service: Service, method: str, url: str, body: Mapping[str, Any] | None
     if response.is_client_error and response.status_code not in _BUSY and _DATABASE_ERROR not in text:
         raise Failed(reason)
     if response.is_redirect:
-        raise Failed(
-            f"{service.name} at {hidden(url)} has moved to {clean_message(response.headers.get('Location', '?'))}"
-        )
+        location = clean_message(response.headers.get("Location", "?"))
+        raise Failed(f"{service.name} at {hidden(url)} has moved to {location}")
     raise (ServerError if response.status_code == httpx.codes.INTERNAL_SERVER_ERROR else TryAgain)(reason)
 
 

@@ -3,16 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import Failed, TryAgain
-
-
-class Rejected(ValueError):
-    """A handover request is invalid. The message names the field and the reason, and contains no password."""
-
-    def __init__(self, field: str, reason: str) -> None:
-        super().__init__(f"{field}: {reason}")
-        self.field = field
-        self.reason = reason
 
 
 class Forbidden(Rejected):

@@ -26,10 +26,16 @@ def is_same_database(one: Address, other: Address) -> bool:
     return one.name.lower() == other.name.lower() and _identity(one) == _identity(other)
 
 
+def is_on_known_server(settings: Settings, address: Address) -> bool:
+    """Returns True if the address names a staging or dispatch server exactly as the settings do."""
+    known = {location.resource for location in settings.known_locations}
+    return address.engine == "mysql" and address.location.resource in known
+
+
 def with_known_host(settings: Settings, address: Address) -> Address:
     """Returns the address with the host name that the settings use for its server, so that it has one lock name."""
     others = [location for location in settings.known_locations if location.engine == "mysql"]
-    if address.engine != "mysql" or any(location.resource == address.location.resource for location in others):
+    if address.engine != "mysql" or is_on_known_server(settings, address):
         return address
     for location in others:
         with suppress(Failed, TryAgain):  # an unrelated server that is down must not fail this handover

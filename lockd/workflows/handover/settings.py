@@ -12,7 +12,7 @@ from lockd.workflows.databases import Address, BadAddress, datachecks
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions
 from lockd.workflows.handover.names import SPECIES_TYPES, TYPES
 from lockd.workflows.passwords import encode_credentials
-from lockd.workflows.settings import BadSetting, get_int, get_seconds, get_text
+from lockd.workflows.settings import BadSetting, get_int, get_list, get_seconds, get_text
 
 NAMES: Final[Mapping[str, str]] = {
     "ens_release": "release being handed over, such as 100 (default: the release in the database's name)",
@@ -93,9 +93,7 @@ class Settings:
     @property
     def known_locations(self) -> tuple[Address, ...]:
         """The servers and folders that are configured for staging and dispatch."""
-        return tuple(
-            location for location in (self.staging, self.secondary_staging, *self.dispatch.values()) if location
-        )
+        return tuple(filter(None, (self.staging, self.secondary_staging, *self.dispatch.values())))
 
     @property
     def own_state(self) -> tuple[Address, ...]:
@@ -115,7 +113,7 @@ class Settings:
             staging=_location(values, "staging_uri"),
             secondary_staging=_location(values, "secondary_staging_uri") or _location(values, "staging_uri"),
             types=_types(values),
-            divisions=tuple(division.lower() for division in _get_list(values, "allowed_divisions")),
+            divisions=tuple(division.lower() for division in get_list(values, "allowed_divisions")),
             datachecks=_url(checks, "dc_uri") if _is_url(checks) else "",
             datachecks_file="" if _is_url(checks) else _datachecks(checks),
             copies=_url(get_text(values, "copy_uri"), "copy_uri"),
@@ -129,7 +127,7 @@ class Settings:
             read_only_user=get_text(values, "read_only_user"),
             credentials=ServiceCredentials.of(values),
             dispatch=_dispatch(values),
-            dispatch_species=_get_list(values, "dispatch_species"),
+            dispatch_species=get_list(values, "dispatch_species"),
             copy_user=get_text(values, "copy_job_user", COPY_JOB_USER),
             copy_email=get_text(values, "production_email"),
             retry_wait_s=get_seconds(values, "retry_wait", RETRY_WAIT_S, 0.1, 3600),
@@ -146,15 +144,8 @@ def _copy_options(values: Mapping[str, Any]) -> CopyOptions:
     return CopyOptions(threads=threads, definer=definer, is_external=bool(get_text(values, "copy_uri")))
 
 
-def _get_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
-    """Returns a setting that is given either as a YAML list or as a comma-separated string."""
-    value = values.get(name, "")
-    parts = [str(part) for part in value] if isinstance(value, list | tuple) else get_text(values, name).split(",")
-    return tuple(part.strip() for part in parts if part.strip())
-
-
 def _types(values: Mapping[str, Any]) -> tuple[str, ...]:
-    found = _get_list(values, "allowed_database_types")
+    found = get_list(values, "allowed_database_types")
     if unknown := set(found) - set(TYPES):
         raise BadSetting(f"allowed_database_types has {', '.join(sorted(unknown))}; the types are {', '.join(TYPES)}")
     return found or TYPES
@@ -166,7 +157,7 @@ def _location(values: Mapping[str, Any], name: str) -> Address | None:
 
 
 def _allowed_locations(values: Mapping[str, Any], name: str) -> tuple[Address, ...]:
-    locations = tuple(Address.of_location(uri, name) for uri in _get_list(values, name))
+    locations = tuple(Address.of_location(uri, name) for uri in get_list(values, name))
     if name in values and not locations:  # an empty list would otherwise mean the opposite of what it says
         raise BadSetting(f"{name} is empty; list servers and folders, or remove the setting to allow any")
     return locations
@@ -182,7 +173,7 @@ def _job_store(uri: str, folder: Path) -> Address | None:
 def _dispatch(values: Mapping[str, Any]) -> dict[str, Address]:
     value = values.get("dispatch_targets", {})
     if not isinstance(value, Mapping):
-        value = dict(_pair(part) for part in _get_list(values, "dispatch_targets"))
+        value = dict(_pair(part) for part in get_list(values, "dispatch_targets"))
     # The keys are not quoted in the error, because a comma may have split a password.
     if not set(value) <= set(SPECIES_TYPES):
         raise BadSetting(

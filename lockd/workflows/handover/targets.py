@@ -7,9 +7,10 @@ from sqlalchemy import text
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.handover.access import check_not_own
-from lockd.workflows.handover.errors import Rejected, rejecting
+from lockd.workflows.handover.errors import rejecting
 from lockd.workflows.handover.servers import is_same_database
 from lockd.workflows.handover.settings import Settings
+from lockd.workflows.jobs.values import Rejected
 from lockd.workflows.steps import TryAgain
 
 LOCK_NAME_MAX = 512  # bytes; lockd's limit for a lock name

@@ -12,8 +12,7 @@ import socket
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
-from types import FrameType
+from collections.abc import Sequence
 
 import structlog
 from amqp.exceptions import AMQPError, MessageNacked
@@ -23,7 +22,7 @@ from kombu.entity import Exchange, Queue
 from kombu.exceptions import KombuError
 from kombu.exceptions import OperationalError as BrokerDown
 
-from lockd.workflows.jobs.claims import NewReport
+from lockd.workflows.jobs.claims import PrepareReport
 from lockd.workflows.jobs.pool import STOP_S, WorkerPool
 from lockd.workflows.jobs.retry import backoff_delay, describe_error
 from lockd.workflows.jobs.store import Jobs
@@ -58,9 +57,7 @@ def application(broker_uri: str, kinds: Sequence[str]) -> Celery:
     return app
 
 
-def run_with_broker(
-    jobs: Jobs, workflow: Workflow, common: CommonSettings, *, prepare_report: Callable[[Job, NewReport], NewReport]
-) -> bool:
+def run_with_broker(jobs: Jobs, workflow: Workflow, common: CommonSettings, *, prepare_report: PrepareReport) -> bool:
     """Runs jobs until SIGTERM or Ctrl-C, and wakes up whenever the broker announces one. Call it in the main thread.
 
     Returns False if some steps did not stop in time, like WorkerPool.stop().
@@ -72,7 +69,7 @@ def run_with_broker(
         # Stopping takes locks that the interrupted thread may hold, so it must not run in the signal handler.
         threading.Thread(target=workers.stop, name="stop").start()
 
-    signal.signal(signal.SIGTERM, _exit)  # until Celery installs its own handler
+    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))  # until Celery installs its own handler
     app.task(name=TASK)(workers.wake)
     setup_logging.connect(_leave_logs_alone)
     worker_shutting_down.connect(stop, weak=False)
@@ -85,10 +82,6 @@ def run_with_broker(
         worker_shutting_down.disconnect(stop)
         has_ended = workers.stop()
     return has_ended
-
-
-def _exit(_number: int, _frame: FrameType | None) -> None:
-    sys.exit(0)
 
 
 def _leave_logs_alone(**_: object) -> None:
@@ -110,10 +103,6 @@ class BrokerNotifier:
 
     def start(self) -> None:
         self._thread.start()
-
-    @property
-    def is_alive(self) -> bool:
-        return self._thread.is_alive()
 
     @property
     def problem(self) -> str:

@@ -4,7 +4,7 @@ A worker holds the job's lock and writes with that lock's fencing token. The row
 and every update requires that token, so a worker that has lost the job cannot change it.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -13,7 +13,7 @@ from sqlalchemy import Connection, insert, select, update
 from lockd.workflows.jobs import tables
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import CANCEL_REQUESTED, COLUMNS, HAS_ENDED, job_of
-from lockd.workflows.jobs.store import MAIL, STARTED, add_report, change_columns, now_ms, remove
+from lockd.workflows.jobs.store import MAIL, STARTED, add_report, change_columns, now_ms, remove, update_job
 from lockd.workflows.jobs.values import Job, Level, State
 
 _jobs = tables.jobs
@@ -53,6 +53,10 @@ class NewReport:
 
     def without_mail(self) -> "NewReport":
         return replace(self, deliveries=[each for each in self.deliveries if each.channel != MAIL])
+
+
+PrepareReport = Callable[[Job, NewReport], NewReport]
+"""A function that logs a report and returns it with the messages to deliver. See Reports.prepare()."""
 
 
 def queued(database: Database, kind: str, limit: int, without: Collection[int]) -> list[JobRef]:
@@ -150,9 +154,7 @@ class Claim:
                 values = {name: value for name, value in values.items() if name not in ("state", "ended_ms")}
                 reports = [each.without_mail() for each in reports]
             if not is_done:
-                connection.execute(
-                    update(_jobs).where(_jobs.c.number == self.number).values(**values, **change_columns())
-                )
+                update_job(connection, self.number, **values)
                 for each in reports:
                     add_report(connection, self.number, each.level, each.message)
                     enqueue_deliveries(connection, each.deliveries, self.number)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Any
 
-from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport
+from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, NewReport, PrepareReport
 from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.locks import Deadlock, JobLocks, LocksLost
 from lockd.workflows.jobs.retry import backoff_delay
@@ -53,17 +53,11 @@ class JobRun:
     """
 
     def __init__(
-        self,
-        job: Job,
-        claim: Claim,
-        locks: JobLocks,
-        prepare_report: Callable[[Job, NewReport], NewReport],
-        resume: Callable[["JobRun"], bool],
+        self, job: Job, claim: Claim, locks: JobLocks, prepare_report: PrepareReport, resume: Callable[["JobRun"], bool]
     ) -> None:
         """Creates the run of a job that has been claimed.
 
-        `prepare_report` logs a report and returns it with its deliveries. `resume` makes the run ACTIVE if a slot is
-        free.
+        `resume` makes the run ACTIVE again after a backoff, and returns False if no slot is free.
         """
         self._resume = resume
         self.phase = Phase.ACTIVE

@@ -57,10 +57,8 @@ def _finish(run: JobRun, job: Job, failure: str | None, workflow: Workflow, outa
     run.release_all()
     kind = workflow.kind.capitalize()
     if failure == CANCEL_REQUESTED:
-        state, report = (
-            State.CANCELLED,
-            run.new_report(f"{kind} cancelled.{rollback_note}", Level.ERROR if rollback_note else Level.WARN),
-        )
+        level = Level.ERROR if rollback_note else Level.WARN
+        state, report = State.CANCELLED, run.new_report(f"{kind} cancelled.{rollback_note}", level)
     else:
         state, report = State.FAILED, run.new_report(f"{kind} failed: {failure}{rollback_note}", Level.ERROR)
     return run.write({"state": state, "waits_for": [], "ended_ms": now_ms()}, [report])

@@ -8,11 +8,10 @@ from dataclasses import replace
 import structlog
 
 from lockd.workflows.jobs import claims
-from lockd.workflows.jobs.claims import JobRef, NewReport
+from lockd.workflows.jobs.claims import JobRef, PrepareReport
 from lockd.workflows.jobs.database import DatabaseDown
 from lockd.workflows.jobs.retry import backoff_delay, describe_error, error_location
 from lockd.workflows.jobs.store import Jobs
-from lockd.workflows.jobs.values import Job
 from lockd.workflows.jobs.worker import Worker, job_lock_prefix
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Workflow
@@ -39,13 +38,12 @@ class WorkerPool:
         workflows: Sequence[Workflow],
         common: CommonSettings,
         *,
-        prepare_report: Callable[[Job, NewReport], NewReport],
+        prepare_report: PrepareReport,
         search_interval: float = POLL_S,
     ) -> None:
         """Creates a pool that start() starts. Raises InvalidArgument if the lockd settings are invalid.
 
-        `prepare_report` is Reports.prepare. The pool searches for new jobs every `search_interval` seconds, and
-        whenever wake() is called.
+        The pool searches for new jobs every `search_interval` seconds, and whenever wake() is called.
         """
         self._search_interval = search_interval
         workflows = [replace(workflow, at_once=common.at_once or workflow.at_once) for workflow in workflows]
@@ -64,10 +62,6 @@ class WorkerPool:
 
     def start(self) -> None:
         self._thread.start()
-
-    @property
-    def is_alive(self) -> bool:
-        return self._thread.is_alive()
 
     @property
     def problem(self) -> str:

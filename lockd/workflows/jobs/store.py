@@ -22,6 +22,7 @@ REPORTS_MAX = 1000  # the most reports that one call of Jobs.reports() returns
 TRIES_MAX = 10
 RETRY_REQUESTED = "Retry requested"  # the start of the report that a retry adds
 RETRIES = "retries"  # the key in a job's memory that counts calls of Jobs.retry()
+RETRY_REQUEST = "retry_request"  # the key in a job's memory for the request_id of its latest retry
 MAIL = "mail"  # the delivery channel for email; unsent mail is deleted with its job
 
 _ID = re.compile(rf"[A-Za-z0-9._@:+-]{{1,{ID_MAX}}}")
@@ -37,7 +38,7 @@ class IdConflict(ValueError):
 
 
 class WrongState(Exception):
-    """The job cannot be retried or cancelled in its current state. The message says why."""
+    """A request is not possible in the job's current state, such as retrying a running job. The message says why."""
 
 
 class JobUpdate(NamedTuple):
@@ -136,7 +137,7 @@ class Jobs:
             if row.fence == 0 or row.has_ended or row.state not in State.__members__:
                 remove(connection, row.number)
             elif row.state != State.CANCELLED:
-                _update(connection, row.number, state=State.CANCELLED, waits_for=[], ended_ms=None)
+                update_job(connection, row.number, state=State.CANCELLED, waits_for=[], ended_ms=None)
 
     def cancel(self, kind: str, id: str, *, by: str = "") -> Job:
         """Stops a job and keeps its record and reports. `by` names the caller in the report.
@@ -156,7 +157,7 @@ class Jobs:
                 if row.fence == 0:
                     message = f"{kind.capitalize()} cancelled{who} before it started"
                     ended = {"state": State.CANCELLED, "ended_ms": now_ms()}
-                _update(connection, row.number, failure=CANCEL_REQUESTED, message=message, **ended)
+                update_job(connection, row.number, failure=CANCEL_REQUESTED, message=message, **ended)
                 add_report(connection, row.number, Level.WARN, message)
             return _get(connection, kind, id)
 
@@ -181,7 +182,7 @@ class Jobs:
                 raise WrongState(f"{kind} {id} {state}; only a failed or cancelled {kind} can be retried")
             resumed = rewind(job)
             message = f"{RETRY_REQUESTED} by {by}" if by else RETRY_REQUESTED
-            _update(
+            update_job(
                 connection,
                 job.number,
                 state=State.QUEUED,
@@ -213,7 +214,7 @@ def _locked(connection: Connection, kind: str, id: str) -> Any:
     return row
 
 
-def _update(connection: Connection, number: int, **values: Any) -> None:
+def update_job(connection: Connection, number: int, **values: Any) -> None:
     connection.execute(update(_jobs).where(_jobs.c.number == number).values(**values, **change_columns()))
 
 

@@ -29,6 +29,15 @@ class Level(StrEnum):
     ERROR = "ERROR"
 
 
+class Rejected(ValueError):
+    """A submitted handover or event is invalid. The message names the field and reason, and contains no password."""
+
+    def __init__(self, field: str, reason: str) -> None:
+        super().__init__(f"{field}: {reason}")
+        self.field = field
+        self.reason = reason
+
+
 @dataclass(frozen=True, slots=True)
 class Submission:
     """A request for a new job.

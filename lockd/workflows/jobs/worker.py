@@ -1,13 +1,13 @@
 """Claims jobs, runs each in the calling thread, and stops those that are cancelled or taken over."""
 
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 
 import structlog
 
 from lockd.workflows.jobs import claims
-from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, JobRef, NewReport, last_token
+from lockd.workflows.jobs.claims import Cancelled, Claim, ClaimLost, JobRef, PrepareReport, last_token
 from lockd.workflows.jobs.context import Halt, JobRun, Phase
 from lockd.workflows.jobs.database import Database, DatabaseDown
 from lockd.workflows.jobs.executor import finish
@@ -39,9 +39,9 @@ class Worker:
         workflows: Iterable[Workflow],
         *,
         outage_max: float,
-        prepare_report: Callable[[Job, NewReport], NewReport],
+        prepare_report: PrepareReport,
     ) -> None:
-        """Creates a worker that retries transient errors for `outage_max` seconds. See JobRun for `prepare_report`."""
+        """Creates a worker that retries transient errors for `outage_max` seconds."""
         self._database, self._client, self._prepare_report = database, client, prepare_report
         self._workflows = {workflow.kind: workflow for workflow in workflows}
         self._outage_max = outage_max

@@ -18,7 +18,7 @@ from lockd.server.rpc import Send
 from lockd.workflows import event
 from lockd.workflows.event import checks
 from lockd.workflows.event.portable import portable
-from lockd.workflows.event.values import ALL_LOCKS, lock_of
+from lockd.workflows.event.values import ALL_LOCKS, KIND, lock_of
 from lockd.workflows.jobs import State
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
@@ -29,7 +29,6 @@ from lockd_client.proto import event_pb2 as pb
 
 T = TypeVar("T")
 
-KIND = "event"
 
 FOREIGN_PAGE = "others"
 """The prefix of a page token that points into the eHive jobs which other programs created."""
@@ -80,7 +79,7 @@ class EventService:
                 checks.check_numbers(checks.validate(given))
                 return build()
 
-        return await self._run(parse)
+        return await self._api.run_slow(parse)
 
     async def Submit(self, message: pb.SubmitRequest, caller: Caller) -> pb.SubmitResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.LOCK)
@@ -94,7 +93,7 @@ class EventService:
                 jobs = self._events.submit(given, if_running="refuse" if refuses else "wait", id=message.id or None)
             return job_messages(jobs)
 
-        found = await self._run(submit)
+        found = await self._api.run_slow(submit)
         ids = [f"{job.process}/{job.id}" for job in found]
         log.info("event submitted", jobs=ids, identity=caller.identity, peer=caller.peer)
         return pb.SubmitResponse(jobs=found)
@@ -131,13 +130,13 @@ class EventService:
     async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
         retry = partial(self._events.retry, job.process, job.id, by=caller.identity, request_id=message.request_id)
-        retried = await self._run(lambda: job_message(retry()))
+        retried = await self._api.run_slow(lambda: job_message(retry()))
         log.info("event job retried", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.RetryResponse(job=retried)
 
     async def Delete(self, message: pb.DeleteRequest, caller: Caller) -> pb.DeleteResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
-        await self._run(lambda: self._events.delete(job.process, job.id))
+        await self._api.run_slow(lambda: self._events.delete(job.process, job.id))
         log.info("event job deleted", process=job.process, id=job.id, identity=caller.identity, peer=caller.peer)
         return pb.DeleteResponse()
 
@@ -205,7 +204,7 @@ class EventService:
             if not value:
                 raise Refused(Reason.INVALID_ARGUMENT, f"{name} is missing")
         if self._covers_process(caller, process):
-            job = await self._run(lambda: self._events.get(process, id))
+            job = await self._api.run_slow(lambda: self._events.get(process, id))
             if self._callers.covers(caller, job.locks):
                 return job
         prefixes = ", ".join(self._callers.prefixes(caller))
@@ -216,17 +215,6 @@ class EventService:
         """Returns whether the caller's prefixes cover any genome of a process. If not, its pipeline is not opened."""
         locks, prefixes = lock_of(process, ""), self._callers.prefixes(caller)
         return not prefixes or any(locks.startswith(each) or each.startswith(locks) for each in prefixes)
-
-    async def _run(self, work: Callable[[], T]) -> T:
-        """Runs a call to Events in a thread, and raises its errors as Refused."""
-
-        def done() -> T:
-            try:
-                return work()
-            except event.AlreadyRunning as error:
-                raise Refused(Reason.BUSY, str(error)) from None
-
-        return await self._api.run_slow(done)
 
     @contextmanager
     def _reporting(self, given: Any) -> Iterator[None]:

@@ -16,9 +16,10 @@ from lockd.machine.commands import Role
 from lockd.server.rpc import Send
 from lockd.workflows import handover
 from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.handover.workflow import KIND
 from lockd.workflows.jobs import Job, Level, Page, Report, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
-from lockd.workflows.jobs.store import PAGE_MAX
+from lockd.workflows.jobs.store import PAGE_MAX, RETRY_REQUEST
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.passwords import MASK, hidden
 from lockd.workflows.serving.callers import Callers
@@ -27,9 +28,7 @@ from lockd.workflows.serving.job_api import JobApi, Reject, milliseconds, page_s
 from lockd.workflows.serving.paging import PageBuilder, batches
 from lockd_client.proto import handover_pb2 as pb
 
-KIND = "handover"
 DRY_RUNS_MAX = 16  # at a time; each occupies one of the threads that also check submissions
-RETRY_REQUEST = "retry_request"  # the key in a job's memory for the request_id of its latest retry
 
 log = structlog.get_logger("lockd.workflows")
 

@@ -10,7 +10,7 @@ from lockd.config.cluster_file import PORT_MAX, split_address
 from lockd.config.validate import is_loopback
 from lockd.config.values import ConfigError, address
 from lockd.private_files import NotPrivate, load_chain, read_private
-from lockd.workflows.settings import BadSetting, get_bool, get_text
+from lockd.workflows.settings import BadSetting, get_bool, get_list, get_text
 from lockd_client._config import files
 
 NAMES: Final[Mapping[str, str]] = {
@@ -70,7 +70,7 @@ class ListenSettings:
             grpc=grpc,
             http=http,
             tls=(Path(cert), Path(key)) if cert else None,
-            origins=tuple(each.strip() for each in _listed(values.get("http_origins", "")) if each.strip()),
+            origins=get_list(values, "http_origins"),
             requires_tokens=requires_tokens,
             warnings=_warnings(remote, has_tls=bool(cert), requires_tokens=requires_tokens),
         )
@@ -107,10 +107,6 @@ def _address(values: Mapping[str, Any], name: str) -> tuple[str, int] | None:
     if port > PORT_MAX:
         raise BadSetting(f"{name}: port {port} is not in 0 to {PORT_MAX}")
     return host, port
-
-
-def _listed(value: Any) -> list[str]:
-    return value.split(",") if isinstance(value, str) else list(map(str, value))
 
 
 def _warnings(remote: list[str], *, has_tls: bool, requires_tokens: bool) -> tuple[str, ...]:

@@ -52,7 +52,7 @@ log = structlog.get_logger("lockd.workflows")
 
 def names(kind: Kind) -> dict[str, str]:
     """Maps the name of each setting of a service to its help text."""
-    own = handover.NAMES if kind == "handover" else event.settings.NAMES
+    own = handover.NAMES if kind == "handover" else event.NAMES
     return {**own, **settings.NAMES, **listen_settings.NAMES}
 
 

@@ -1,12 +1,13 @@
 """Tests that a job in an Ensembl service is submitted once and polled until it ends, and that errors are passed on."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 from lockd.workflows.databases import Address
+from lockd.workflows.handover import Settings
 from lockd.workflows.handover.ensembl_services import (
-    PollLimits,
     Service,
     clean_message,
     reset_jobs,
@@ -17,7 +18,7 @@ from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.handover.small_run import SmallRun
 
-BOUNDS = PollLimits(retry_wait_s=10, service_max_s=3600)
+SETTINGS = Settings(metadata_store=Address("sqlite", "unused"), retry_wait_s=10, service_max_s=3600)
 REQUEST = {"database": "a", "tag": "job-1"}
 
 
@@ -32,7 +33,7 @@ def run(lockd_client) -> SmallRun:
     return SmallRun(lockd_client, {})
 
 
-def ask(run, ensembl, bounds=BOUNDS):
+def ask(run, ensembl, settings=SETTINGS):
     service = Service("the datacheck service", f"{ensembl.url}/jobs")
     return run_remote_job(
         run,
@@ -41,7 +42,7 @@ def ask(run, ensembl, bounds=BOUNDS):
         REQUEST,
         lambda job: job["input"]["tag"] == "job-1",
         lambda job: job["status"] not in ("submitted", "running"),
-        bounds,
+        settings,
     )
 
 
@@ -111,13 +112,13 @@ def test_the_answer_of_a_service_that_refuses_is_the_reason(run, ensembl, answer
 
 def test_a_service_that_is_not_there_may_come_back(run, ensembl):
     with pytest.raises(TryAgain, match="does not answer: .*Connection refused"):
-        run_remote_job(run, "key", Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, BOUNDS)
+        run_remote_job(run, "key", Service("it", "http://127.0.0.1:1/jobs"), {}, bool, bool, SETTINGS)
 
 
 def test_a_job_without_an_end_ends_the_handover(run, ensembl):
     ensembl.states = [{"status": "running"}]
     with pytest.raises(Failed, match="has not finished its job 1 within 0 hours"):
-        ask(run, ensembl, PollLimits(retry_wait_s=10, service_max_s=0))
+        ask(run, ensembl, replace(SETTINGS, service_max_s=0))
 
 
 def test_an_answer_that_says_nothing_is_asked_for_again(run, ensembl):

@@ -236,7 +236,7 @@ def test_a_clean_stop_releases_the_locks_and_the_job_resumes(
     began = time.monotonic()
     assert workers.stop()
     assert time.monotonic() - began < 10
-    assert not workers.is_alive
+    assert not workers._thread.is_alive()
     assert local_jobs.get("handover", "a").state is State.QUEUED
     assert not list(client.list())
     serve(first, second)

@@ -17,15 +17,11 @@ class Grants:
 
     def __init__(self, execute: Execute, account: str = "") -> None:
         self.account = account or first_column(execute, "SELECT CURRENT_USER()")[0]
-        lines = (
-            first_column(execute, "SHOW GRANTS FOR %s@%s", *account.rsplit("@", 1))
-            if account
-            else first_column(execute, "SHOW GRANTS")
-        )
+        statement = ("SHOW GRANTS FOR %s@%s", *account.rsplit("@", 1)) if account else ("SHOW GRANTS",)
         self._global: set[str] = set()
         self._granted: list[tuple[re.Pattern[str], set[str]]] = []
         self._revoked: dict[str, set[str]] = {}
-        for line in lines:
+        for line in first_column(execute, *statement):
             if found := _GRANT.match(line):
                 verb, privileges, database = found[1], {word.strip() for word in found[2].split(",")}, found[3]
                 if database is None:

@@ -167,9 +167,8 @@ def drop_objects(execute: Execute, database: str, kinds: Sequence[str] = ()) -> 
 
 
 def trigger_names(execute: Execute, database: str) -> list[str]:
-    return first_column(
-        execute, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA = %s", database
-    )
+    query = "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA = %s"
+    return first_column(execute, query, database)
 
 
 def view_names(execute: Execute, database: str) -> list[str]:

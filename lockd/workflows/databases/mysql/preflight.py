@@ -80,9 +80,8 @@ def inspect(source: Address, target: Address, scratch: Address, definer: str, ne
             former = swap.former_objects(target)
         # The target's present objects count too, because they are created again if the handover is undone.
         created = [*adoption.objects, *former.objects]
-        variables = {
-            name: str(value) for name, value in execute("SHOW VARIABLES WHERE Variable_name IN %s", _VARIABLES)
-        }
+        rows = execute("SHOW VARIABLES WHERE Variable_name IN %s", _VARIABLES)
+        variables = {name: str(value) for name, value in rows}
         problems += _missing_privileges(grants, target, scratch, created)
         problems += _definer_problems(execute, grants, target, adoption.objects, definer)
         problems += [f"{problem}; remove it, or set copy_definer" for problem in adoption.problems]
@@ -154,9 +153,8 @@ def _grant_to_read_routines(execute: Execute, grants: Grants) -> str:
     """Returns the statement that lets the user read routines that others define, or "" if it already can."""
     version = version_of(execute)
     if version.is_mariadb or version.series < (8, 0):
-        return (
-            "" if _succeeds(execute, "SELECT 1 FROM mysql.proc LIMIT 0") else grants.statement(["SELECT"], "mysql.proc")
-        )
+        can_read = _succeeds(execute, "SELECT 1 FROM mysql.proc LIMIT 0")
+        return "" if can_read else grants.statement(["SELECT"], "mysql.proc")
     return "" if grants.has_global("SELECT", "SHOW_ROUTINE") else grants.statement(["SHOW_ROUTINE"], "*.*")
 
 
@@ -210,9 +208,8 @@ def _definer_problems(
     execute: Execute, grants: Grants, target: Address, objects: Sequence[StoredObject], definer: str
 ) -> Iterator[str]:
     foreign = [item for item in objects if item.definer != grants.account]
-    if any(item.kind not in _OBJECT_PRIVILEGES for item in foreign) and (
-        grant := _grant_to_read_routines(execute, grants)
-    ):
+    has_routines = any(item.kind not in _OBJECT_PRIVILEGES for item in foreign)
+    if has_routines and (grant := _grant_to_read_routines(execute, grants)):
         yield f"the target's user may not read back the routines of other definers: run {grant}"
     if not any(item.definer == definer for item in foreign):
         return
@@ -303,9 +300,8 @@ def _incoming_foreign_keys(execute: Execute, target: Address) -> list[str]:
         own = swap.in_innodb(target.name) + "/"
         query = "SELECT FOR_NAME FROM information_schema.INNODB_SYS_FOREIGN WHERE LEFT(REF_NAME, %s) = %s"
         with suppress(pymysql.err.Error):  # It needs the PROCESS privilege.
-            return _lost_keys(
-                [name for name in first_column(execute, query, len(own), own) if not name.startswith(own)]
-            )
+            referring = first_column(execute, query, len(own), own)
+            return _lost_keys([name for name in referring if not name.startswith(own)])
     query = (
         "SELECT CONCAT(CONSTRAINT_SCHEMA, '/', TABLE_NAME) FROM information_schema.REFERENTIAL_CONSTRAINTS"
         " WHERE UNIQUE_CONSTRAINT_SCHEMA = %s AND CONSTRAINT_SCHEMA <> UNIQUE_CONSTRAINT_SCHEMA"

@@ -142,9 +142,8 @@ def former_objects(target: Address) -> Adoption:
     """Returns the objects of an existing database as restore() would create them again. Broken views are left out."""
     with copy_session(target) as execute:
         objects = [item for item in read_objects(execute, target.name) if not item.is_broken]
-        result = adopt(
-            execute, Grants(execute), [item for item in objects if item.statement], target.name, Origin.TARGET
-        )
+        readable = [item for item in objects if item.statement]
+        result = adopt(execute, Grants(execute), readable, target.name, Origin.TARGET)
     result.problems += [f"its user may not read {item}" for item in objects if not item.statement]
     result.problems = [
         f"the target could not be restored after a failure, because {problem}: drop that object first"
@@ -184,9 +183,8 @@ def _swap(execute: Execute, target: Address, coming: str, going: str, present: s
     here = quoted(target.name)
     triggers = trigger_names(execute, target.name)
     if triggers:  # They must be dropped before the swap, so first make sure that nobody keeps the tables busy.
-        execute(
-            "LOCK TABLES " + ", ".join(f"{here}.{quoted(table)} WRITE" for table in table_names(execute, target.name))
-        )
+        locks = (f"{here}.{quoted(table)} WRITE" for table in table_names(execute, target.name))
+        execute("LOCK TABLES " + ", ".join(locks))
         execute("UNLOCK TABLES")
     former = _noted(execute, coming).get(present) if triggers else None
     check()
@@ -260,9 +258,8 @@ def _drop(execute: Execute, beside: WorkingNames) -> None:
 
 def _note(execute: Execute, database: str, **parts: bytes) -> None:
     table = f"{quoted(database)}.{quoted(NOTES)}"
-    execute(
-        f"CREATE TABLE IF NOT EXISTS {table} (part VARCHAR(16) PRIMARY KEY, script LONGBLOB NOT NULL) ENGINE=InnoDB"
-    )
+    columns = "part VARCHAR(16) PRIMARY KEY, script LONGBLOB NOT NULL"
+    execute(f"CREATE TABLE IF NOT EXISTS {table} ({columns}) ENGINE=InnoDB")
     for part, script in parts.items():
         execute(f"REPLACE INTO {table} VALUES (%s, %s)", part, script)  # noqa: S608 - a quoted name
 

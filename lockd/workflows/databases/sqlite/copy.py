@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import quoted, raw_connection, remove_database
+from lockd.workflows.databases.connections import quoted, raw_connection, remove_database, translating_errors
 from lockd.workflows.databases.fingerprint import (
     Content,
     CopyDiffers,
@@ -21,7 +21,7 @@ from lockd.workflows.databases.fingerprint import (
     listed,
 )
 from lockd.workflows.databases.heartbeat import Heartbeat
-from lockd.workflows.databases.sqlite.swap import sync, translating_errors
+from lockd.workflows.databases.sqlite.swap import sync
 from lockd.workflows.steps import Failed
 
 PAGES_PER_STEP = 1024

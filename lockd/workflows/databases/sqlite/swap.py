@@ -8,9 +8,8 @@ NAME.lockd-OWNER-none    an empty file instead of that link, if the target did n
 import glob
 import os
 import re
-import sqlite3
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace as changed
 
 from lockd.workflows.databases.address import Address
@@ -19,13 +18,13 @@ from lockd.workflows.databases.connections import (
     raw_connection,
     remove,
     remove_database,
-    translate_error,
+    translating_errors,
 )
 from lockd.workflows.steps import TryAgain
 
 
 def scratch(target: Address, owner: str) -> Address:
-    return changed(target, path=_beside(target, owner, "new"))
+    return changed(target, path=_beside(target, owner)[0])
 
 
 def owners(target: Address) -> list[str]:
@@ -38,7 +37,7 @@ def owners(target: Address) -> list[str]:
 
 
 def is_swapped_in(target: Address, owner: str) -> bool:
-    new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
+    new, old, none = _beside(target, owner)
     return not os.path.exists(new) and (os.path.exists(old) or os.path.exists(none))
 
 
@@ -46,7 +45,7 @@ def replace(target: Address, owner: str, check: Callable[[], None]) -> None:
     if is_swapped_in(target, owner):
         return
     path = os.path.realpath(target.path)
-    new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
+    new, old, none = _beside(target, owner)
     if not os.path.exists(new):
         raise TryAgain(f"{target}: there is no copy to swap in")
     with translating_errors(target):
@@ -71,13 +70,13 @@ def finalize(target: Address, owner: str, check: Callable[[], None]) -> None:
         return
     check()
     with translating_errors(target):
-        for what in ("old", "none"):
-            remove(_beside(target, owner, what))
+        for former in _beside(target, owner)[1:]:
+            remove(former)
 
 
 def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
     path = os.path.realpath(target.path)
-    new, old, none = (_beside(target, owner, what) for what in ("new", "old", "none"))
+    new, old, none = _beside(target, owner)
     if is_swapped_in(target, owner):
         check()
         with translating_errors(target):
@@ -92,8 +91,9 @@ def restore(target: Address, owner: str, check: Callable[[], None]) -> None:
             remove_database(left)
 
 
-def _beside(target: Address, owner: str, what: str) -> str:
-    return f"{os.path.realpath(target.path)}.lockd-{owner}-{what}"
+def _beside(target: Address, owner: str) -> list[str]:
+    """Returns the paths of an owner's `new`, `old` and `none` files."""
+    return [f"{os.path.realpath(target.path)}.lockd-{owner}-{suffix}" for suffix in ("new", "old", "none")]
 
 
 def _checkpoint(target: Address) -> None:
@@ -112,14 +112,3 @@ def sync(path: str) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
-
-
-@contextmanager
-def translating_errors(address: Address) -> Iterator[None]:
-    """Raises the errors of SQLite and of the file system as Failed or TryAgain."""
-    try:
-        yield
-    except sqlite3.Error as error:
-        raise translate_error(address, error) from None
-    except OSError as error:
-        raise TryAgain(f"{address}: {error.strerror or error}") from None

@@ -18,18 +18,9 @@ from typing import Any, Final, TypeVar
 
 from sqlalchemy import ColumnClause, ColumnElement, Connection, Row, Select, column, inspect, select, true
 
+from lockd.workflows.event.ehive import tables
 from lockd.workflows.event.ehive.encoding import decode, undecoded
-from lockd.workflows.event.ehive.tables import (
-    ENDED,
-    EXTENDED,
-    FAILED,
-    INPUT_MAX,
-    SEMAPHORED,
-    analysis_data,
-    job,
-    log_message,
-    semaphore,
-)
+from lockd.workflows.event.ehive.tables import EXTENDED, INPUT_MAX, analysis_data, job, log_message, semaphore
 
 T = TypeVar("T")
 
@@ -40,10 +31,8 @@ _COLLISION_PREFIX: Final = "JobAdaptor failed to store the local Job("
 _COLLISION: Final = re.compile(r" analysis_id=(\d{1,18}), (.*) \), possibly due to a collision", re.DOTALL)
 _FUNNEL_PREFIX: Final = "Discovered and using an existing funnel Job dbID="
 _FUNNEL: Final = re.compile(r"\d{1,18}")
-_STACKS: Final[list[ColumnClause[Any]]] = [
-    column("param_id_stack"),
-    column("accu_id_stack"),
-]  # part of a job's unique key
+# These two columns are part of a job's unique key.
+_STACKS: Final[list[ColumnClause[Any]]] = [column("param_id_stack"), column("accu_id_stack")]
 
 
 @dataclass(slots=True)
@@ -67,9 +56,9 @@ class JobSet:
             new.append(id)
             self.ids.add(id)
             self.statuses[status] += 1
-            if status == FAILED:
+            if status == tables.FAILED:
                 self.failed.append(id)
-            elif status == SEMAPHORED:
+            elif status == tables.SEMAPHORED:
                 self.semaphored.append(id)
             if when_completed:
                 self.completed = max(self.completed or "", str(when_completed)[:19])
@@ -83,7 +72,7 @@ class Dependencies:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._children = _Lookup(connection, job.c.prev_job_id, true())
-        self._blockers = _Lookup(connection, job.c.controlled_semaphore_id, job.c.status.not_in(sorted(ENDED)))
+        self._blockers = _Lookup(connection, job.c.controlled_semaphore_id, job.c.status.not_in(sorted(tables.ENDED)))
 
     def of(self, id: int) -> JobSet:
         """Returns the job and everything that it depends on."""

@@ -14,18 +14,14 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import ColumnElement, Connection, case, delete, insert, inspect, select, update
 
 from lockd.workflows.databases import Address
-from lockd.workflows.event.ehive import perl
+from lockd.workflows.event.ehive import perl, tables
 from lockd.workflows.event.ehive.dependencies import Dependencies, batches
 from lockd.workflows.event.ehive.encoding import open_hive
 from lockd.workflows.event.ehive.status import NoSuchJob, Status, read_state
 from lockd.workflows.event.ehive.tables import (
     EXTENDED,
-    FAILED,
-    IDLE,
     INPUT_MAX,
     NEEDED,
-    READY,
-    SEMAPHORED,
     analysis_base,
     analysis_data,
     analysis_stats,
@@ -39,9 +35,9 @@ from lockd.workflows.event.ehive.tables import (
 from lockd.workflows.steps import Failed
 
 _COUNTED: Final = {  # the column of analysis_stats that counts each status, besides total_job_count
-    SEMAPHORED: "semaphored_job_count",
-    READY: "ready_job_count",
-    FAILED: "failed_job_count",
+    tables.SEMAPHORED: "semaphored_job_count",
+    tables.READY: "ready_job_count",
+    tables.FAILED: "failed_job_count",
     "DONE": "done_job_count",
     "PASSED_ON": "done_job_count",
 }
@@ -72,9 +68,11 @@ def start(address: Address, id: int) -> None:
             raise NoSuchJob(f"{address} no longer has job {id}")
         ours = (semaphore.c.dependent_job_id == id) & (semaphore.c.remote_jobs_counter > 0)
         opened = connection.execute(update(semaphore).where(ours).values(remote_jobs_counter=0)).rowcount
-        if opened and found.status == SEMAPHORED:
-            connection.execute(update(job).where(job.c.job_id == id).values(status=READY))
-            _count(connection, _pipeline(connection, address), found.analysis_id, {SEMAPHORED: -1, READY: 1})
+        if opened and found.status == tables.SEMAPHORED:
+            connection.execute(update(job).where(job.c.job_id == id).values(status=tables.READY))
+            _count(
+                connection, _pipeline(connection, address), found.analysis_id, {tables.SEMAPHORED: -1, tables.READY: 1}
+            )
 
 
 def reset_failed(address: Address, id: int) -> int:
@@ -88,12 +86,12 @@ def reset_failed(address: Address, id: int) -> int:
     reset: Counter[int] = Counter()
     with open_hive(address, write=True) as connection:
         for ids in batches(failed):
-            is_failed = job.c.job_id.in_(ids) & (job.c.status == FAILED)
+            is_failed = job.c.job_id.in_(ids) & (job.c.status == tables.FAILED)
             reset.update(connection.scalars(select(job.c.analysis_id).where(is_failed).with_for_update()))
-            connection.execute(update(job).where(is_failed).values(status=READY, retry_count=1))
+            connection.execute(update(job).where(is_failed).values(status=tables.READY, retry_count=1))
         pipeline = _pipeline(connection, address)
         for analysis, count in reset.items():
-            _count(connection, pipeline, analysis, {FAILED: -count, READY: count})
+            _count(connection, pipeline, analysis, {tables.FAILED: -count, tables.READY: count})
     return reset.total()
 
 
@@ -102,7 +100,7 @@ def withdraw(address: Address, ids: Iterable[int]) -> None:
     with open_hive(address, write=True) as connection:
         for id in ids:
             found = _job(connection, id)
-            if found and found.status in (SEMAPHORED, READY) and not found.retry_count:
+            if found and found.status in (tables.SEMAPHORED, tables.READY) and not found.retry_count:
                 _remove(connection, _pipeline(connection, address), found)
 
 
@@ -113,7 +111,7 @@ def remove(address: Address, id: int) -> None:
         found = _job(connection, id)
         if found is None:
             raise NoSuchJob(f"{address} no longer has job {id}")
-        if seen.working or seen.status is Status.RUNNING or found.status not in IDLE:
+        if seen.working or seen.status is Status.RUNNING or found.status not in tables.IDLE:
             raise JobInProgress(f"job {id} of {seen.analysis} is running in eHive; it can be deleted once it has ended")
         _remove(connection, _pipeline(connection, address), found)
 
@@ -129,8 +127,8 @@ class _Pipeline(NamedTuple):
 
 
 def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] = ()) -> _Pipeline:
-    tables = frozenset(inspect(connection).get_table_names())
-    if missing := sorted(NEEDED - tables):
+    present = frozenset(inspect(connection).get_table_names())
+    if missing := sorted(NEEDED - present):
         raise Failed(f"{address} is not a database of eHive 2.5 or newer: it has no table {missing[0]}")
     query = select(analysis_base).where(analysis_base.c.logic_name.in_(analyses))
     found = {row.logic_name: row.analysis_id for row in connection.execute(query)}
@@ -138,7 +136,7 @@ def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] 
         if analysis not in found:
             raise Failed(f"{address} has no analysis {analysis!r}")
     has_triggers = connection.scalar(select(hive_meta.c.meta_value).where(hive_meta.c.meta_key == "hive_use_triggers"))
-    return _Pipeline(found, has_triggers == "1", tables)
+    return _Pipeline(found, has_triggers == "1", present)
 
 
 def _job(connection: Connection, id: int) -> Any:
@@ -153,11 +151,11 @@ def _add(connection: Connection, pipeline: _Pipeline, analysis: int, input: Mapp
         checksum = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
         row = connection.execute(insert(analysis_data).values(md5sum=checksum, data=text))
         text = f"{EXTENDED}{row.lastrowid}"
-    made = connection.execute(insert(job).values(analysis_id=analysis, input_id=text, status=SEMAPHORED))
+    made = connection.execute(insert(job).values(analysis_id=analysis, input_id=text, status=tables.SEMAPHORED))
     id = int(made.lastrowid)
     closed = {"local_jobs_counter": 0, "remote_jobs_counter": 1, "dependent_job_id": id}
     connection.execute(insert(semaphore).values(closed))
-    _count(connection, pipeline, analysis, {SEMAPHORED: 1})
+    _count(connection, pipeline, analysis, {tables.SEMAPHORED: 1})
     return id
 
 

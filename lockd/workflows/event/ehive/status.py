@@ -16,16 +16,11 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Connection, inspect, select, text
 
 from lockd.workflows.databases import Address
-from lockd.workflows.event.ehive import perl
+from lockd.workflows.event.ehive import perl, tables
 from lockd.workflows.event.ehive.dependencies import Dependencies, JobSet
 from lockd.workflows.event.ehive.encoding import decode, open_hive, undecoded
 from lockd.workflows.event.ehive.tables import (
-    ENDED,
     EXTENDED,
-    FAILED,
-    IDLE,
-    READY,
-    SEMAPHORED,
     analysis_base,
     analysis_data,
     job,
@@ -86,7 +81,7 @@ def read_states(address: Address, ids: Iterable[int]) -> Mapping[int, JobState]:
     with open_hive(address) as connection:
         if connection.dialect.name != "sqlite":  # SQLite always uses UTC
             connection.execute(text("SET time_zone = '+00:00'"))
-        tables = frozenset(inspect(connection).get_table_names())
+        present = frozenset(inspect(connection).get_table_names())
         input = undecoded(connection, job.c.input_id).label("input")
         query = select(job.c.job_id, job.c.status, input, analysis_base.c.logic_name).join_from(
             job, analysis_base, analysis_base.c.analysis_id == job.c.analysis_id
@@ -94,7 +89,7 @@ def read_states(address: Address, ids: Iterable[int]) -> Mapping[int, JobState]:
         dependencies = Dependencies(connection)
         own = {id: connection.execute(query.where(job.c.job_id == id)).one_or_none() for id in ids}
         return {
-            id: _job_state(connection, row, dependencies.of(id), tables) for id, row in own.items() if row is not None
+            id: _job_state(connection, row, dependencies.of(id), present) for id, row in own.items() if row is not None
         }
 
 
@@ -111,27 +106,27 @@ def status_of(own: str, counts: Counter[str]) -> Status:
 
     One failed job fails the whole, because the jobs that depend on it wait forever unless it is reset.
     """
-    if counts[FAILED]:
+    if counts[tables.FAILED]:
         return Status.FAILED
-    if counts.keys() <= ENDED:
+    if counts.keys() <= tables.ENDED:
         return Status.COMPLETE
-    return Status.SUBMITTED if own in (READY, SEMAPHORED) else Status.RUNNING
+    return Status.SUBMITTED if own in (tables.READY, tables.SEMAPHORED) else Status.RUNNING
 
 
 def working(counts: Counter[str]) -> int:
     """Returns the number of jobs that eHive workers are running."""
-    return sum(count for status, count in counts.items() if status not in IDLE)
+    return sum(count for status, count in counts.items() if status not in tables.IDLE)
 
 
-def _job_state(connection: Connection, own: Any, jobs: JobSet, tables: Collection[str]) -> JobState:
+def _job_state(connection: Connection, own: Any, jobs: JobSet, present: Collection[str]) -> JobState:
     status = status_of(own.status, jobs.statuses)
     message, output = "", None
     if status is Status.FAILED:
-        message = _failures(connection, jobs.failed[:_FAILURES_SHOWN], jobs.statuses[FAILED])
-    elif job_progress.name in tables:
+        message = _failures(connection, jobs.failed[:_FAILURES_SHOWN], jobs.statuses[tables.FAILED])
+    elif job_progress.name in present:
         is_related = job_progress.c.job_id.in_(jobs.sample)
         message = _last(connection, job_progress.c.message, job_progress.c.job_progress_id, is_related)
-    if status is Status.COMPLETE and result.name in tables:
+    if status is Status.COMPLETE and result.name in present:
         stored = connection.scalar(select(undecoded(connection, result.c.output)).where(result.c.job_id == own.job_id))
         output = None if stored is None else _parsed(decode(stored))
     return JobState(
@@ -139,10 +134,10 @@ def _job_state(connection: Connection, own: Any, jobs: JobSet, tables: Collectio
         input=_input(connection, decode(own.input)),
         status=status,
         message=message,
-        complete=sum(jobs.statuses[each] for each in ENDED),
+        complete=sum(jobs.statuses[each] for each in tables.ENDED),
         total=jobs.statuses.total(),
         working=working(jobs.statuses),
-        waiting=jobs.statuses[READY],
+        waiting=jobs.statuses[tables.READY],
         reused=jobs.reused,
         output=output,
         completed=jobs.completed if status is Status.COMPLETE else None,

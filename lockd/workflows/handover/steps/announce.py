@@ -34,14 +34,9 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Mapping[s
         if id in sent or (known is not None and event["type"] not in known):
             continue
         run.check()
-        payload = {
-            "type": event["type"],
-            "genome": event["genome"],
-            "event_id": id,
-            "database_uri": plan.target.safe_uri,
-        }
+        body = {"type": event["type"], "genome": event["genome"], "event_id": id, "database_uri": plan.target.safe_uri}
         try:
-            call(service, "POST", service.jobs, payload)
+            call(service, "POST", service.jobs, body)
         except Failed as error:
             # Resubmitting would not help, because another handover would find nothing new in the same content.
             name = f"{event['type']} of {event['genome']}"

@@ -12,7 +12,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import SourceChanged, digest
 from lockd.workflows.databases.preflight import check_copy
 from lockd.workflows.handover.copy_progress import CopyProgress
-from lockd.workflows.handover.ensembl_services import PollLimits, Service, clean_message, reset_jobs, run_remote_job
+from lockd.workflows.handover.ensembl_services import Service, clean_message, reset_jobs, run_remote_job
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, is_from_earlier_version
 from lockd.workflows.handover.spec import Plan
@@ -201,9 +201,7 @@ def _run_copy_job(settings: Settings, run: Run, key: str, source: Address, targe
         return all(job.get(name) == request[name] for name in ("src_host", "src_incl_db", "tgt_host", "tgt_db_name"))
 
     service = Service("the copy service", settings.copies)
-    return run_remote_job(
-        run, key, service, request, matches, _has_ended, PollLimits(settings.retry_wait_s, settings.service_max_s)
-    )
+    return run_remote_job(run, key, service, request, matches, _has_ended, settings)
 
 
 def _has_ended(job: Mapping[str, Any]) -> bool:

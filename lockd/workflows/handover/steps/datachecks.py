@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from lockd.workflows.databases import datachecks
 from lockd.workflows.handover.checks import check_access, check_source
 from lockd.workflows.handover.ensembl_services import (
-    PollLimits,
+    IN_PROGRESS,
     Service,
     call,
     clean_message,
@@ -26,7 +26,6 @@ from lockd.workflows.steps import Failed, Run
 KEY = "datachecks"
 CHECKED = "checked"  # the state of the source that passed the datachecks
 CHECKING = "checking"  # the state of the source that is being checked
-IN_PROGRESS = ("incomplete", "running", "submitted")
 
 
 def check_data(settings: Settings, run: Run) -> None:
@@ -99,9 +98,8 @@ def _check_with_service(settings: Settings, run: Run, plan: Plan) -> None:
         "tag": run.job_id,
         "target_url": shared_uri(plan.target.location, settings.read_only_user),
     }
-    limits = PollLimits(settings.retry_wait_s, settings.service_max_s)
     job = run_remote_job(
-        run, KEY, service, request, lambda job: _tag(job) == run.job_id, partial(_has_ended, service), limits
+        run, KEY, service, request, lambda job: _tag(job) == run.job_id, partial(_has_ended, service), settings
     )
     output = part_of(job, "output")
     id = run.recall(KEY)["id"]
@@ -125,9 +123,8 @@ def _count(values: Mapping[str, Any], name: str) -> int | None:
     try:
         return None if value is None else int(value)
     except (TypeError, ValueError):
-        raise Failed(
-            f"the datacheck service gave {clean_message(repr(value))} as {name}, which is not a number"
-        ) from None
+        shown = clean_message(repr(value))
+        raise Failed(f"the datacheck service gave {shown} as {name}, which is not a number") from None
 
 
 def _has_ended(service: Service, job: Mapping[str, Any]) -> bool:

@@ -13,7 +13,7 @@ from typing import Any
 from lockd.workflows import databases
 from lockd.workflows.databases import metadata
 from lockd.workflows.handover.ensembl_services import (
-    PollLimits,
+    IN_PROGRESS,
     Service,
     call,
     clean_message,
@@ -31,7 +31,6 @@ from lockd.workflows.steps import Failed, Run
 
 KEY = "metadata"
 LOADED = "loaded"  # set once the target keeps its new content, whatever happens next
-IN_PROGRESS = ("incomplete", "running", "submitted")
 
 
 def load_metadata(settings: Settings, run: Run) -> None:
@@ -130,21 +129,17 @@ def _load_with_service(settings: Settings, run: Run, plan: Plan) -> Mapping[str,
     def matches(job: Mapping[str, Any]) -> bool:
         return bool(part_of(job, "input").get("comment") == comment)
 
-    job = run_remote_job(
-        run, KEY, service, request, matches, _has_ended, PollLimits(settings.retry_wait_s, settings.service_max_s)
-    )
+    job = run_remote_job(run, KEY, service, request, matches, _has_ended, settings)
     if job.get("status") != "complete":
         url = f"{service.jobs}/{run.recall(KEY)['id']}?format=failures"
-        raise Failed(
-            f"metadata of {plan.target} could not be loaded: {_failure_reason(service, url)}; see {hidden(url)}"
-        )
+        reason = _failure_reason(service, url)
+        raise Failed(f"metadata of {plan.target} could not be loaded: {reason}; see {hidden(url)}")
     # The metadata are loaded now, so a malformed event must not fail the step and roll the target back.
     listed = part_of(job, "output").get("events") or []
     events = [each for each in (listed if isinstance(listed, list) else ()) if _is_event(each)]
     if events != listed:
-        run.report(
-            f"The metadata service listed events without a type or genome: {clean_message(json.dumps(listed))}", "WARN"
-        )
+        shown = clean_message(json.dumps(listed))
+        run.report(f"The metadata service listed events without a type or genome: {shown}", "WARN")
     return {"events": events, "superseded": _superseded(events, plan)}
 
 
