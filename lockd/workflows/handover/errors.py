@@ -13,7 +13,7 @@ class Forbidden(Rejected):
 
 @contextmanager
 def rejecting(field: str) -> Iterator[None]:
-    """Raises database errors inside the `with` block as Rejected, naming the request field that caused them."""
+    """Converts database errors inside the `with` block to Rejected, naming the request field that caused them."""
     try:
         yield
     except (Failed, TryAgain) as error:

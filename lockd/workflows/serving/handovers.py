@@ -209,7 +209,7 @@ class HandoverService:
         return job
 
     def _check_visible(self, job: Job, caller: Caller) -> None:
-        """Raises Refused, without naming the handover's databases, unless the caller's prefixes cover them."""
+        """Checks that the caller's prefixes cover a handover's databases. Raises Refused without naming them."""
         if not self._is_visible(job, caller):
             prefixes = ", ".join(self._callers.prefixes(caller))
             raise Refused(Reason.PERMISSION_DENIED, f"this handover is outside of your token's prefixes: {prefixes}")

@@ -126,7 +126,7 @@ class Copy:
 
     @contextmanager
     def _watching_definitions(self) -> Iterator[None]:
-        """Raises SourceChanged if the source's definitions are not the expected ones, or if that explains a failure."""
+        """Checks the source's definitions before the `with` block and after a failure. Raises SourceChanged."""
         if self.schema.digest != self.expected.definitions:
             raise SourceChanged(self.source, "its definitions")
         try:

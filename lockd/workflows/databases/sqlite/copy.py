@@ -53,7 +53,7 @@ def copy(source: Address, target: Address, scratch: Address, expected: Fingerpri
 
 
 def verify(source: Address, copy: Address, expected: Fingerprint, heartbeat: Heartbeat) -> None:
-    """Raises SourceChanged or CopyDiffers unless the copy has the expected fingerprint, and Failed if it is corrupt."""
+    """Checks a copy's fingerprint and integrity. Raises SourceChanged, CopyDiffers, or Failed if it is corrupt."""
     found = fingerprint(copy, heartbeat)
     if found != expected:
         if fingerprint(source, heartbeat) != expected:
