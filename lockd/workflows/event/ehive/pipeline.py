@@ -70,9 +70,8 @@ def start(address: Address, id: int) -> None:
         opened = connection.execute(update(semaphore).where(ours).values(remote_jobs_counter=0)).rowcount
         if opened and found.status == tables.SEMAPHORED:
             connection.execute(update(job).where(job.c.job_id == id).values(status=tables.READY))
-            _count(
-                connection, _pipeline(connection, address), found.analysis_id, {tables.SEMAPHORED: -1, tables.READY: 1}
-            )
+            changes = {tables.SEMAPHORED: -1, tables.READY: 1}
+            _count(connection, _pipeline(connection, address), found.analysis_id, changes)
 
 
 def reset_failed(address: Address, id: int) -> int:
@@ -106,13 +105,15 @@ def withdraw(address: Address, ids: Iterable[int]) -> None:
 
 def remove(address: Address, id: int) -> None:
     """Removes one job with its result and messages, but not its descendants. Raises NoSuchJob or JobInProgress."""
-    seen = read_state(address, id)
+    state = read_state(address, id)
     with open_hive(address, write=True) as connection:
         found = _job(connection, id)
         if found is None:
             raise NoSuchJob(f"{address} no longer has job {id}")
-        if seen.working or seen.status is Status.RUNNING or found.status not in tables.IDLE:
-            raise JobInProgress(f"job {id} of {seen.analysis} is running in eHive; it can be deleted once it has ended")
+        if state.working or state.status is Status.RUNNING or found.status not in tables.IDLE:
+            raise JobInProgress(
+                f"job {id} of {state.analysis} is running in eHive; it can be deleted once it has ended"
+            )
         _remove(connection, _pipeline(connection, address), found)
 
 
@@ -127,8 +128,8 @@ class _Pipeline(NamedTuple):
 
 
 def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] = ()) -> _Pipeline:
-    present = frozenset(inspect(connection).get_table_names())
-    if missing := sorted(NEEDED - present):
+    table_names = frozenset(inspect(connection).get_table_names())
+    if missing := sorted(NEEDED - table_names):
         raise Failed(f"{address} is not a database of eHive 2.5 or newer: it has no table {missing[0]}")
     query = select(analysis_base).where(analysis_base.c.logic_name.in_(analyses))
     found = {row.logic_name: row.analysis_id for row in connection.execute(query)}
@@ -136,7 +137,7 @@ def _pipeline(connection: Connection, address: Address, analyses: Sequence[str] 
         if analysis not in found:
             raise Failed(f"{address} has no analysis {analysis!r}")
     has_triggers = connection.scalar(select(hive_meta.c.meta_value).where(hive_meta.c.meta_key == "hive_use_triggers"))
-    return _Pipeline(found, has_triggers == "1", present)
+    return _Pipeline(found, has_triggers == "1", table_names)
 
 
 def _job(connection: Connection, id: int) -> Any:

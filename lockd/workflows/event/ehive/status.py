@@ -81,7 +81,7 @@ def read_states(address: Address, ids: Iterable[int]) -> Mapping[int, JobState]:
     with open_hive(address) as connection:
         if connection.dialect.name != "sqlite":  # SQLite always uses UTC
             connection.execute(text("SET time_zone = '+00:00'"))
-        present = frozenset(inspect(connection).get_table_names())
+        table_names = frozenset(inspect(connection).get_table_names())
         input = undecoded(connection, job.c.input_id).label("input")
         query = select(job.c.job_id, job.c.status, input, analysis_base.c.logic_name).join_from(
             job, analysis_base, analysis_base.c.analysis_id == job.c.analysis_id
@@ -89,7 +89,9 @@ def read_states(address: Address, ids: Iterable[int]) -> Mapping[int, JobState]:
         dependencies = Dependencies(connection)
         own = {id: connection.execute(query.where(job.c.job_id == id)).one_or_none() for id in ids}
         return {
-            id: _job_state(connection, row, dependencies.of(id), present) for id, row in own.items() if row is not None
+            id: _job_state(connection, row, dependencies.of(id), table_names)
+            for id, row in own.items()
+            if row is not None
         }
 
 
@@ -118,15 +120,15 @@ def working(counts: Counter[str]) -> int:
     return sum(count for status, count in counts.items() if status not in tables.IDLE)
 
 
-def _job_state(connection: Connection, own: Any, jobs: JobSet, present: Collection[str]) -> JobState:
+def _job_state(connection: Connection, own: Any, jobs: JobSet, table_names: Collection[str]) -> JobState:
     status = status_of(own.status, jobs.statuses)
     message, output = "", None
     if status is Status.FAILED:
         message = _failures(connection, jobs.failed[:_FAILURES_SHOWN], jobs.statuses[tables.FAILED])
-    elif job_progress.name in present:
+    elif job_progress.name in table_names:
         is_related = job_progress.c.job_id.in_(jobs.sample)
         message = _last(connection, job_progress.c.message, job_progress.c.job_progress_id, is_related)
-    if status is Status.COMPLETE and result.name in present:
+    if status is Status.COMPLETE and result.name in table_names:
         stored = connection.scalar(select(undecoded(connection, result.c.output)).where(result.c.job_id == own.job_id))
         output = None if stored is None else _parsed(decode(stored))
     return JobState(
