@@ -61,6 +61,7 @@ def test_a_database_is_handed_over_followed_and_deleted(
         check(page)
         page.get_by_role("button", name="Cancel").click()
         hand_over(page, uri)
+        expect(page.locator("#summary")).to_have_text("1 queued")
         page.get_by_role("link", name=samples.CORE).click()
         expect(page.get_by_text("queued", exact=True)).to_be_visible()
         (job,) = service.jobs.list(kind="handover").jobs

@@ -58,7 +58,7 @@ byId("submit").onclick = () => {
       text("password", { type: "password", autocomplete: "off" }),
       "Optional. It is stored with the handover and never displayed.",
     ),
-    field("Target", text("tgtUri", { autocomplete: "off" }), "Optional. The default is the staging server, with the same database name."),
+    field("Target", text("tgtUri", { autocomplete: "off" }), "Optional. The default is the staging server."),
     field("Your email address", text("contact", { type: "email", required: true, value: mail, autocomplete: "email" })),
     field("Comment", text("comment", { required: true }), "What has changed in this database."),
   ];

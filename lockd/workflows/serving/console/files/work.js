@@ -23,11 +23,11 @@ export function badge(state) {
 
 export const hasEnded = (state) => ["SUCCEEDED", "COMPLETE", "FAILED", "CANCELLED"].includes(state);
 
-/** Returns a summary of the number of jobs in each state. */
+/** Returns a summary of the number of jobs in each state, in the order of WORDS. */
 export function counts(jobs) {
-  const some = Object.entries(jobs ?? {}).filter(([, number]) => Number(number));
-  return some.length
-    ? some.map(([state, number]) => h("span", {}, `${count(number)} ${WORDS[state]?.[0] ?? state}`))
+  const states = Object.keys(WORDS).filter((state) => Number(jobs?.[state]));
+  return states.length
+    ? states.map((state) => h("span", {}, `${count(jobs[state])} ${WORDS[state][0]}`))
     : h("span", {}, "No jobs");
 }
 
