@@ -7,7 +7,7 @@ from operator import attrgetter
 
 import structlog
 
-from lockd.machine import versions
+from lockd.machine.apply import is_in_force
 from lockd.machine.commands import Call, Command, Deny
 from lockd.machine.outcomes import Refusal
 from lockd.machine.state import State
@@ -172,7 +172,7 @@ def decode_forwarded(commands: Iterable[tuple[bytes, str]], peer: int, state: St
         except CodecError as error:
             log.warning("proposal dropped", peer=peer, error=str(error))
             continue
-        if versions.is_in_force(state, type(command)):  # if not, this leader is behind, and the follower will resend
+        if is_in_force(state, type(command)):  # if not, this leader is behind, and the follower will resend
             by_credential.setdefault(credential, []).append(command)
     for credential, decoded in by_credential.items():
         yield from split_into_proposals(decoded, credential, queue_key=credential or f"node {peer}")

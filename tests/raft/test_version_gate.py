@@ -2,10 +2,12 @@
 then.
 """
 
+import dataclasses
+
 import pytest
 
+from lockd.machine import apply, versions
 from lockd.machine import commands as c
-from lockd.machine import versions
 from lockd.machine.outcomes import Passed
 from lockd.raft import codec
 from lockd.raft.errors import Fatal, RaftError
@@ -164,10 +166,10 @@ def test_a_node_of_the_next_release_is_fed_a_snapshot_with_the_rules_in_force():
 
 
 def test_a_new_command_enters_the_log_once_its_version_is_in_force(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(versions, "SINCE", {c.Barrier: NEXT})
+    monkeypatch.setitem(apply.COMMANDS, c.Barrier, dataclasses.replace(apply.COMMANDS[c.Barrier], since=NEXT))
     cluster = cluster_of(NEXT, NEXT, FIRST)
     follower = next(member for member in cluster.followers if member.id != 3)
-    assert not versions.is_in_force(follower.replica.state, c.Barrier)
+    assert not apply.is_in_force(follower.replica.state, c.Barrier)
     early = follower.propose(lambda call: c.Barrier(call=call), 1.0)
     cluster.until(lambda: early.outcome)
     assert isinstance(early.outcome, RaftError)

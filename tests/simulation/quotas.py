@@ -1,7 +1,6 @@
 """Checks quotas against a simpler count. Only requests that were already waiting may exceed a quota."""
 
 from lockd.machine.commands import Bound, Counted, Key, Want
-from lockd.machine.index.quota_usage import all_used
 from lockd.machine.outcomes import Applied, Granted, Queued, What
 from lockd.machine.state import State
 from lockd.machine.tables import QuotaKey
@@ -22,7 +21,7 @@ class Quotas:
         self._held = {key: _held(state, key) for key in state.quotas}
         self._waited = set(state.waiters) if state.quotas else set()
         for key, bounds in self._bounds.items():
-            told = {used.counts: used.used for used in all_used(state, key)}
+            told = {used.counts: used.used for used in state.quota_usage(key)}
             if told.get(Counted.HOLDS, self._held[key]) != self._held[key]:
                 return f"{key} counts {told[Counted.HOLDS]} holds, and there are {self._held[key]}"
             if bounds_before.get(key) == bounds and (most := dict(bounds).get(Counted.HOLDS)) is not None:
