@@ -1,7 +1,7 @@
-"""Measures what HTTP costs a cluster that nobody asks over HTTP, and how other checkouts of lockd compare.
+"""Measures the cost of an idle HTTP port, and compares this checkout of lockd with others.
 
-Starts a cluster of three nodes for each row on free ports of loopback, and calls them in rounds, so that other load on
-the machine affects all alike: the ratios can be compared between runs, the times cannot. Stops what it started.
+It starts a three-node cluster for each row on free loopback ports. The clusters are called in short alternating rounds,
+so background load affects them equally: ratios are comparable between runs, but times are not.
 """
 
 import argparse
@@ -23,7 +23,7 @@ sys.path.insert(0, str(ROOT))
 
 import psutil  # noqa: E402
 
-from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402  # found through the line before
+from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402  # These imports need the path set above.
 from lockd_client import AsyncLockdClient, LockdClient  # noqa: E402
 from tests.support.cluster import Cluster, free_port  # noqa: E402
 
@@ -37,7 +37,7 @@ _numbers = itertools.count(1)
 
 
 def one_by_one(client: LockdClient, calls: int) -> list[float]:
-    """The seconds of each pair of Lock and Unlock."""
+    """Locks and unlocks `calls` times in sequence, and returns the seconds that each pair took."""
     times = []
     for _ in range(calls):
         began = time.perf_counter()
@@ -67,7 +67,7 @@ def by_tasks(endpoint: str, tasks: int, calls: int) -> list[float]:
 
 @dataclass(eq=False)
 class Row:
-    """times: of each pair. cpu: what the nodes took for each, one figure a round."""
+    """The results for one cluster: the latency of each pair, and the nodes' CPU time per pair in each round."""
 
     times: Series
     cpu: Series
@@ -92,7 +92,7 @@ class Row:
 
 
 def cpu_s(cluster: Cluster) -> float:
-    """Of all its nodes, since they began."""
+    """Returns the CPU seconds that all nodes have used since they started."""
     return sum(sum(psutil.Process(node.pid).cpu_times()[:2]) for node in cluster.nodes.values())
 
 
@@ -102,12 +102,12 @@ class WithHttp(Cluster):
 
 
 def of_checkout(folder: Path) -> Callable[[int], list[str]]:
-    """For Cluster's `under`: a node runs the code of this folder, with the packages of this program's environment."""
+    """Returns a wrapper for `Cluster(under=...)` that runs the code in this folder with the current dependencies."""
     return lambda _: ["env", "-C", str(folder), f"PYTHONPATH={folder}:{folder / 'pyclient'}"]
 
 
 def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls: int) -> dict[str, dict[str, Row]]:
-    """By kind of client, and then by row."""
+    """Runs the benchmark, and returns the results by kind of client and then by cluster."""
     clusters = {ON: WithHttp(folder / "on"), OFF: Cluster(folder / "off")}
     for number, checkout in enumerate(checkouts):
         clusters[str(checkout)] = Cluster(folder / f"other{number}", under=of_checkout(checkout.resolve()))
@@ -131,14 +131,14 @@ def measured(folder: Path, checkouts: list[Path], rounds: int, tasks: int, calls
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--rounds", type=int, default=30, help="default: 30")
-    parser.add_argument("--calls", type=int, default=40, help="Lock and Unlock so often in each round; default: 40")
+    parser.add_argument("--calls", type=int, default=40, help="Lock and Unlock pairs per round; default: 40")
     parser.add_argument("--tasks", type=int, default=16, help="concurrent tasks of the asyncio client; default: 16")
-    parser.add_argument("--checkout", type=Path, action="append", default=[], help="another one to measure beside this")
-    parser.add_argument("--folder", type=Path, help="where the state lies; default: a temporary folder's place")
+    parser.add_argument("--checkout", type=Path, action="append", default=[], help="another checkout to compare with")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     arguments = parser.parse_args()
     if min(arguments.rounds, arguments.tasks, arguments.calls) < 1:
         parser.error("rounds, tasks and calls are at least 1")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # leaves every `with`, as Ctrl-C does
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     before = load()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)

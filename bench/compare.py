@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-import uvloop  # noqa: E402  # they are found through the lines before
+import uvloop  # noqa: E402  # These imports need the path set above.
 
 from bench import many_locks  # noqa: E402
 from bench.etcd import Etcd  # noqa: E402
@@ -49,7 +49,9 @@ SHARES_S = 4.0
 
 @dataclass(frozen=True)
 class Plan:
-    """seconds: of each turn. tasks_max: rows with more tasks are left out."""
+    """The size of a run. `seconds` is the length of each measurement, and rows with more than `tasks_max` tasks are
+    skipped.
+    """
 
     rounds: int
     seconds: float
@@ -57,13 +59,13 @@ class Plan:
     tasks_max: int
 
     async def rows(self, services: Sequence[Service], tasks: Sequence[int], name_of: NameOf) -> tuple[Rows, list[int]]:
-        """The measured rows, and their numbers of tasks."""
+        """Measures the services, and returns the results with the numbers of tasks that were used."""
         some = [count for count in tasks if count <= self.tasks_max]
         return await in_rounds(services, some, self.rounds, self.seconds, name_of), some
 
 
 def rates(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
-    """One line for each service, with ratios to etcd."""
+    """Formats the throughput of each service as a table, with its ratio to etcd's."""
     etcd = EtcdService.title
 
     def cells(title: str) -> Iterator[str]:
@@ -85,7 +87,7 @@ def times(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
 
 
 def processors(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
-    """What a pair takes: of all processes for each service, then of each process of the first service."""
+    """Formats the CPU time per pair as a table: in total for each service, then by process for the first one."""
     first = services[0].title
     lines = [
         [service.title, *(f"{1e6 * rows[service.title, count].cpu_each():.0f}" for count in tasks)]
@@ -137,7 +139,7 @@ def lockds(cluster: Cluster) -> list[Service]:
 
 
 def measured(folder: Path, parts: Sequence[str], plan: Plan) -> Iterator[tuple[str, str]]:
-    """Yields each part and its tables."""
+    """Runs the benchmarks, and yields the name and the tables of each part."""
     if not {"own", "one", "kills"}.isdisjoint(parts):
         with (
             running(folder / "lockd") as cluster,
@@ -185,19 +187,19 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
     )
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--seconds", type=float, default=1.0, help="of each turn; default: 1")
-    parser.add_argument("--kills", type=int, default=3, help="of each leader; default: 3")
-    parser.add_argument("--tasks-max", type=int, default=max(TASKS), help="leave out rows with more; default: 256")
+    parser.add_argument("--seconds", type=float, default=1.0, help="length of each measurement; default: 1")
+    parser.add_argument("--kills", type=int, default=3, help="leader kills per service; default: 3")
+    parser.add_argument("--tasks-max", type=int, default=max(TASKS), help="skip rows with more tasks; default: 256")
     parser.add_argument("--part", choices=PARTS, action="append", help="may be given more than once")
     parser.add_argument("--page", type=Path, help="write all tables here; default: the page that has each part")
-    parser.add_argument("--folder", type=Path, help="where the state lies; default: a temporary folder's place")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     arguments = parser.parse_args()
     plan = Plan(arguments.rounds, arguments.seconds, arguments.kills, arguments.tasks_max)
     if min(plan.rounds, plan.kills, plan.tasks_max - 1) < 1 or plan.seconds <= 0:
         parser.error("at least 1 round, 1 kill and 2 tasks, and more than 0 seconds")
     if missing := [name for name in NEEDED if shutil.which(name) is None]:
         parser.error(f"{', '.join(missing)}: not installed; Debian has them in etcd-server and redis-server")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # leaves every `with`, as Ctrl-C does
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)

@@ -1,8 +1,7 @@
-"""A gRPC server that does as little as possible, to measure what gRPC itself costs.
+"""A gRPC server that does as little as possible, to measure the cost of gRPC itself.
 
-It answers each call with the same bytes and decodes nothing. Its calls have the names of lockd's, and its answers have
-the same size, so that the same clients can use it. It prints its port, and serves until it is killed or its standard
-input ends.
+It decodes nothing, and answers each call with fixed bytes. Its methods have the same names as lockd's and its replies
+the same size, so the same clients can call it. It prints its port, and serves until its standard input ends.
 """
 
 import asyncio
@@ -28,7 +27,7 @@ ANSWERS: dict[str, bytes] = {
 
 
 def handlers() -> list[grpc.GenericRpcHandler]:
-    """One handler for each service."""
+    """Returns a generic handler for each service."""
     services: dict[str, dict[str, grpc.RpcMethodHandler[bytes, bytes]]] = {}
     for path, answer in ANSWERS.items():
         _, service, method = path.split("/")

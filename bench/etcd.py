@@ -1,4 +1,4 @@
-"""etcd, for comparison: three durable nodes of the operating system's package, and a client of its Lock service."""
+"""Runs a three-node etcd cluster from the operating system's package, and provides a client of its Lock service."""
 
 import contextlib
 import subprocess
@@ -14,7 +14,7 @@ from tests.support.cluster import free_port
 from tests.support.eventually import eventually
 
 LEASE_S = 3600
-KEYS_IN_ONE = 128  # what a transaction may have
+KEYS_IN_ONE = 128  # This is etcd's limit on operations in a transaction.
 WITHIN_S = 30.0
 CALL_S = 2.0
 QUOTA_BYTES = 4 << 30
@@ -37,7 +37,7 @@ _FIELDS: dict[str, dict[str, tuple[int, Any]]] = {
     "Pair": {"key": (1, _TYPE.TYPE_BYTES)},
     "RangeResponse": {"pairs": (2, "[Pair"), "more": (3, _TYPE.TYPE_BOOL)},
 }
-"""The fields that are used here of etcd's messages, with their numbers; "[" stands before what is repeated."""
+"""The fields of etcd's messages that this module uses, with their numbers and types. "[" marks a repeated field."""
 
 
 def _messages() -> Any:
@@ -60,7 +60,7 @@ M = _messages()
 
 
 class Etcd:
-    """Its nodes keep their state in the folder. is_secured: clients and nodes speak TLS."""
+    """A three-node etcd cluster with its data in `folder`. With `is_secured`, both clients and peers use TLS."""
 
     def __init__(self, folder: Path, *, is_secured: bool = False) -> None:
         self.folder, self.is_secured = folder, is_secured
@@ -110,7 +110,7 @@ class Etcd:
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,
-                start_new_session=True,  # a terminal's Ctrl-C reaches this program alone
+                start_new_session=True,  # Ctrl-C in the terminal must reach only this program.
             )
 
     def wait_until_whole(self) -> None:
@@ -127,7 +127,7 @@ class Etcd:
         return [f"127.0.0.1:{port}" for port, _ in self.ports.values()]
 
     def _statuses(self) -> dict[str, Any]:
-        """Of the nodes that answer."""
+        """Returns the status of each node that answers, by its name."""
         found = {}
         for name, endpoint in zip(self.ports, self.endpoints(), strict=True):
             with self._channel(endpoint) as channel, contextlib.suppress(grpc.RpcError):
@@ -142,7 +142,7 @@ class Etcd:
         return grpc.secure_channel(endpoint, self.trust)
 
     def leader(self) -> str:
-        """Its name; empty where there is none."""
+        """Returns the name of the leader, or an empty string if there is none."""
         statuses = self._statuses()
         return next((name for name, status in statuses.items() if status.leader == status.header.member), "")
 
@@ -154,7 +154,7 @@ def _unary(channel: Any, path: str, request: str, response: str) -> Any:
 
 
 class EtcdClient:
-    """A connection and a lease of its own. It takes one lock at a time."""
+    """An etcd client with its own connection and lease, which holds one lock at a time."""
 
     def __init__(self, endpoint: str, trust: grpc.ChannelCredentials | None) -> None:
         options = [("grpc.use_local_subchannel_pool", 1)]
@@ -181,14 +181,14 @@ class EtcdClient:
         await self._unlock(M["UnlockRequest"](key=self._key))
 
     async def hold(self, names: list[str]) -> None:
-        """Leaves behind what Lock does: a key under each name, bound to the lease."""
+        """Writes the keys that Lock would leave for these names, attached to the client's lease."""
         for first in range(0, len(names), KEYS_IN_ONE):
             keys = [f"{name}/{self._lease:x}".encode() for name in names[first : first + KEYS_IN_ONE]]
             puts = [M["Change"](put=M["PutRequest"](key=key, lease=self._lease)) for key in keys]
             await self._txn(M["TxnRequest"](success=puts))
 
     async def count(self, prefix: str, page: int) -> int:
-        """Lists all keys that begin so, and says how many there are."""
+        """Lists all keys with this prefix, page by page, and returns their number."""
         key, end, found = prefix.encode(), prefix.encode() + b"\xff", 0
         while True:
             answer = await self._range(M["RangeRequest"](key=key, range_end=end, limit=page))

@@ -1,7 +1,7 @@
-"""Measures how long a cluster is without a leader after the leader was killed, and what a client notices of it.
+"""Measures how long a cluster has no leader after its leader is killed, and how long that delays a client.
 
-Starts three nodes on free ports of loopback. Kills the leader with signal 9 and starts it again, several times, while
-one client locks and unlocks. The client knows all nodes.
+It starts three nodes on free loopback ports. It then kills the leader with SIGKILL and restarts it several times, while
+a client that knows all the nodes locks and unlocks.
 """
 
 import argparse
@@ -22,20 +22,20 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-from bench.figures import load, machine, spread, table  # noqa: E402  # they are found through the lines before
+from bench.figures import load, machine, spread, table  # noqa: E402  # These imports need the path set above.
 from lockd_client import LockdClient  # noqa: E402
 from tests.support.cluster import Cluster, running  # noqa: E402
 from tests.support.eventually import eventually  # noqa: E402
 
 FINE_S = 0.002
-"""The pause between two questions to the other nodes who leads."""
+"""How often the surviving nodes are polled for a new leader, in seconds."""
 
 SETTLED_GRANTS = 20
 CALL_S = 15.0
 
 
 class Caller:
-    """A client that locks and unlocks in a thread, one call after the other. grants: when each lock was granted."""
+    """A client that locks and unlocks continuously in a thread, and records the time of each grant in `grants`."""
 
     def __init__(self, endpoints: list[str]) -> None:
         self._endpoints = endpoints
@@ -61,7 +61,7 @@ class Caller:
                 client.unlock(answer.token)
 
     def wait_for_grants(self, more: int) -> None:
-        """Waits for so many more grants. Raises what ended the calls."""
+        """Waits for `more` further grants. If the client's thread has failed, raises its error."""
         goal = len(self.grants) + more
 
         def there() -> bool:
@@ -72,14 +72,16 @@ class Caller:
         eventually(there, CALL_S)
 
     def longest_gap(self, since: float) -> float:
-        """The longest time between two grants, beginning with the last grant before `since`."""
+        """Returns the longest interval between two grants, starting from the last grant before `since`."""
         begin = max((number for number, at in enumerate(self.grants) if at <= since), default=0)
         return max(after - before for before, after in itertools.pairwise(self.grants[begin:]))
 
 
 @dataclass
 class Measured:
-    """What was measured for each kill, in seconds."""
+    """The results of each kill in seconds: time to a new leader, time to a grant, and the longest gap between
+    grants.
+    """
 
     leader: list[float] = field(default_factory=list)
     grant: list[float] = field(default_factory=list)
@@ -95,7 +97,7 @@ def first_grant(client: LockdClient, number: int, began: float) -> float:
 def one_kill(cluster: Cluster, caller: Caller, number: int, seen: Measured) -> None:
     leader = cluster.wait_until_whole()
     others = cluster.others(leader)
-    cluster.statuses(others)  # connected, so that the first question costs nothing
+    cluster.statuses(others)  # Connect now, so that the first poll is not slower.
     process = cluster.nodes[leader].process
     assert process is not None
     with cluster.client(*others, timeout=CALL_S) as client, ThreadPoolExecutor(1) as pool:
@@ -124,22 +126,22 @@ def measured(folder: Path, kills: int) -> Measured:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--kills", type=int, default=10, help="default: 10")
-    parser.add_argument("--folder", type=Path, help="where the state lies; default: a temporary folder's place")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     arguments = parser.parse_args()
     if arguments.kills < 1:
         parser.error("at least 1 kill")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # leaves every `with`, as Ctrl-C does
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     before = load()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)
         print(f"{machine(folder)}\n{arguments.kills} kills of the leader; before: {before}\n", flush=True)
         seen = measured(folder / "three", arguments.kills)
     rows = [
-        ("another node says that it leads", spread(seen.leader)),
+        ("another node reports that it is the leader", spread(seen.leader)),
         ("a lock asked for at the kill is granted", spread(seen.grant)),
         ("the longest gap between two grants of one client", spread(seen.gap)),
     ]
-    print(table(["milliseconds after the kill", "median", "least", "most"], rows))
+    print(table(["milliseconds after the kill", "median", "minimum", "maximum"], rows))
     print(f"\nafter: {load()}")
     return 0
 

@@ -1,4 +1,4 @@
-"""Measured times, and how they are printed."""
+"""Summarises measured times, and formats tables and a description of the machine."""
 
 import importlib.metadata
 import os
@@ -17,7 +17,7 @@ SHOWN = ("grpcio", "protobuf", "uvloop", "plyvel")
 
 @dataclass(eq=False)
 class Series:
-    """The times of one kind of call. rounds: for each round, the seconds of each call."""
+    """The latencies of one kind of call. `rounds` has a list of seconds for each round."""
 
     title: str
     rounds: list[list[float]] = field(default_factory=list)
@@ -35,7 +35,9 @@ class Series:
         return values[min(len(values) - 1, int(part * len(values)))]
 
     def ratio_to(self, reference: "Series") -> float:
-        """The median of the ratios of each round. What slows a round down affects both sides of its ratio."""
+        """Returns the median ratio of the two series over the rounds, which cancels out load that slows a whole
+        round.
+        """
         pairs = zip(self.rounds, reference.rounds, strict=True)
         return statistics.median(statistics.median(mine) / statistics.median(other) for mine, other in pairs)
 
@@ -45,25 +47,25 @@ def milliseconds(seconds: float) -> str:
 
 
 def spread(seconds: Sequence[float]) -> str:
-    """Median, minimum and maximum, in whole milliseconds."""
+    """Formats the median, minimum and maximum as three table cells, in milliseconds."""
     return f"{1000 * statistics.median(seconds):.0f} | {1000 * min(seconds):.0f} | {1000 * max(seconds):.0f}"
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """A table in Markdown."""
+    """Formats a Markdown table."""
     lines = [head, ["---", *["---:"] * (len(head) - 1)], *rows]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
 def load() -> str:
-    """How busy the machine is, measured over a second. Call it while the benchmark itself does nothing."""
+    """Describes how busy the machine is during one second. Call it while the benchmark itself is idle."""
     busy = psutil.cpu_percent(BUSY_OVER_S)
     one, five, _ = os.getloadavg()
     return f"cores {busy:.0f} % busy, load average {one:.2f} (5 min: {five:.2f})"
 
 
 def machine(folder: Path) -> str:
-    """Describes the machine and the versions. folder: where the nodes keep their state."""
+    """Describes the machine, the library versions, and the file system of `folder`, where the nodes keep their data."""
     versions = ", ".join(f"{name} {importlib.metadata.version(name)}" for name in SHOWN)
     return (
         f"{os.cpu_count()} cores, {platform.system()} {platform.release()}, state on {file_system(folder)}, "
@@ -72,7 +74,7 @@ def machine(folder: Path) -> str:
 
 
 def file_system(folder: Path) -> str:
-    """The type of the folder's file system. On tmpfs a synced write costs nothing, and the figures mean little."""
+    """Returns the type of the folder's file system. On tmpfs a synced write is free, so the results mean little."""
     home = str(folder.resolve())
     inside = [
         part

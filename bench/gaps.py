@@ -1,4 +1,4 @@
-"""How long nobody gets a lock after the leader was killed, of lockd and of etcd."""
+"""Measures how long no lock is granted after the leader is killed, for both lockd and etcd."""
 
 import asyncio
 import contextlib
@@ -15,13 +15,13 @@ from lockd_client import LockdError
 from tests.support.cluster import Cluster
 
 AFTER_S = 0.5
-ATTEMPT_S = 0.5  # after which etcd's next node is asked
-SETTLED = 20  # locks after the kill
+ATTEMPT_S = 0.5  # After this timeout, the client tries etcd's next node.
+SETTLED = 20  # This many locks are taken before the kill, and at least as many after it.
 WITHIN_S = 30.0
 
 
 async def _gap(take: Callable[[int], Awaitable[None]], kill: Callable[[], object]) -> float:
-    """Kills while it takes locks, and returns the longest time between two of them."""
+    """Takes locks continuously, kills the leader meanwhile, and returns the longest interval between two grants."""
     for number in range(SETTLED):
         await take(number)
     taken = [time.monotonic()]
@@ -54,7 +54,7 @@ async def _of_lockd(cluster: Cluster) -> float:
 
 
 async def _of_etcd(etcd: Etcd) -> float:
-    """The client moves to the next node when one does not answer, with another lease and another name."""
+    """Measures one gap of etcd. If a node does not answer, the client moves to the next with a new lease and name."""
     leader = await asyncio.to_thread(etcd.leader)
     endpoints = itertools.cycle(etcd.endpoints())
     client: EtcdClient | None = None

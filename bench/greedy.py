@@ -1,9 +1,8 @@
 """Measures how much a greedy caller slows another one down.
 
-Starts three nodes that ask for tokens, on free ports of loopback. A modest caller takes and releases a lock again
-and again, on the leader. A greedy caller, in a process of its own, sends as much as it can to the same node. Rounds
-with and without it alternate, so that other load on the machine affects both alike: the ratios can be compared between
-runs, the times cannot. Stops what it started.
+It starts three nodes that require access tokens, on free loopback ports. A modest caller repeatedly takes and releases
+a lock on the leader, while a greedy caller in another process floods the same node. Rounds with and without the greedy
+caller alternate, so background load affects both equally: ratios are comparable between runs, but times are not.
 """
 
 import argparse
@@ -26,7 +25,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-import grpc  # noqa: E402  # they are found through the lines before
+import grpc  # noqa: E402  # These imports need the path set above.
 
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402
 from lockd_client import LockdClient  # noqa: E402
@@ -38,9 +37,9 @@ from tests.support.eventually import eventually  # noqa: E402
 MODEST, GREEDY = "modest-" + "m" * 40, "greedy-" + "g" * 40
 CALL_S = 30.0
 WAITS_S = 120.0
-"""How long to wait until the greedy caller has all the waits that it may have."""
+"""How long the greedy caller may take to reach its limit on waiting requests."""
 OPERATIONS = 2_000
-"""In one message to a stream."""
+"""The number of operations in each message of a stream."""
 
 Request = Any
 
@@ -57,7 +56,7 @@ def settings() -> dict[str, object]:
 
 
 def streams_of_locks() -> Iterator[pb.StreamRequest]:
-    """Messages full of Locks, sent without reading the answers."""
+    """Yields an endless series of stream messages that are full of Lock requests."""
     for first in itertools.count(1, OPERATIONS):
         yield pb.StreamRequest(
             operations=[
@@ -68,7 +67,7 @@ def streams_of_locks() -> Iterator[pb.StreamRequest]:
 
 
 def streams_of_waits() -> Iterator[pb.StreamRequest]:
-    """Messages full of Locks that all wait for one name."""
+    """Yields stream messages full of Lock requests that all wait for one lock."""
     for message in streams_of_locks():
         for operation in message.operations:
             operation.lock.name, operation.lock.wait_ms = "greedy/one", -1
@@ -76,7 +75,7 @@ def streams_of_waits() -> Iterator[pb.StreamRequest]:
 
 
 def streams_of_lists() -> Iterator[pb.StreamRequest]:
-    """Messages full of Lists of all locks."""
+    """Yields stream messages full of requests to list all locks."""
     for first in itertools.count(1, OPERATIONS):
         operations = [pb.Operation(id=id, list=pb.ListRequest(limit=1000)) for id in range(first, first + OPERATIONS)]
         yield pb.StreamRequest(operations=operations)
@@ -89,16 +88,16 @@ STREAMS = {
 }
 UNARY = "Lock, unary"
 REFUSED = "waits, all refused"
-"""The streams of waits, once the greedy caller has as many waits as it may have, and each further one is refused."""
+"""In this case the greedy caller has reached its limit on waiting requests, so each further one is refused."""
 SIXTEEN = "16 calls at once"
-"""Not greedy. For comparison: what ordinary load on this machine does to the modest caller."""
+"""This control case shows how ordinary load on the cluster affects the modest caller."""
 COMPUTES = "computes, calls nobody"
-"""For comparison: what a process that uses a core does to it."""
+"""This control case shows how a process that only occupies a core affects the modest caller."""
 KINDS = (*STREAMS, REFUSED, UNARY, SIXTEEN, COMPUTES)
 
 
 async def be_greedy(kind: str, endpoint: str) -> None:
-    """Until the process is killed."""
+    """Floods a node with the given kind of requests until the process is killed."""
     metadata = (("authorization", f"Bearer {GREEDY}"),)
     async with grpc.aio.insecure_channel(endpoint) as channel:
         stub = lockd_pb2_grpc.LockServiceStub(channel)
@@ -143,7 +142,7 @@ def greedy(kind: str, endpoint: str) -> Iterator[None]:
 
 
 def pairs(client: LockdClient, count: int) -> list[float]:
-    """Takes and releases so many locks. Returns the seconds that each pair took."""
+    """Takes and releases `count` locks, and returns the seconds that each pair of calls took."""
     seconds = []
     for number in range(count):
         began = time.perf_counter()
@@ -155,7 +154,7 @@ def pairs(client: LockdClient, count: int) -> list[float]:
 
 
 def refused_waits(client: LockdClient, endpoint: str) -> int:
-    """How many waits that node has refused so far, of any caller."""
+    """Returns how many waiting requests the node has refused so far, for all callers."""
     refused = client.status(endpoint).refused
     return sum(refused.get(limit, 0) for limit in ("waits_per_caller_max", "waiters_per_name_max"))
 
@@ -204,7 +203,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--calls", type=int, default=100, help="locks that the modest caller takes in a round")
     parser.add_argument("--kind", choices=KINDS, action="append", help="what the greedy caller sends; default: each")
-    parser.add_argument("--folder", type=Path, help="where the state lies while it runs")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data")
     parser.add_argument("--greedy", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.greedy:

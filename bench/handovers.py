@@ -1,7 +1,7 @@
-"""Measures how a thousand handovers that were submitted at once are worked off, and the memory of the service.
+"""Measures the throughput and memory of the handover service when a thousand handovers are submitted at once.
 
-Starts a node of lockd and `lockd handover serve` on free ports of loopback. Each handover is a small SQLite database of
-its own. Stops what it started.
+It starts a lockd node and `lockd handover serve` on free loopback ports. Each handover copies a small SQLite database
+of its own.
 """
 
 import argparse
@@ -24,7 +24,7 @@ import psutil
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
-from bench.figures import load, machine  # noqa: E402  # they are found through the line before
+from bench.figures import load, machine  # noqa: E402  # These imports need the path set above.
 from tests.support.cluster import free_port, running  # noqa: E402
 from tests.support.eventually import eventually  # noqa: E402
 
@@ -35,7 +35,7 @@ MIB = 2**20
 
 @contextmanager
 def service(folder: Path, lockd: str) -> Iterator[tuple[str, psutil.Process]]:
-    """Its URL, and its process."""
+    """Runs the handover service, and yields its URL and its process."""
     grpc, http = free_port(), free_port()
     environment = {
         "PATH": os.environ["PATH"],
@@ -73,7 +73,7 @@ def ask(url: str, given: dict[str, str] | None = None) -> Any:
 
 
 def make(folder: Path, number: int) -> dict[str, str]:
-    """What is submitted for a new database."""
+    """Creates a source database, and returns the request that hands it over."""
     path = folder / "sources" / f"species{number}_core_100_1.db"
     path.parent.mkdir(exist_ok=True)
     with closing(sqlite3.connect(path)) as connection, connection:
@@ -119,7 +119,7 @@ def measure(count: int, every_s: float) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--count", type=int, default=1000)
-    parser.add_argument("--every", type=float, default=10.0, metavar="SECONDS", help="between two lines")
+    parser.add_argument("--every", type=float, default=10.0, metavar="SECONDS", help="interval between progress lines")
     options = parser.parse_args()
     measure(options.count, options.every)
 

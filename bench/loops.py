@@ -1,4 +1,4 @@
-"""Tasks that take and release locks as fast as they can, and what is measured of them."""
+"""Measures the throughput, latency and CPU time of tasks that take and release locks as fast as they can."""
 
 import asyncio
 import random
@@ -15,15 +15,17 @@ from bench.services import Service, Taker
 
 WARM_UP_S = 0.3
 WARM_UP_PAIRS = 35
-"""A leader of lockd keeps room for callers that have gone, for 64 log entries: these are two for each pair."""
+"""A lockd leader reserves capacity for departed callers for 64 log entries. These pairs, at two entries each, outlast
+that.
+"""
 
 OWN_NAMES = 8
 
 
 class Pair(Struct, frozen=True, gc=False):
-    """One lock that was taken and released: when each of it was over. turn: how many the same task took before.
+    """The times at which one lock was requested, granted and released. `number` counts the task's earlier pairs.
 
-    The garbage collector passes these over: its passes over all that was measured so far would be measured, too.
+    The garbage collector does not track these objects, because scanning all the samples would distort the results.
     """
 
     turn: int
@@ -34,7 +36,7 @@ class Pair(Struct, frozen=True, gc=False):
 
 @dataclass
 class Window:
-    """What was measured in some seconds. cpu: the seconds of processor time that each process took."""
+    """The pairs that finished during one measurement, and the CPU seconds that each process used."""
 
     pairs: list[Pair]
     seconds: float
@@ -51,7 +53,7 @@ class Window:
 
 @dataclass
 class Row:
-    """The windows of one service with so many tasks, one for each round."""
+    """The results of one service with one number of tasks. It has a window for each round."""
 
     windows: list[Window] = field(default_factory=list)
 
@@ -64,15 +66,13 @@ class Row:
         return times[min(len(times) - 1, int(part * len(times)))] if times else float("nan")
 
     def ratio_to(self, other: "Row") -> float | None:
-        """The median of the rounds' ratios: what slows a round down affects both sides. None where the other one came
-        to no end within a turn.
-        """
+        """Returns the median ratio of the two throughputs over the rounds, or None if `other` never finished a pair."""
         both = zip(self.windows, other.windows, strict=True)
         ratios = [mine.rate / theirs.rate for mine, theirs in both if theirs.pairs]
         return statistics.median(ratios) if ratios else None
 
     def cpu_each(self, *processes: str) -> float:
-        """The seconds of processor time that these processes take for one pair; all unless told otherwise."""
+        """Returns the CPU seconds per pair that the named processes used, or that all of them used."""
         return statistics.median(
             sum(window.cpu[process] for process in processes or window.cpu) / max(1, len(window.pairs))
             for window in self.windows
@@ -80,10 +80,10 @@ class Row:
 
 
 NameOf = Callable[[int, int], str]
-"""The name of the lock that a task takes, by the task's number and how many it took before."""
+"""A function that names the lock to take, given the task's number and its count of earlier pairs."""
 
 Rows = dict[tuple[str, int], Row]
-"""By the service's title, and how many tasks."""
+"""The results, by the service's title and the number of tasks."""
 
 
 def own_names(task: int, turn: int) -> str:
@@ -109,7 +109,7 @@ def _cpu(pids: Mapping[str, int]) -> dict[str, float]:
 
 
 async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf) -> Window:
-    """Has so many tasks take and release locks for so long, after a short warm-up."""
+    """Lets `tasks` tasks take and release locks for `seconds`, after a short warm-up."""
     pids = {**service.pids(), "client": psutil.Process().pid}
     async with service.takers(tasks) as takers:
         for _ in range(WARM_UP_PAIRS):
@@ -130,7 +130,7 @@ async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf)
 async def in_rounds(
     services: Sequence[Service], tasks: Sequence[int], rounds: int, seconds: float, name_of: NameOf
 ) -> Rows:
-    """Measures the services in turns, each round in another order."""
+    """Measures the services one after another, in a new random order each time."""
     rows: Rows = {(service.title, count): Row() for service in services for count in tasks}
     for _ in range(rounds):
         for count in tasks:
@@ -140,8 +140,9 @@ async def in_rounds(
 
 
 def overtaken(pairs: Sequence[Pair]) -> int:
-    """How many that asked later were granted the lock before, for the task that this happened to most. Their first
-    turns do not count: all asked for these at the same moment.
+    """Returns the most times that one request was overtaken by requests made after it.
+
+    Each task's first request is ignored, because all tasks make it at the same moment.
     """
     asked: list[float] = []
     worst = 0

@@ -1,8 +1,8 @@
-"""Measures what very many held locks cost, and what happens when all of them expire at once.
+"""Measures the cost of very many held locks, and what happens when they all expire at once.
 
-Starts two clusters of three nodes on free ports of loopback. One holds the locks, in sessions. The other one is empty,
-for comparison. In the end the sessions are no longer kept alive, and another client, which locks and unlocks all the
-time, measures how long it has to wait. The leader's pauses are measured at each step. Stops what it started.
+It starts two clusters of three nodes on free loopback ports. One holds the locks in sessions, and the other stays empty
+for comparison. Finally the sessions expire, while another client that keeps locking and unlocking measures its latency.
+The leader's longest pause is measured during each step.
 """
 
 import argparse
@@ -27,7 +27,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-import psutil  # noqa: E402  # they are found through the lines before
+import psutil  # noqa: E402  # These imports need the path set above.
 
 from bench.figures import Series, load, machine, table  # noqa: E402
 from bench.pipeline import Pipeline  # noqa: E402
@@ -50,7 +50,7 @@ MIB = 1024 * 1024
 
 @dataclass
 class Measured:
-    """What was measured: seconds, bytes and calls."""
+    """The results of one run."""
 
     acquired_s: float = 0.0
     bytes_each: dict[int, float] = field(default_factory=dict)
@@ -65,7 +65,7 @@ class Measured:
     backup_s: float = 0.0
     backup_bytes: int = 0
     pauses_s: dict[str, float] = field(default_factory=dict)
-    """The leader's longest, by what happened meanwhile."""
+    """The leader's longest pause during each step."""
     deposed: list[str] = field(default_factory=list)
     """The steps during which leadership was lost."""
     gaps_before: list[float] = field(default_factory=list)
@@ -74,7 +74,7 @@ class Measured:
 
 
 class Sessions:
-    """Sessions that hold the locks. A thread keeps them alive until stop()."""
+    """The sessions that hold the locks. A thread keeps them alive until `stop()` is called."""
 
     def __init__(self, pipeline: Pipeline, sessions: int, ttl_s: float) -> None:
         self._pipeline, self._mutex, self.ttl_s = pipeline, threading.Lock(), ttl_s
@@ -86,7 +86,7 @@ class Sessions:
         self._thread.start()
 
     def acquire(self, locks: int) -> None:
-        """Takes the locks in parts, so that the sessions are kept alive in between."""
+        """Takes the locks in batches, so that the sessions can be renewed in between."""
         names = ((place, NAME.format(place % 1000, place)) for place in range(locks))
         while part := list(itertools.islice(names, PAGE)):
             with self._mutex:
@@ -107,14 +107,16 @@ class Sessions:
             self._pipeline.run(pb.Operation(keep_alive=pb.KeepAliveRequest(session_id=id)) for id in self.ids)
 
     def stop(self) -> None:
-        """Stops keeping the sessions alive. All of them end at the same time."""
+        """Renews all sessions one last time, so that they all expire together."""
         self._over.set()
         self._thread.join()
         self.renew()
 
 
 class Other:
-    """Another client, which locks and unlocks in a thread, one call after the other. answers: when each came."""
+    """A second client that locks and unlocks continuously in a thread, and records the time of each reply in
+    `answers`.
+    """
 
     def __init__(self, endpoints: list[str]) -> None:
         self._client = LockdClient(endpoints=endpoints, timeout=CALL_S)
@@ -160,7 +162,7 @@ def pair(client: LockdClient, name: str) -> float:
 
 
 def longest_pause(endpoint: str, over: threading.Event) -> float:
-    """Asks the node for its status, which needs no log entry, until it is over. Returns the longest time it took."""
+    """Polls a node's status, which needs no log entry, until `over` is set. Returns the slowest response time."""
     longest = 0.0
     with LockdClient(endpoints=[endpoint], timeout=CALL_S) as client:
         client.status(endpoint)
@@ -173,7 +175,7 @@ def longest_pause(endpoint: str, over: threading.Event) -> float:
 
 @contextmanager
 def watched(cluster: Cluster, seen: Measured, step: str) -> Iterator[None]:
-    """Notes the leader's longest pause during a step, and whether it kept its lead."""
+    """Records the leader's longest pause during a step, and whether it lost leadership."""
     endpoint, over = cluster.nodes[cluster.wait_for_leader()].endpoint, threading.Event()
     with cluster.client(timeout=CALL_S) as client, ThreadPoolExecutor(1, "pauses") as pool:
         term = client.status(endpoint).term
@@ -195,7 +197,7 @@ def back_up(cluster: Cluster, seen: Measured) -> None:
 
 
 def set_quota(cluster: Cluster, locks: int) -> None:
-    """Sets one that has to count all locks, and removes it."""
+    """Sets a quota that has to count every lock, and removes it again."""
     with cluster.client(timeout=CALL_S) as client:
         counted = client.set_quota(prefix="many/", holds=locks).holds
         assert counted is not None
@@ -204,15 +206,14 @@ def set_quota(cluster: Cluster, locks: int) -> None:
 
 
 def resident(cluster: Cluster) -> dict[int, int]:
-    """The resident memory of each node, in bytes."""
+    """Returns the resident memory of each node, in bytes."""
     return {id: psutil.Process(node.pid).memory_info().rss for id, node in cluster.nodes.items()}
 
 
 def start_up(cluster: Cluster, keep: int, *, has_disk: bool = True) -> float:
-    """Kills a follower and starts it again. Returns the seconds until it serves and has caught up.
+    """Kills and restarts a follower other than `keep`, and returns the seconds until it has caught up.
 
-    keep: a node that must not be killed. has_disk: False where its data directory is emptied first, so that it fetches
-    a snapshot.
+    If `has_disk` is false, its data directory is emptied first, so that it has to fetch a snapshot.
     """
     leader = cluster.wait_for_leader()
     follower = next(id for id in cluster.others(leader) if id != keep)
@@ -266,7 +267,7 @@ def expire(cluster: Cluster, sessions: Sessions, seen: Measured) -> None:
         return held if status is None else status.sessions
 
     gc.collect()
-    gc.disable()  # a pause of this process is no pause of the cluster
+    gc.disable()  # A pause of this process must not count as one of the cluster.
     with Other(cluster.endpoints()) as other:
         began = time.monotonic()
         eventually(lambda: time.monotonic() >= began + QUIET_S, WITHIN_S)
@@ -352,13 +353,13 @@ def main() -> int:
     parser.add_argument("--sessions", type=int, default=1_000, help="default: 1000")
     parser.add_argument("--rounds", type=int, default=20, help="default: 20")
     parser.add_argument("--calls", type=int, default=50, help="pairs a round, default: 50")
-    parser.add_argument("--ttl", type=float, default=30, help="of a session, in seconds; default: 30")
-    parser.add_argument("--folder", type=Path, help="where the state lies; default: a temporary folder's place")
+    parser.add_argument("--ttl", type=float, default=30, help="session TTL in seconds; default: 30")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     arguments = parser.parse_args()
     counts = (arguments.locks, arguments.sessions, arguments.rounds, arguments.calls)
     if min(counts) < 1:
         parser.error("at least 1 of each")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # leaves every `with`, as Ctrl-C does
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     before = load()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)

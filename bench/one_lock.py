@@ -1,8 +1,7 @@
-"""Measures how long one lock takes on an idle cluster, and what gRPC and the disk alone take.
+"""Measures the latency of one lock on an idle cluster, and compares it with that of gRPC and of the disk alone.
 
-Starts a cluster of three nodes, a single node and a gRPC echo server on free ports of loopback. Calls them in rounds, a
-few calls each, so that other load on the machine affects all alike: the ratios can be compared between runs, the times
-cannot. Stops what it started.
+It starts a three-node cluster, a single node and a gRPC echo server on free loopback ports. They are called in short
+alternating rounds, so background load affects them equally: ratios are comparable between runs, but times are not.
 """
 
 import argparse
@@ -25,7 +24,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-import grpc  # noqa: E402  # they are found through the lines before
+import grpc  # noqa: E402  # These imports need the path set above.
 
 from bench.figures import Series, load, machine, milliseconds, table  # noqa: E402
 from lockd.persistence.leveldb import WRITE_BUFFER_BYTES, plyvel  # noqa: E402
@@ -43,8 +42,8 @@ CALL_S = 10.0
 
 BATCH = {b"h/progress": 16, b"l/" + bytes(8): 117, b"s/s": 11, b"s/h" + bytes(8): 83, b"s/l" + bytes(8): 12}
 BATCH |= {b"s/r" + bytes(18): 62}
-"""The keys, and the sizes of the values, in a node's write for one lock: the log entry, and the changes to the state by
-the entry before it.
+"""The keys and value sizes of a node's write for one lock: the log entry, and the previous entry's changes to the
+state.
 """
 
 _numbers = itertools.count(1)
@@ -165,7 +164,7 @@ class Echo:
             text=True,
             cwd=ROOT,
             env={**os.environ, "PYTHONPATH": path},
-            start_new_session=True,  # a terminal's Ctrl-C reaches this program alone
+            start_new_session=True,  # Ctrl-C in the terminal must reach only this program.
         )
         assert self._process.stdout is not None
         self.endpoint = f"127.0.0.1:{self._process.stdout.readline().strip()}"
@@ -180,7 +179,7 @@ class Echo:
 
 @dataclass
 class Asked:
-    """A row of the table, and the client for its calls. base: the row of the echo with the same kind of client."""
+    """A row of the table, with the client that makes its calls. `base` is the echo row for the same kind of client."""
 
     title: str
     client: Stub | Library
@@ -189,7 +188,7 @@ class Asked:
 
 @dataclass
 class Rows:
-    """The measured times of each row, by its title."""
+    """Collects the measured times of each row, by its title."""
 
     series: dict[str, Series]
     against: dict[str, str]
@@ -274,7 +273,7 @@ def counted_rounds(
 
 
 def place(title: str) -> int:
-    """A row's place in the table: first all Locks, then all Unlocks, then the rest."""
+    """Returns a row's sort key, which puts Lock rows first, then Unlock rows, then the rest."""
     verb, colon, _ = title.partition(":")
     return ("Lock", "Unlock").index(verb) if colon else 2
 
@@ -296,12 +295,12 @@ def lines(rows: Rows) -> Iterator[list[str]]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--rounds", type=int, default=20, help="default: 20")
-    parser.add_argument("--calls", type=int, default=50, help="Lock and Unlock so often in each round; default: 50")
-    parser.add_argument("--folder", type=Path, help="where the state lies; default: a temporary folder's place")
+    parser.add_argument("--calls", type=int, default=50, help="Lock and Unlock pairs per round; default: 50")
+    parser.add_argument("--folder", type=Path, help="where to put the nodes' data; default: the temporary folder")
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.calls < 1:
         parser.error("rounds and calls are at least 1")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # leaves every `with`, as Ctrl-C does
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Clean up as after Ctrl-C.
     before = load()
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)
@@ -309,7 +308,7 @@ def main() -> int:
         rows, dropped = measured(folder, arguments.rounds, arguments.calls)
     head = ["milliseconds", "median", "p90", "p99", "× the echo", "× a LevelDB write"]
     print(table(head, lines(rows)))
-    print(f"\nafter: {load()}; rounds that did not count, the leader having changed: {dropped}")
+    print(f"\nafter: {load()}; rounds dropped because the leader changed: {dropped}")
     return 0
 
 

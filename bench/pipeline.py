@@ -1,4 +1,4 @@
-"""Sends very many operations through one node as a client library does: in batches on one Stream, many at a time."""
+"""Sends very many operations to one node as a client library does: pipelined in batches on a single stream."""
 
 import os
 import queue
@@ -16,12 +16,12 @@ BATCH = 100
 IN_FLIGHT_MAX = 2_000
 NOT_AFTER_MS = 240_000
 CLIENT_BYTES = 16
-TIMEOUT_MS = 60_000  # of each operation: thousands are in flight, and the machine may be busy
+TIMEOUT_MS = 60_000  # Each operation may wait behind thousands of others, on a busy machine.
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 
 
 class Pipeline:
-    """A Stream to one node. It may be used by one thread."""
+    """A Stream call to one node. It is not thread-safe."""
 
     def __init__(self, endpoint: str) -> None:
         options = [("grpc.max_receive_message_length", ANSWER_BYTES_MAX), ("grpc.use_local_subchannel_pool", 1)]
@@ -53,7 +53,7 @@ class Pipeline:
             for result in next(self._answers).results:
                 what = result.WhichOneof("what")
                 assert what != "error", result
-                self._clock_ms = getattr(result, what).clock_ms  # request ids are made from it, and grow old
+                self._clock_ms = getattr(result, what).clock_ms  # New request IDs need a recent clock reading.
                 results[result.id] = result
                 del self._in_flight[result.id]
 

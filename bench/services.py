@@ -1,4 +1,4 @@
-"""The lock services that bench/compare.py compares, each with clients that take one lock at a time."""
+"""Adapts lockd, etcd and Redis to one interface for bench/compare.py."""
 
 import asyncio
 import subprocess
@@ -20,12 +20,14 @@ from tests.support.eventually import eventually
 
 TTL_S = 60.0
 CALL_S = 30.0
-TOGETHER = 32  # clients that are opened at the same time
+TOGETHER = 32  # This many clients are opened or closed at a time.
 
 
 class Taker(Protocol):
+    """A client that takes one lock at a time."""
+
     async def acquire(self, name: str) -> object:
-        """Waits as long as it takes."""
+        """Takes the lock, and waits as long as necessary."""
 
     async def release(self) -> object: ...
 
@@ -35,11 +37,11 @@ class Service(ABC):
 
     @abstractmethod
     def takers(self, count: int) -> Any:
-        """An asynchronous context with so many takers."""
+        """Returns an asynchronous context manager that yields `count` clients."""
 
     @abstractmethod
     def pids(self) -> Mapping[str, int]:
-        """Of its servers, by what they do."""
+        """Returns the process IDs of the service's servers, by role."""
 
 
 class LockdTaker:
@@ -56,14 +58,16 @@ class LockdTaker:
 
 
 class Lockd(Service):
-    """is_shared: one client serves all takers; otherwise each has its own."""
+    """A lockd cluster as a benchmarked service. With `is_shared` all tasks share one client; otherwise each has its
+    own.
+    """
 
     def __init__(self, cluster: Cluster, *, is_shared: bool) -> None:
         self.title = "lockd, one client for all tasks" if is_shared else "lockd, a client each"
         self._cluster, self._is_shared = cluster, is_shared
 
     def client(self) -> AsyncLockdClient:
-        """Begins at the leader, where it would go by itself."""
+        """Returns a client that connects to the leader first, which it would otherwise move to by itself."""
         leader = self._cluster.wait_for_leader()
         credentials = self._cluster.secured.credentials() if "tls" in self._cluster.settings else {}
         endpoints = self._cluster.endpoints(leader, *self._cluster.others(leader))
@@ -103,7 +107,7 @@ class EtcdService(Service):
 
 
 class RedisTaker:
-    """redis-py's lock, on a connection of its own."""
+    """Takes locks with redis-py's Lock, on a connection of its own."""
 
     def __init__(self, port: int) -> None:
         self.connection = redis.asyncio.Redis(port=port, single_connection_client=True)
@@ -118,7 +122,7 @@ class RedisTaker:
 
 
 class Redis(Service):
-    """One node. It syncs each write."""
+    """A single Redis server that syncs every write to disk."""
 
     title = "Redis, 1 node, appendfsync always"
 
@@ -134,7 +138,7 @@ class Redis(Service):
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,  # a terminal's Ctrl-C reaches this program alone
+                start_new_session=True,  # Ctrl-C in the terminal must reach only this program.
             )
         eventually(lambda: not is_free(self._port), CALL_S)
         return self
@@ -156,7 +160,7 @@ class Redis(Service):
 
 
 async def in_parts(work: list[Any]) -> list[Any]:
-    """Some at a time, so that servers are not asked for hundreds of connections at once."""
+    """Awaits the coroutines in batches, so that a server never gets hundreds of new connections at once."""
     found = []
     for first in range(0, len(work), TOGETHER):
         found += await asyncio.gather(*work[first : first + TOGETHER])

@@ -1,8 +1,7 @@
-"""Says where the leader's processor time goes while tasks take and release locks as fast as they can.
+"""Profiles the leader while tasks take and release locks, and reports its CPU time by package.
 
-Starts three nodes on free ports of loopback, and profiles the one that leads. What C functions take (protobuf, sockets)
-counts for the package that calls them. A profile slows Python down more than C, so the shares are rough. Stops what it
-started.
+It starts three nodes on free loopback ports. Time in C functions, such as protobuf and sockets, counts for the package
+that calls them. Profiling slows Python down more than C, so the shares are approximate.
 """
 
 import argparse
@@ -33,7 +32,7 @@ WITHIN_S = 60.0
 
 
 def be_a_node(out: Path, arguments: list[str]) -> None:
-    """Runs `python -m lockd ...`. The first SIGUSR2 begins a profile, the next one ends it and writes the shares."""
+    """Runs `python -m lockd`. One SIGUSR2 starts a profile, and the next one ends it and writes the shares to `out`."""
     running: list[tuple[cProfile.Profile, float]] = []
 
     def turn(_number: int, _frame: object) -> None:
@@ -54,7 +53,7 @@ def be_a_node(out: Path, arguments: list[str]) -> None:
 
 
 def place(file: str) -> str:
-    """The part that a function's time belongs to."""
+    """Returns the row of the table that a source file's time counts for."""
     path = Path(file)
     if path.is_relative_to(ROOT / "lockd"):
         package = path.relative_to(ROOT / "lockd").parts[0]
@@ -63,24 +62,24 @@ def place(file: str) -> str:
 
 
 def shares(profile: cProfile.Profile, cpu_s: float) -> dict[str, float]:
-    """The part of the processor time that each took."""
+    """Returns the fraction of the CPU time that each row of the table took."""
     found: dict[str, float] = defaultdict(float)
-    stats: dict[Any, Any] = pstats.Stats(profile).stats  # type: ignore[attr-defined]  # what print_stats() reads
+    stats: dict[Any, Any] = pstats.Stats(profile).stats  # type: ignore[attr-defined]  # print_stats() reads this.
     for (file, _, _), (_, _, own_s, _, callers) in stats.items():
         if file != "~":
             found[place(file)] += own_s
         else:  # a C function
             for (caller, _, _), (_, _, called_s, _) in callers.items():
                 found[place(caller)] += called_s
-    found[REST] += max(0.0, cpu_s - sum(found.values()))  # what the loop and other threads take is in no function
+    found[REST] += max(0.0, cpu_s - sum(found.values()))  # The profile misses the loop and other threads.
     return {part: seconds / cpu_s for part, seconds in found.items()}
 
 
-# ---- in this one
+# ---- in the benchmark's process
 
 
 async def leaders_shares(folder: Path, seconds: float) -> str:
-    """A table: by part, for each number of tasks."""
+    """Returns a table of the leader's CPU time by package, with a column for each number of tasks."""
     from bench.figures import table
     from bench.loops import measure, own_names
     from bench.services import Lockd

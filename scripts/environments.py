@@ -1,4 +1,4 @@
-"""Virtual environments that are made from the lock files in requirements/, each package checked by its hash."""
+"""Creates virtual environments from the lock files in requirements/, and checks every package against its hash."""
 
 import platform
 import subprocess
@@ -12,8 +12,8 @@ PIP = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
 
 
 def version_in(venv: Path) -> str | None:
-    """The version of an environment's Python. None where there is none, or none that can install packages: whoever made
-    it was interrupted.
+    """Returns the Python version of an environment, or None if it is missing or an interrupted set-up left it without
+    pip.
     """
     python = venv / "bin" / "python"
     if not python.exists():
@@ -24,17 +24,17 @@ def version_in(venv: Path) -> str | None:
 
 
 def make(venv: Path, base: str = sys.executable) -> str:
-    """The environment's Python. It is made anew where it has not this interpreter's version, and kept otherwise."""
+    """Creates an environment unless one exists with this interpreter's version, and returns the path of its Python."""
     if base != sys.executable or version_in(venv) != platform.python_version():
         subprocess.run([base, "-m", "venv", "--clear", str(venv)], check=True)
     return str(venv / "bin" / "python")
 
 
 def install(python: str, lock: str, *editable: str, compiling: bool = True) -> None:
-    """What a lock file lists, and then these folders, whose needs it lists.
+    """Installs the packages of a lock file, and then the `editable` folders without their dependencies.
 
-    The build backends come first, from a lock file as well. Without build isolation nothing is built with others.
-    compiling: whether a package may be built where it has no wheel for this Python.
+    The build backends are installed first, also from a lock file. Build isolation is off, so that no other versions of
+    them are used. If `compiling` is false, every package must have a wheel.
     """
     only_wheels = [] if compiling else ["--only-binary", ":all:"]
     locked = [python, *PIP, "--require-hashes", "--no-build-isolation", "--use-pep517"]
@@ -46,9 +46,10 @@ def install(python: str, lock: str, *editable: str, compiling: bool = True) -> N
 
 
 def install_alone(tools: str, venv: Path, lock: str, project: str | Path) -> None:
-    """A project and what a lock file lists, and nothing else, into an environment without pip.
+    """Installs a project and the packages of a lock file, and nothing else, into an environment without pip.
 
-    project: a folder or a wheel. tools: the Python of an environment of the same interpreter, with the build backends.
+    `project` is a folder or a wheel. `tools` is the Python of an environment that has the same interpreter and the
+    build backends.
     """
     with tempfile.TemporaryDirectory() as wheels:
         making = [tools, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check", "--no-build-isolation"]

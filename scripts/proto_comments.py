@@ -1,9 +1,9 @@
-"""Prints the comments of the .proto files in a descriptor set, by full name, as JSON.
+"""Prints the comments in a protobuf descriptor set as JSON, keyed by the full name of what they describe.
 
     python proto_comments.py DESCRIPTOR_SET
 
-Descriptors in Python have no comments, and the description of the HTTP API shows them. scripts/generate_proto runs this
-with the generator's interpreter.
+The OpenAPI documents show these comments, which Python's descriptors lack. scripts/generate_proto runs this script with
+the generator's interpreter.
 """
 
 import json
@@ -20,7 +20,7 @@ PARTS = {
     "enum_type": {2: "value"},
     "service": {2: "method"},
 }
-"""By the numbers of their fields in descriptor.proto: what a path leads through."""
+"""The fields that a source location's path can lead through, by their numbers in descriptor.proto."""
 
 
 def comments(file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
@@ -32,7 +32,9 @@ def comments(file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
 
 
 def name_of(file: FileDescriptorProto, path: Any) -> str | None:
-    """None where the path leads to something else, such as a field's number."""
+    """Returns the full name of the element at a source path, or None if the path leads elsewhere, as to a field
+    number.
+    """
     found: Any = file
     kind: Any = FileDescriptorProto
     names = [file.package]
