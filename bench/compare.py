@@ -86,15 +86,15 @@ def times(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
     return table(["tasks", *map(str, tasks)], [[service.title, *cells(service.title)] for service in services])
 
 
-def processors(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
+def cpu_times(rows: Rows, services: Sequence[Service], tasks: Sequence[int]) -> str:
     """Formats the CPU time per pair as a table: in total for each service, then by process for the first one."""
     first = services[0].title
     lines = [
-        [service.title, *(f"{1e6 * rows[service.title, count].cpu_each():.0f}" for count in tasks)]
+        [service.title, *(f"{1e6 * rows[service.title, count].cpu_per_pair():.0f}" for count in tasks)]
         for service in services
     ]
     lines += [
-        [f"{first}: {process}", *(f"{1e6 * rows[first, count].cpu_each(process):.0f}" for count in tasks)]
+        [f"{first}: {process}", *(f"{1e6 * rows[first, count].cpu_per_pair(process):.0f}" for count in tasks)]
         for process in rows[first, tasks[0]].windows[0].cpu
     ]
     return table(["tasks", *map(str, tasks)], lines)
@@ -106,7 +106,7 @@ async def own(services: Sequence[Service], plan: Plan) -> dict[str, str]:
     speed = (
         f"{rates(rows, services, tasks)}\n\nLatency of a pair in ms, median / p99:\n\n{times(rows, services, tasks)}"
     )
-    return {"own": speed, "cpu": processors(rows, services, tasks)}
+    return {"own": speed, "cpu": cpu_times(rows, services, tasks)}
 
 
 async def only_rates(services: Sequence[Service], plan: Plan) -> str:

@@ -14,7 +14,7 @@ from tests.support.cluster import free_port
 from tests.support.eventually import eventually
 
 LEASE_S = 3600
-KEYS_IN_ONE = 128  # This is etcd's limit on operations in a transaction.
+TXN_KEYS_MAX = 128  # This is etcd's limit on operations in a transaction.
 WITHIN_S = 30.0
 CALL_S = 2.0
 QUOTA_BYTES = 4 << 30
@@ -76,7 +76,7 @@ class Etcd:
     def __enter__(self) -> Self:
         for name in self.ports:
             self.start(name)
-        self.wait_until_whole()
+        self.wait_until_healthy()
         return self
 
     def __exit__(
@@ -113,7 +113,7 @@ class Etcd:
                 start_new_session=True,  # Ctrl-C in the terminal must reach only this program.
             )
 
-    def wait_until_whole(self) -> None:
+    def wait_until_healthy(self) -> None:
         eventually(lambda: len(self._statuses()) == len(self.ports) and self.leader(), WITHIN_S)
 
     def kill(self, name: str) -> None:
@@ -182,8 +182,8 @@ class EtcdClient:
 
     async def hold(self, names: list[str]) -> None:
         """Writes the keys that Lock would leave for these names, attached to the client's lease."""
-        for first in range(0, len(names), KEYS_IN_ONE):
-            keys = [f"{name}/{self._lease:x}".encode() for name in names[first : first + KEYS_IN_ONE]]
+        for first in range(0, len(names), TXN_KEYS_MAX):
+            keys = [f"{name}/{self._lease:x}".encode() for name in names[first : first + TXN_KEYS_MAX]]
             puts = [M["Change"](put=M["PutRequest"](key=key, lease=self._lease)) for key in keys]
             await self._txn(M["TxnRequest"](success=puts))
 

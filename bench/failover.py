@@ -27,7 +27,7 @@ from lockd_client import LockdClient  # noqa: E402
 from tests.support.cluster import Cluster, running  # noqa: E402
 from tests.support.eventually import eventually  # noqa: E402
 
-FINE_S = 0.002
+POLL_S = 0.002
 """How often the surviving nodes are polled for a new leader, in seconds."""
 
 SETTLED_GRANTS = 20
@@ -39,7 +39,7 @@ class Caller:
 
     def __init__(self, endpoints: list[str]) -> None:
         self._endpoints = endpoints
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._thread = ThreadPoolExecutor(1, "caller")
         self.grants: list[float] = []
 
@@ -50,12 +50,12 @@ class Caller:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._over.set()
+        self._stopping.set()
         self._thread.shutdown()
 
     def _call(self) -> None:
         with LockdClient(endpoints=self._endpoints, timeout=CALL_S) as client:
-            while not self._over.is_set():
+            while not self._stopping.is_set():
                 answer = client.try_lock(f"failover/{len(self.grants)}", ttl=30)
                 self.grants.append(time.monotonic())
                 client.unlock(answer.token)
@@ -64,12 +64,12 @@ class Caller:
         """Waits for `more` further grants. If the client's thread has failed, raises its error."""
         goal = len(self.grants) + more
 
-        def there() -> bool:
+        def has_reached_goal() -> bool:
             if self._calls.done():
                 self._calls.result()
             return len(self.grants) >= goal
 
-        eventually(there, CALL_S)
+        eventually(has_reached_goal, CALL_S)
 
     def longest_gap(self, since: float) -> float:
         """Returns the longest interval between two grants, starting from the last grant before `since`."""
@@ -78,7 +78,7 @@ class Caller:
 
 
 @dataclass
-class Measured:
+class Results:
     """The results of each kill in seconds: time to a new leader, time to a grant, and the longest gap between
     grants.
     """
@@ -94,7 +94,7 @@ def first_grant(client: LockdClient, number: int, began: float) -> float:
     return time.monotonic() - began
 
 
-def one_kill(cluster: Cluster, caller: Caller, number: int, seen: Measured) -> None:
+def one_kill(cluster: Cluster, caller: Caller, number: int, results: Results) -> None:
     leader = cluster.wait_until_whole()
     others = cluster.others(leader)
     cluster.statuses(others)  # Connect now, so that the first poll is not slower.
@@ -106,21 +106,21 @@ def one_kill(cluster: Cluster, caller: Caller, number: int, seen: Measured) -> N
         began = time.monotonic()
         process.send_signal(signal.SIGKILL)
         granted = pool.submit(first_grant, client, number, began)
-        cluster.wait_for_leader(*others, every_s=FINE_S)
-        seen.leader.append(time.monotonic() - began)
-        seen.grant.append(granted.result())
+        cluster.wait_for_leader(*others, every_s=POLL_S)
+        results.leader.append(time.monotonic() - began)
+        results.grant.append(granted.result())
     caller.wait_for_grants(SETTLED_GRANTS)
-    seen.gap.append(caller.longest_gap(began))
+    results.gap.append(caller.longest_gap(began))
     cluster.wait_for_exit(leader)
     cluster.start(leader)
 
 
-def measured(folder: Path, kills: int) -> Measured:
-    seen = Measured()
+def measured(folder: Path, kills: int) -> Results:
+    results = Results()
     with running(folder) as cluster, Caller(cluster.endpoints()) as caller:
         for number in range(kills):
-            one_kill(cluster, caller, number, seen)
-    return seen
+            one_kill(cluster, caller, number, results)
+    return results
 
 
 def main() -> int:
@@ -135,11 +135,11 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="lockd-bench-", dir=arguments.folder) as scratch:
         folder = Path(scratch)
         print(f"{machine(folder)}\n{arguments.kills} kills of the leader; before: {before}\n", flush=True)
-        seen = measured(folder / "three", arguments.kills)
+        results = measured(folder / "three", arguments.kills)
     rows = [
-        ("another node reports that it is the leader", spread(seen.leader)),
-        ("a lock asked for at the kill is granted", spread(seen.grant)),
-        ("the longest gap between two grants of one client", spread(seen.gap)),
+        ("another node reports that it is the leader", spread(results.leader)),
+        ("a lock asked for at the kill is granted", spread(results.grant)),
+        ("the longest gap between two grants of one client", spread(results.gap)),
     ]
     print(table(["milliseconds after the kill", "median", "minimum", "maximum"], rows))
     print(f"\nafter: {load()}")

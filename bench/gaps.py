@@ -75,7 +75,7 @@ async def _of_etcd(etcd: Etcd) -> float:
     gap = await _gap(take, etcd.processes[leader].kill)
     etcd.processes[leader].wait()
     etcd.start(leader)
-    await asyncio.to_thread(etcd.wait_until_whole)
+    await asyncio.to_thread(etcd.wait_until_healthy)
     return gap
 
 

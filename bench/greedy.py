@@ -106,18 +106,20 @@ async def be_greedy(kind: str, endpoint: str) -> None:
             while True:
                 pass
         if kind in (UNARY, SIXTEEN):
-            await asyncio.gather(*(_ask_on(stub, metadata, number) for number in range(500 if kind == UNARY else 16)))
+            await asyncio.gather(
+                *(_call_forever(stub, metadata, number) for number in range(500 if kind == UNARY else 16))
+            )
         of = "waits on streams" if kind == REFUSED else kind
-        await asyncio.gather(*(_stream_on(stub, metadata, STREAMS[of]()) for _ in range(4)))
+        await asyncio.gather(*(_stream_forever(stub, metadata, STREAMS[of]()) for _ in range(4)))
 
 
-async def _ask_on(stub: Any, metadata: Any, number: int) -> None:
-    for turn in itertools.count():
+async def _call_forever(stub: Any, metadata: Any, number: int) -> None:
+    for count in itertools.count():
         with contextlib.suppress(grpc.aio.AioRpcError):
-            await stub.Lock(pb.LockRequest(name=f"greedy/{number}/{turn % 9}", ttl_ms=5_000), metadata=metadata)
+            await stub.Lock(pb.LockRequest(name=f"greedy/{number}/{count % 9}", ttl_ms=5_000), metadata=metadata)
 
 
-async def _stream_on(stub: Any, metadata: Any, messages: Iterator[pb.StreamRequest]) -> None:
+async def _stream_forever(stub: Any, metadata: Any, messages: Iterator[pb.StreamRequest]) -> None:
     async def requests() -> AsyncIterator[pb.StreamRequest]:
         for message in messages:
             yield message

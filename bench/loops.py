@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 import psutil
 from msgspec import Struct
 
-from bench.services import Service, Taker
+from bench.services import Locker, Service
 
 WARM_UP_S = 0.3
 WARM_UP_PAIRS = 35
@@ -28,7 +28,7 @@ class Pair(Struct, frozen=True, gc=False):
     The garbage collector does not track these objects, because scanning all the samples would distort the results.
     """
 
-    turn: int
+    number: int
     asked: float
     granted: float
     released: float
@@ -71,7 +71,7 @@ class Row:
         ratios = [mine.rate / theirs.rate for mine, theirs in both if theirs.pairs]
         return statistics.median(ratios) if ratios else None
 
-    def cpu_each(self, *processes: str) -> float:
+    def cpu_per_pair(self, *processes: str) -> float:
         """Returns the CPU seconds per pair that the named processes used, or that all of them used."""
         return statistics.median(
             sum(window.cpu[process] for process in processes or window.cpu) / max(1, len(window.pairs))
@@ -86,20 +86,20 @@ Rows = dict[tuple[str, int], Row]
 """The results, by the service's title and the number of tasks."""
 
 
-def own_names(task: int, turn: int) -> str:
-    return f"own/{task}/{turn % OWN_NAMES}"
+def own_names(task: int, number: int) -> str:
+    return f"own/{task}/{number % OWN_NAMES}"
 
 
-def one_name(_task: int, _turn: int) -> str:
+def one_name(_task: int, _number: int) -> str:
     return "one"
 
 
-async def _take(taker: Taker, task: int, name_of: NameOf, end: float) -> list[Pair]:
+async def _take(locker: Locker, task: int, name_of: NameOf, end: float) -> list[Pair]:
     pairs: list[Pair] = []
     while (asked := time.monotonic()) < end:
-        await taker.acquire(name_of(task, len(pairs)))
+        await locker.acquire(name_of(task, len(pairs)))
         granted = time.monotonic()
-        await taker.release()
+        await locker.release()
         pairs.append(Pair(len(pairs), asked, granted, time.monotonic()))
     return pairs
 
@@ -111,13 +111,13 @@ def _cpu(pids: Mapping[str, int]) -> dict[str, float]:
 async def measure(service: Service, tasks: int, seconds: float, name_of: NameOf) -> Window:
     """Lets `tasks` tasks take and release locks for `seconds`, after a short warm-up."""
     pids = {**service.pids(), "client": psutil.Process().pid}
-    async with service.takers(tasks) as takers:
+    async with service.lockers(tasks) as lockers:
         for _ in range(WARM_UP_PAIRS):
-            await takers[0].acquire("warm-up")
-            await takers[0].release()
+            await lockers[0].acquire("warm-up")
+            await lockers[0].release()
         begin = time.monotonic() + WARM_UP_S
         end = begin + seconds
-        working = [asyncio.create_task(_take(taker, task, name_of, end)) for task, taker in enumerate(takers)]
+        working = [asyncio.create_task(_take(locker, task, name_of, end)) for task, locker in enumerate(lockers)]
         await asyncio.sleep(begin - time.monotonic())
         before = _cpu(pids)
         await asyncio.sleep(end - time.monotonic())
@@ -146,7 +146,7 @@ def overtaken(pairs: Sequence[Pair]) -> int:
     """
     asked: list[float] = []
     worst = 0
-    for pair in sorted((pair for pair in pairs if pair.turn), key=lambda pair: pair.granted):
+    for pair in sorted((pair for pair in pairs if pair.number), key=lambda pair: pair.granted):
         worst = max(worst, len(asked) - bisect_right(asked, pair.asked))
         insort(asked, pair.asked)
     return worst

@@ -49,7 +49,7 @@ MIB = 1024 * 1024
 
 
 @dataclass
-class Measured:
+class Results:
     """The results of one run."""
 
     acquired_s: float = 0.0
@@ -81,7 +81,7 @@ class Sessions:
         asked = pb.OpenSessionRequest(ttl_ms=int(1000 * ttl_s), owner="bench")
         opened = pipeline.run(pb.Operation(open_session=asked) for _ in range(sessions))
         self.ids = [result.open_session.session_id for result in opened]
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._keep_alive, daemon=True)
         self._thread.start()
 
@@ -99,7 +99,7 @@ class Sessions:
             assert all(result.lock.acquired for result in results)
 
     def _keep_alive(self) -> None:
-        while not self._over.wait(self.ttl_s / 3):
+        while not self._stopping.wait(self.ttl_s / 3):
             self.renew()
 
     def renew(self) -> None:
@@ -108,19 +108,19 @@ class Sessions:
 
     def stop(self) -> None:
         """Renews all sessions one last time, so that they all expire together."""
-        self._over.set()
+        self._stopping.set()
         self._thread.join()
         self.renew()
 
 
-class Other:
+class Bystander:
     """A second client that locks and unlocks continuously in a thread, and records the time of each reply in
     `answers`.
     """
 
     def __init__(self, endpoints: list[str]) -> None:
         self._client = LockdClient(endpoints=endpoints, timeout=CALL_S)
-        self._over = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._call, daemon=True)
         self.answers: list[float] = []
         self.failures: list[str] = []
@@ -133,12 +133,12 @@ class Other:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._over.set()
+        self._stopping.set()
         self._thread.join()
         self._client.close()
 
     def _call(self) -> None:
-        while not self._over.is_set():
+        while not self._stopping.is_set():
             try:
                 answer = self._client.try_lock("other", ttl=CALL_S)
                 self.answers.append(time.monotonic())
@@ -174,7 +174,7 @@ def longest_pause(endpoint: str, over: threading.Event) -> float:
 
 
 @contextmanager
-def watched(cluster: Cluster, seen: Measured, step: str) -> Iterator[None]:
+def watched(cluster: Cluster, results: Results, step: str) -> Iterator[None]:
     """Records the leader's longest pause during a step, and whether it lost leadership."""
     endpoint, over = cluster.nodes[cluster.wait_for_leader()].endpoint, threading.Event()
     with cluster.client(timeout=CALL_S) as client, ThreadPoolExecutor(1, "pauses") as pool:
@@ -184,16 +184,16 @@ def watched(cluster: Cluster, seen: Measured, step: str) -> Iterator[None]:
             yield
         finally:
             over.set()
-        seen.pauses_s[step] = pause.result()
+        results.pauses_s[step] = pause.result()
         if client.status(endpoint).term != term:
-            seen.deposed.append(step)
+            results.deposed.append(step)
 
 
-def back_up(cluster: Cluster, seen: Measured) -> None:
+def back_up(cluster: Cluster, results: Results) -> None:
     with cluster.client(cluster.wait_for_leader(), timeout=CALL_S) as client:
         began = time.monotonic()
-        seen.backup_bytes = sum(len(part.data) for part in backup(client))
-        seen.backup_s = time.monotonic() - began
+        results.backup_bytes = sum(len(part.data) for part in backup(client))
+        results.backup_s = time.monotonic() - began
 
 
 def set_quota(cluster: Cluster, locks: int) -> None:
@@ -249,7 +249,7 @@ def list_all(pipeline: Pipeline, locks: int) -> Iterator[float]:
             return
 
 
-def in_turns(full: Cluster, empty: Cluster, rounds: int, calls: int) -> list[Series]:
+def compare_latency(full: Cluster, empty: Cluster, rounds: int, calls: int) -> list[Series]:
     series = [Series("beside the held locks"), Series("on an empty cluster")]
     with full.client(timeout=CALL_S) as one, empty.client(timeout=CALL_S) as other:
         for _ in range(rounds):
@@ -259,7 +259,7 @@ def in_turns(full: Cluster, empty: Cluster, rounds: int, calls: int) -> list[Ser
     return series
 
 
-def expire(cluster: Cluster, sessions: Sessions, seen: Measured) -> None:
+def expire(cluster: Cluster, sessions: Sessions, results: Results) -> None:
     held = len(sessions.ids)
 
     def alive() -> int:
@@ -268,83 +268,83 @@ def expire(cluster: Cluster, sessions: Sessions, seen: Measured) -> None:
 
     gc.collect()
     gc.disable()  # A pause of this process must not count as one of the cluster.
-    with Other(cluster.endpoints()) as other:
+    with Bystander(cluster.endpoints()) as other:
         began = time.monotonic()
         eventually(lambda: time.monotonic() >= began + QUIET_S, WITHIN_S)
         sessions.stop()
         stopped = time.monotonic()
-        seen.gaps_before = other.gaps(began, stopped)
+        results.gaps_before = other.gaps(began, stopped)
         eventually(lambda: time.monotonic() >= stopped + 0.9 * sessions.ttl_s, WITHIN_S)
         eventually(lambda: alive() < held, WITHIN_S)
         first = time.monotonic()
         eventually(lambda: alive() == 0, WITHIN_S)
-        seen.expiry_s = time.monotonic() - first
+        results.expiry_s = time.monotonic() - first
         over = time.monotonic() + 1.0
         eventually(lambda: time.monotonic() >= over, WITHIN_S)
     gc.enable()
-    seen.gaps = other.gaps(first - 1.0, over)
-    seen.failures += other.failures
+    results.gaps = other.gaps(first - 1.0, over)
+    results.failures += other.failures
 
 
-def measured(folder: Path, locks: int, sessions: int, rounds: int, calls: int, ttl_s: float) -> Measured:
-    seen = Measured()
+def measured(folder: Path, locks: int, sessions: int, rounds: int, calls: int, ttl_s: float) -> Results:
+    results = Results()
     with running(folder / "full") as full, running(folder / "empty") as empty:
         through = full.wait_for_leader()
         endpoint = full.nodes[through].endpoint
         with Pipeline(endpoint) as pipeline, Pipeline(endpoint) as listing:
             before = resident(full)
             own = Sessions(pipeline, sessions, ttl_s)
-            with watched(full, seen, "they are taken"):
+            with watched(full, results, "they are taken"):
                 began = time.monotonic()
                 own.acquire(locks)
-                seen.acquired_s = time.monotonic() - began
-            seen.rss = resident(full)
-            seen.bytes_each = {id: (seen.rss[id] - before[id]) / locks for id in before}
-            with watched(full, seen, "they are listed"):
+                results.acquired_s = time.monotonic() - began
+            results.rss = resident(full)
+            results.bytes_each = {id: (results.rss[id] - before[id]) / locks for id in before}
+            with watched(full, results, "they are listed"):
                 pages = list(list_all(listing, locks))
-            seen.listed_s, seen.longest_page_s = sum(pages), max(pages)
-            seen.pairs = in_turns(full, empty, rounds, calls)
-            with watched(full, seen, "a backup is taken"):
-                back_up(full, seen)
-            with watched(full, seen, "a quota is set"):
+            results.listed_s, results.longest_page_s = sum(pages), max(pages)
+            results.pairs = compare_latency(full, empty, rounds, calls)
+            with watched(full, results, "a backup is taken"):
+                back_up(full, results)
+            with watched(full, results, "a quota is set"):
                 set_quota(full, locks)
-            seen.startup_empty_s = start_up(empty, through)
-            with watched(full, seen, "a node starts from disk"):
-                seen.startup_s = start_up(full, through)
-            with watched(full, seen, "a node starts with an empty disk"):
-                seen.fetched_s = start_up(full, through, has_disk=False)
-            with watched(full, seen, "they expire"):
-                expire(full, own, seen)
-    return seen
+            results.startup_empty_s = start_up(empty, through)
+            with watched(full, results, "a node starts from disk"):
+                results.startup_s = start_up(full, through)
+            with watched(full, results, "a node starts with an empty disk"):
+                results.fetched_s = start_up(full, through, has_disk=False)
+            with watched(full, results, "they expire"):
+                expire(full, own, results)
+    return results
 
 
-def rows(seen: Measured, locks: int) -> Iterator[tuple[str, str]]:
+def rows(results: Results, locks: int) -> Iterator[tuple[str, str]]:
     yield (
         "time to acquire them, with one client",
-        f"{seen.acquired_s:.1f} s, {locks / seen.acquired_s:.0f} a second",
+        f"{results.acquired_s:.1f} s, {locks / results.acquired_s:.0f} a second",
     )
-    each = ", ".join(f"{size:.0f}" for size in seen.bytes_each.values())
+    each = ", ".join(f"{size:.0f}" for size in results.bytes_each.values())
     yield "memory for each lock, by node", f"{each} bytes"
-    yield "total memory, by node", ", ".join(f"{size / MIB:.0f} MiB" for size in seen.rss.values())
-    yield "restart of a node, until it has caught up", f"{seen.startup_s:.2f} s"
-    yield "restart of a node without locks", f"{seen.startup_empty_s:.2f} s"
-    yield "start of an empty node, which fetches a snapshot", f"{seen.fetched_s:.2f} s"
-    yield "a backup from the leader", f"{seen.backup_s:.2f} s, {seen.backup_bytes / MIB:.0f} MiB"
+    yield "total memory, by node", ", ".join(f"{size / MIB:.0f} MiB" for size in results.rss.values())
+    yield "restart of a node, until it has caught up", f"{results.startup_s:.2f} s"
+    yield "restart of a node without locks", f"{results.startup_empty_s:.2f} s"
+    yield "start of an empty node, which fetches a snapshot", f"{results.fetched_s:.2f} s"
+    yield "a backup from the leader", f"{results.backup_s:.2f} s, {results.backup_bytes / MIB:.0f} MiB"
     yield (
         f"List of all locks, {PAGE} a page",
-        f"{seen.listed_s:.2f} s, the longest page {1000 * seen.longest_page_s:.0f} ms",
+        f"{results.listed_s:.2f} s, the longest page {1000 * results.longest_page_s:.0f} ms",
     )
-    for one in seen.pairs:
+    for one in results.pairs:
         yield f"Lock and Unlock {one.title}", f"{1000 * one.median:.2f} ms, {1 / one.median:.0f} pairs a second"
-    yield "ratio of these, median of the rounds", f"{seen.pairs[0].ratio_to(seen.pairs[1]):.2f}"
-    yield "time from the first expiry to the last", f"{seen.expiry_s:.2f} s"
-    yield "another client's calls while they expire", f"{len(seen.gaps)}, {len(seen.failures)} failed"
-    for title, gaps in (("before they expire", seen.gaps_before), ("while they expire", seen.gaps)):
+    yield "ratio of these, median of the rounds", f"{results.pairs[0].ratio_to(results.pairs[1]):.2f}"
+    yield "time from the first expiry to the last", f"{results.expiry_s:.2f} s"
+    yield "another client's calls while they expire", f"{len(results.gaps)}, {len(results.failures)} failed"
+    for title, gaps in (("before they expire", results.gaps_before), ("while they expire", results.gaps)):
         yield f"its longest latency, {title}", f"{1000 * max(gaps):.0f} ms"
         yield f"its median latency, {title}", f"{1000 * statistics.median(gaps):.1f} ms"
-    for step, pause_s in seen.pauses_s.items():
+    for step, pause_s in results.pauses_s.items():
         yield f"the leader's longest pause while {step}", f"{1000 * pause_s:.0f} ms"
-    yield "leadership was lost", ", ".join(f"while {step}" for step in seen.deposed) or "never"
+    yield "leadership was lost", ", ".join(f"while {step}" for step in results.deposed) or "never"
 
 
 def main() -> int:
@@ -365,12 +365,12 @@ def main() -> int:
         folder = Path(scratch)
         print(f"{machine(folder)}\n{arguments.locks} locks in {arguments.sessions} sessions; before: {before}\n")
         sys.stdout.flush()
-        seen = measured(folder, *counts, arguments.ttl)
-    print(table(["", "measured"], rows(seen, arguments.locks)))
-    for failure in seen.failures:
+        results = measured(folder, *counts, arguments.ttl)
+    print(table(["", "measured"], rows(results, arguments.locks)))
+    for failure in results.failures:
         print(f"failed: {failure}")
     print(f"\nafter: {load()}")
-    return 1 if seen.failures else 0
+    return 1 if results.failures else 0
 
 
 if __name__ == "__main__":

@@ -178,7 +178,7 @@ class Echo:
 
 
 @dataclass
-class Asked:
+class Case:
     """A row of the table, with the client that makes its calls. `base` is the echo row for the same kind of client."""
 
     title: str
@@ -210,14 +210,14 @@ class Rows:
 LEVELDB, STORE = "LevelDB, one synced write", "lockd's store, one write"
 
 
-def in_one_round(asked: list[Asked], disk: Disk, calls: int, rows: Rows, turn: int) -> None:
+def in_one_round(cases: list[Case], disk: Disk, calls: int, rows: Rows, number: int) -> None:
     """Makes a few calls for each row. Each round begins with another row."""
-    begin = turn % len(asked)
-    for each in asked[begin:] + asked[:begin]:
+    begin = number % len(cases)
+    for each in cases[begin:] + cases[:begin]:
         pairs = [each.client.pair() for _ in range(calls)]
-        for verb, place in (("Lock", 0), ("Unlock", 1)):
+        for verb, position in (("Lock", 0), ("Unlock", 1)):
             base = f"{verb}: {each.base}" if each.base else None
-            rows.add(f"{verb}: {each.title}", [pair[place] for pair in pairs], base)
+            rows.add(f"{verb}: {each.title}", [pair[position] for pair in pairs], base)
     rows.add(LEVELDB, [disk.leveldb() for _ in range(calls)])
     rows.add(STORE, disk.store(calls))
 
@@ -243,28 +243,28 @@ def measured(folder: Path, rounds: int, calls: int) -> tuple[Rows, int]:
             opened(Library, echo.endpoint),
         )
 
-        def now_asked(leader: int) -> list[Asked]:
+        def cases_for(leader: int) -> list[Case]:
             follower = cluster.others(leader)[0]
             return [
-                Asked("grpc.aio echo", bare, None),
-                Asked("leader of three", stubs[leader], "grpc.aio echo"),
-                Asked("a follower of three", stubs[follower], "grpc.aio echo"),
-                Asked("a single node", alone, "grpc.aio echo"),
-                Asked("grpc.aio echo, lockd_client", bare_library, None),
-                Asked("leader of three, lockd_client", libraries[leader], "grpc.aio echo, lockd_client"),
+                Case("grpc.aio echo", bare, None),
+                Case("leader of three", stubs[leader], "grpc.aio echo"),
+                Case("a follower of three", stubs[follower], "grpc.aio echo"),
+                Case("a single node", alone, "grpc.aio echo"),
+                Case("grpc.aio echo, lockd_client", bare_library, None),
+                Case("leader of three, lockd_client", libraries[leader], "grpc.aio echo, lockd_client"),
             ]
 
-        return counted_rounds(cluster, now_asked, disk, rounds, calls)
+        return counted_rounds(cluster, cases_for, disk, rounds, calls)
 
 
 def counted_rounds(
-    cluster: Cluster, now_asked: Callable[[int], list[Asked]], disk: Disk, rounds: int, calls: int
+    cluster: Cluster, cases_for: Callable[[int], list[Case]], disk: Disk, rounds: int, calls: int
 ) -> tuple[Rows, int]:
-    in_one_round(now_asked(cluster.wait_until_whole()), disk, WARM_UP, Rows.new(), 0)
+    in_one_round(cases_for(cluster.wait_until_whole()), disk, WARM_UP, Rows.new(), 0)
     rows, dropped = Rows.new(), 0
     while len(rows.series.get(LEVELDB, Series("")).rounds) < rounds:
         leader = cluster.wait_until_whole()
-        in_one_round(now_asked(leader), disk, calls, rows, dropped + len(rows.series.get(LEVELDB, Series("")).rounds))
+        in_one_round(cases_for(leader), disk, calls, rows, dropped + len(rows.series.get(LEVELDB, Series("")).rounds))
         if cluster.wait_until_whole() != leader:
             rows.drop_last()
             dropped += 1
@@ -272,7 +272,7 @@ def counted_rounds(
     return rows, dropped
 
 
-def place(title: str) -> int:
+def position(title: str) -> int:
     """Returns a row's sort key, which puts Lock rows first, then Unlock rows, then the rest."""
     verb, colon, _ = title.partition(":")
     return ("Lock", "Unlock").index(verb) if colon else 2
@@ -280,7 +280,7 @@ def place(title: str) -> int:
 
 def lines(rows: Rows) -> Iterator[list[str]]:
     disk = rows.series[LEVELDB]
-    for title, series in sorted(rows.series.items(), key=lambda item: place(item[0])):
+    for title, series in sorted(rows.series.items(), key=lambda item: position(item[0])):
         base = rows.against.get(title)
         yield [
             title,

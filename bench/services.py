@@ -20,10 +20,10 @@ from tests.support.eventually import eventually
 
 TTL_S = 60.0
 CALL_S = 30.0
-TOGETHER = 32  # This many clients are opened or closed at a time.
+BATCH_SIZE = 32  # This many clients are opened or closed at a time.
 
 
-class Taker(Protocol):
+class Locker(Protocol):
     """A client that takes one lock at a time."""
 
     async def acquire(self, name: str) -> object:
@@ -36,7 +36,7 @@ class Service(ABC):
     title: str
 
     @abstractmethod
-    def takers(self, count: int) -> Any:
+    def lockers(self, count: int) -> Any:
         """Returns an asynchronous context manager that yields `count` clients."""
 
     @abstractmethod
@@ -44,7 +44,7 @@ class Service(ABC):
         """Returns the process IDs of the service's servers, by role."""
 
 
-class LockdTaker:
+class LockdLocker:
     def __init__(self, client: AsyncLockdClient, session: AsyncSession) -> None:
         self._client, self._session = client, session
         self._lock: AsyncLock
@@ -74,13 +74,13 @@ class Lockd(Service):
         return AsyncLockdClient(endpoints=endpoints, timeout=CALL_S, **credentials)
 
     @asynccontextmanager
-    async def takers(self, count: int) -> AsyncIterator[list[LockdTaker]]:
+    async def lockers(self, count: int) -> AsyncIterator[list[LockdLocker]]:
         clients = [self.client() for _ in range(1 if self._is_shared else count)]
-        sessions = await in_parts([client.open_session(TTL_S) for client in clients])
+        sessions = await in_batches([client.open_session(TTL_S) for client in clients])
         own = list(zip(clients, sessions, strict=True))
-        yield [LockdTaker(*own[number % len(own)]) for number in range(count)]
-        await in_parts([session.close() for session in sessions])
-        await in_parts([client.close() for client in clients])
+        yield [LockdLocker(*own[number % len(own)]) for number in range(count)]
+        await in_batches([session.close() for session in sessions])
+        await in_batches([client.close() for client in clients])
 
     def pids(self) -> Mapping[str, int]:
         leader = self._cluster.wait_for_leader()
@@ -95,18 +95,18 @@ class EtcdService(Service):
         self._etcd = etcd
 
     @asynccontextmanager
-    async def takers(self, count: int) -> AsyncIterator[list[EtcdClient]]:
+    async def lockers(self, count: int) -> AsyncIterator[list[EtcdClient]]:
         endpoints = self._etcd.endpoints()
         clients = [EtcdClient(endpoints[number % len(endpoints)], self._etcd.trust) for number in range(count)]
-        await in_parts([client.open() for client in clients])
+        await in_batches([client.open() for client in clients])
         yield clients
-        await in_parts([client.close() for client in clients])
+        await in_batches([client.close() for client in clients])
 
     def pids(self) -> Mapping[str, int]:
         return {name: process.pid for name, process in self._etcd.processes.items()}
 
 
-class RedisTaker:
+class RedisLocker:
     """Takes locks with redis-py's Lock, on a connection of its own."""
 
     def __init__(self, port: int) -> None:
@@ -150,18 +150,18 @@ class Redis(Service):
         self._process.wait()
 
     @asynccontextmanager
-    async def takers(self, count: int) -> AsyncIterator[list[RedisTaker]]:
-        takers = [RedisTaker(self._port) for _ in range(count)]
-        yield takers
-        await in_parts([taker.connection.aclose() for taker in takers])
+    async def lockers(self, count: int) -> AsyncIterator[list[RedisLocker]]:
+        lockers = [RedisLocker(self._port) for _ in range(count)]
+        yield lockers
+        await in_batches([locker.connection.aclose() for locker in lockers])
 
     def pids(self) -> Mapping[str, int]:
         return {"redis": self._process.pid}
 
 
-async def in_parts(work: list[Any]) -> list[Any]:
+async def in_batches(work: list[Any]) -> list[Any]:
     """Awaits the coroutines in batches, so that a server never gets hundreds of new connections at once."""
     found = []
-    for first in range(0, len(work), TOGETHER):
-        found += await asyncio.gather(*work[first : first + TOGETHER])
+    for first in range(0, len(work), BATCH_SIZE):
+        found += await asyncio.gather(*work[first : first + BATCH_SIZE])
     return found

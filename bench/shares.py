@@ -31,11 +31,11 @@ WITHIN_S = 60.0
 # ---- in the node's process
 
 
-def be_a_node(out: Path, arguments: list[str]) -> None:
+def run_profiled_node(out: Path, arguments: list[str]) -> None:
     """Runs `python -m lockd`. One SIGUSR2 starts a profile, and the next one ends it and writes the shares to `out`."""
     running: list[tuple[cProfile.Profile, float]] = []
 
-    def turn(_number: int, _frame: object) -> None:
+    def toggle(_number: int, _frame: object) -> None:
         if not running:
             running.append((cProfile.Profile(time.thread_time), time.process_time()))
             running[0][0].enable()
@@ -47,12 +47,12 @@ def be_a_node(out: Path, arguments: list[str]) -> None:
         new.write_text(json.dumps(shares(profile, cpu_s)))
         new.replace(out)
 
-    signal.signal(signal.SIGUSR2, turn)
+    signal.signal(signal.SIGUSR2, toggle)
     sys.argv = arguments[2:]
     runpy.run_module("lockd", run_name="__main__", alter_sys=True)
 
 
-def place(file: str) -> str:
+def row_of(file: str) -> str:
     """Returns the row of the table that a source file's time counts for."""
     path = Path(file)
     if path.is_relative_to(ROOT / "lockd"):
@@ -67,10 +67,10 @@ def shares(profile: cProfile.Profile, cpu_s: float) -> dict[str, float]:
     stats: dict[Any, Any] = pstats.Stats(profile).stats  # type: ignore[attr-defined]  # print_stats() reads this.
     for (file, _, _), (_, _, own_s, _, callers) in stats.items():
         if file != "~":
-            found[place(file)] += own_s
+            found[row_of(file)] += own_s
         else:  # a C function
             for (caller, _, _), (_, _, called_s, _) in callers.items():
-                found[place(caller)] += called_s
+                found[row_of(caller)] += called_s
     found[REST] += max(0.0, cpu_s - sum(found.values()))  # The profile misses the loop and other threads.
     return {part: seconds / cpu_s for part, seconds in found.items()}
 
@@ -116,6 +116,6 @@ def main() -> int:
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--node"]:
-        be_a_node(Path(sys.argv[2]), sys.argv[3:])
+        run_profiled_node(Path(sys.argv[2]), sys.argv[3:])
     else:
         sys.exit(main())

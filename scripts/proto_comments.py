@@ -25,10 +25,10 @@ PARTS = {
 
 def comments(file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
     for location in file.source_code_info.location:
-        said = " ".join(f"{location.leading_comments} {location.trailing_comments}".split())
-        name = name_of(file, location.path) if said else None
+        text = " ".join(f"{location.leading_comments} {location.trailing_comments}".split())
+        name = name_of(file, location.path) if text else None
         if name:
-            yield name, said
+            yield name, text
 
 
 def name_of(file: FileDescriptorProto, path: Any) -> str | None:
