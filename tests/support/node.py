@@ -193,7 +193,10 @@ async def running(
         def is_ready() -> bool:
             assert not task.done(), "the node stopped by itself"
             listens = daemon.port and (daemon.http_port or not http)
-            return bool(listens and (daemon.replica.reaches_leader or not leads))
+            replica = daemon.replica
+            # A new leader raises the machine version in a further entry, which a test must not race with.
+            has_settled = replica.reaches_leader and replica.state.scalars.version >= replica.gate.agreed(())
+            return bool(listens and (has_settled or not leads))
 
         try:
             await async_eventually(is_ready, WITHIN_S, every_s=POLL_S)
