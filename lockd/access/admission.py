@@ -17,9 +17,9 @@ from lockd.access import audit
 from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused, over_quota
-from lockd.access.idless_calls import Unrepeatable, has_own_id, with_new_id
-from lockd.access.limits.per_caller import Allowance
-from lockd.access.revoked_waiters import Strays
+from lockd.access.idless_calls import IdlessCalls, has_generated_id, with_new_id
+from lockd.access.limits.per_caller import CallerLimits
+from lockd.access.revoked_waiters import RevokedWaiters
 from lockd.access.rules import rule_of
 from lockd.config import Limits
 from lockd.machine import commands as c
@@ -43,7 +43,7 @@ REFUSALS = {
 because the replica retries those commands itself.
 """
 
-NO_ANSWERS: dict[type, Reason] = {
+ERROR_OUTCOMES: dict[type, Reason] = {
     o.SessionEnded: Reason.SESSION_ENDED,
     o.Withdrawn: Reason.WITHDRAWN,
     o.Superseded: Reason.SUPERSEDED,
@@ -51,14 +51,14 @@ NO_ANSWERS: dict[type, Reason] = {
 }
 """These outcomes are reported to callers as errors, with the given reason."""
 
-OWN_ID_YOUNG_S = 200.0
+GENERATED_ID_RECENT_S = 200.0
 """A request ID that this node generated counts as recent for this long, which is less than it takes to expire."""
 
 
 Answer = o.Outcome | Exception
 """A caller receives an outcome, a Refused error, or an unexpected exception that indicates a bug."""
 
-_AS_THEY_ARE = frozenset((o.Granted, o.Released, o.Renewed, o.Kept))
+_UNREDACTED = frozenset((o.Granted, o.Released, o.Renewed, o.Kept))
 """These outcomes end a call and need no redaction, so they are passed to the caller unchanged."""
 
 
@@ -77,7 +77,7 @@ class Pending(Struct, eq=False):
 
 P = TypeVar("P", bound=Pending)
 
-Tell = Callable[[Sequence[tuple[P, Answer]]], None]
+OnAnswers = Callable[[Sequence[tuple[P, Answer]]], None]
 """This callback receives Queued when a command starts to wait, and later its final answer. The answers from one log
 entry arrive in one call.
 """
@@ -86,20 +86,20 @@ entry arrive in one call.
 class Admission:
     """Guards the Raft log: every command from a caller is checked and submitted through this class."""
 
-    def __init__(self, replica: Replica, limits: Limits, authority: Authority) -> None:
-        self.replica, self.limits, self.authority = replica, limits, authority
+    def __init__(self, replica: Replica, limits: Limits, policy: Authority) -> None:
+        self.replica, self.limits, self.authority = replica, limits, policy
         self.is_stopping = False
-        self.unrepeatable = Unrepeatable()
-        self.allowance = Allowance(replica, limits)
+        self.unrepeatable = IdlessCalls()
+        self.caller_limits = CallerLimits(replica, limits)
         self.parked: dict[Pending, asyncio.Future[o.Outcome]] = {}
         """The commands submitted by commit() that are waiting for a lock, with the futures for their outcomes."""
-        self._strays = Strays(replica, authority)
+        self._revoked_waiters = RevokedWaiters(replica, policy)
 
     @property
     def clock_ms(self) -> int:
         return self.replica.state.scalars.clock_ms
 
-    def patience(self, work_ms: int = 0) -> Patience:
+    def timeout(self, work_ms: int = 0) -> Patience:
         """Returns the timeout for a command: `work_ms`, or the node's default if that is 0, plus any
         wait for the lock.
         """
@@ -107,27 +107,27 @@ class Admission:
 
     # -- one command
 
-    async def commit(self, command: c.Command, caller: Caller, patience: Patience | None = None) -> o.Outcome:
+    async def commit(self, command: c.Command, caller: Caller, timeout: Patience | None = None) -> o.Outcome:
         """Submits one command to the log and returns its outcome, or raises Refused.
 
         The timeout defaults to the caller's own deadline. Cancelling the task is treated as a disconnect of the caller.
         """
-        patience = patience or (self.patience() if caller.timeout_s is None else Patience(caller.timeout_s))
-        with self.unrepeatable.call() if has_own_id(command) else nullcontext():
+        timeout = timeout or (self.timeout() if caller.timeout_s is None else Patience(caller.timeout_s))
+        with self.unrepeatable.call() if has_generated_id(command) else nullcontext():
             pending = Pending(command, weight(command), caller, time.monotonic())
             ended: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
-            self.submit([pending], patience, partial(self._tell_one, ended))
+            self.submit([pending], timeout, partial(self._resolve, ended))
             try:
                 return await ended
             except asyncio.CancelledError:
                 ended.cancel()
-                self.leave(pending)
+                self.abandon(pending)
                 raise
             finally:
                 self.parked.pop(pending, None)
 
-    def _tell_one(self, ended: "asyncio.Future[o.Outcome]", told: Sequence[tuple[Pending, Answer]]) -> None:
-        for pending, answer in told:
+    def _resolve(self, ended: "asyncio.Future[o.Outcome]", results: Sequence[tuple[Pending, Answer]]) -> None:
+        for pending, answer in results:
             if isinstance(answer, o.Queued):
                 self.parked[pending] = ended
             elif ended.done():
@@ -139,90 +139,92 @@ class Admission:
 
     # -- a batch of commands
 
-    def submit(self, asked: Sequence[P], patience: Patience, tell: Tell[P]) -> None:
+    def submit(self, batch: Sequence[P], timeout: Patience, on_answers: OnAnswers[P]) -> None:
         """Checks a batch of commands from one caller, and submits those that pass to the log together.
 
         The callback receives all answers. It is called immediately for the commands that are refused here.
         """
-        caller, limits, authority, allowance = asked[0].caller, self.limits, self.authority, self.allowance
+        caller, limits, policy, caller_limits = batch[0].caller, self.limits, self.authority, self.caller_limits
         admitted: dict[int, P] = {}
         refused: list[tuple[P, Answer]] = []
-        for pending in asked:
+        for pending in batch:
             command = pending.command
             try:
                 if self.is_stopping:
                     raise Refused(Reason.STOPPING)
                 rule = rule_of(command)
-                if rule.everywhere or not authority.is_open:
-                    pending.command = authority.admitted(caller.credential, command)
+                if rule.unrestricted_only or not policy.is_open:
+                    pending.command = policy.authorize(caller.credential, command)
                 rule.check(command, limits)
-                allowance.check(command, rule, caller)
+                caller_limits.check(command, rule, caller)
             except Exception as error:  # noqa: BLE001  # only this command fails
                 refused.append(_failed(pending, error))
             else:
                 pending.is_audited = rule.audit is not None
                 admitted[command.call.number] = pending
-                allowance.take(caller, command, pending.weight)
+                caller_limits.take(caller, command, pending.weight)
         if admitted:
-            self._send(admitted, caller, patience, tell)
+            self._send(admitted, caller, timeout, on_answers)
         if refused:
-            tell(refused)
+            on_answers(refused)
 
-    def _send(self, admitted: dict[int, P], caller: Caller, patience: Patience, tell: Tell[P]) -> None:
+    def _send(self, admitted: dict[int, P], caller: Caller, timeout: Patience, on_answers: OnAnswers[P]) -> None:
         """Hands admitted commands, keyed by call number, to the replica."""
         commands = [pending.command for pending in admitted.values()]
-        hear = partial(self._hear, admitted, patience, tell)
-        self.replica.calls.submit_all(commands, patience, hear, caller.credential, caller.key)
+        on_outcomes = partial(self._on_outcomes, admitted, timeout, on_answers)
+        self.replica.calls.submit_all(commands, timeout, on_outcomes, caller.credential, caller.key)
 
-    def _hear(self, admitted: dict[int, P], patience: Patience, tell: Tell[P], told: Sequence[Told]) -> None:
+    def _on_outcomes(
+        self, admitted: dict[int, P], timeout: Patience, on_answers: OnAnswers[P], results: Sequence[Told]
+    ) -> None:
         """Turns the replica's outcomes into answers for the caller, and releases the capacity of finished calls."""
         answers: list[tuple[P, Answer]] = []
         ended = 0
-        for number, outcome in told:
+        for number, outcome in results:
             pending = admitted[number] if type(outcome) is o.Queued else admitted.pop(number)
-            if type(outcome) in _AS_THEY_ARE and not (pending.is_parked or pending.is_audited):
+            if type(outcome) in _UNREDACTED and not (pending.is_parked or pending.is_audited):
                 pending.outcome, ended = outcome, ended + pending.weight
                 answers.append((pending, outcome))
-            elif outcome is o.Refusal.TOO_OLD and self._has_young_id(pending):
+            elif outcome is o.Refusal.TOO_OLD and self._has_recent_generated_id(pending):
                 pending.command = with_new_id(pending.command, self.replica.calls.new_call(), self.clock_ms)
-                self._send({pending.command.call.number: pending}, pending.caller, patience, tell)
+                self._send({pending.command.call.number: pending}, pending.caller, timeout, on_answers)
             else:
                 try:
                     answers.append((pending, self._answer(pending, outcome)))
                 except Exception as fault:  # noqa: BLE001  # it goes to the caller, not the replica's loop
                     answers.append(_failed(pending, fault))
         if ended:
-            self.allowance.end(pending.caller.key, ended, is_parked=False)
+            self.caller_limits.end(pending.caller.key, ended, is_parked=False)
         if answers:
-            tell(answers)
+            on_answers(answers)
 
     def _answer(self, pending: Pending, outcome: o.Outcome | RaftError) -> Answer:
         """Accounts for one outcome, audits it if required, and returns what the caller may see of it."""
-        caller, allowance = pending.caller, self.allowance
+        caller, caller_limits = pending.caller, self.caller_limits
         if type(outcome) is o.Queued:
             if not pending.is_parked:
                 pending.is_parked = True
-                allowance.park(caller.key, pending.weight)
+                caller_limits.park(caller.key, pending.weight)
             return outcome
-        allowance.end(caller.key, pending.weight, is_parked=pending.is_parked)
+        caller_limits.end(caller.key, pending.weight, is_parked=pending.is_parked)
         pending.outcome, pending.is_parked = outcome, False
         if pending.is_audited:
-            audit.note(pending.command, outcome, caller.peer, caller.identity, caller.credential)
-        if isinstance(outcome, RaftError) or type(outcome) is o.Refusal or type(outcome) in NO_ANSWERS:
+            audit.log_command(pending.command, outcome, caller.peer, caller.identity, caller.credential)
+        if isinstance(outcome, RaftError) or type(outcome) is o.Refusal or type(outcome) in ERROR_OUTCOMES:
             return _refused(pending, outcome)
         if type(outcome) is o.Opened:
-            allowance.opened(outcome.session, caller)
+            caller_limits.opened(outcome.session, caller)
         if self.authority.is_open:
             return outcome
-        return self.authority.shown(caller.credential, pending.command, outcome)
+        return self.authority.redact_outcome(caller.credential, pending.command, outcome)
 
-    def leave(self, pending: Pending) -> None:
+    def abandon(self, pending: Pending) -> None:
         """Abandons a command whose caller has disconnected, at whatever stage the command is.
 
         A wait or an undelivered grant without a session is withdrawn, unless the client retries the request in time.
         """
         if pending.outcome is None:
-            self.allowance.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)
+            self.caller_limits.end(pending.caller.key, pending.weight, is_parked=pending.is_parked)
             pending.outcome, pending.is_parked = o.Withdrawn(), False
             self.replica.calls.leave(pending.command.call, broke_off=True)
         elif isinstance(pending.outcome, o.Granted):
@@ -239,7 +241,7 @@ class Admission:
         rule_of(command).check(command, self.limits)
         if self.replica.monitor.is_quarantined:
             raise Refused(Reason.NO_LEADER, "this node's state differs from its cluster's; run `lockd doctor`")
-        return self.authority.shown(caller.credential, command, self.replica.read_stale(command))
+        return self.authority.redact_outcome(caller.credential, command, self.replica.read_stale(command))
 
     def end_unknown(self) -> None:
         """Ends the waits of callers whose access token was revoked or no longer grants anything.
@@ -248,20 +250,20 @@ class Admission:
         connection.
         """
         for pending, ended in list(self.parked.items()):
-            if not self.authority.knows(pending.caller.credential) and not ended.done():
-                self.leave(pending)
+            if not self.authority.is_valid(pending.caller.credential) and not ended.done():
+                self.abandon(pending)
                 ended.set_exception(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
         if not self.authority.is_open:
-            self._strays.end()
+            self._revoked_waiters.cancel_all()
 
-    def _has_young_id(self, pending: Pending) -> bool:
+    def _has_recent_generated_id(self, pending: Pending) -> bool:
         """Returns whether this node generated the command's request ID recently.
 
         A node that has just restarted generates IDs from a stale cluster clock. If such a recent ID is refused as
         TOO_OLD, the command certainly did not take effect, and the clock is current by now, so it can be retried with a
         new ID.
         """
-        return has_own_id(pending.command) and time.monotonic() - pending.begun <= OWN_ID_YOUNG_S
+        return has_generated_id(pending.command) and time.monotonic() - pending.begun <= GENERATED_ID_RECENT_S
 
 
 def _failed(pending: P, error: Exception) -> tuple[P, Answer]:
@@ -279,10 +281,12 @@ def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
         case NoLeader():
             return Refused(Reason.NO_LEADER, str(outcome))
         case OutcomeUnknown():
-            return Refused(Reason.NO_ANSWER if rule_of(pending.command).reads else Reason.OUTCOME_UNKNOWN, str(outcome))
+            return Refused(
+                Reason.NO_ANSWER if rule_of(pending.command).is_read_only else Reason.OUTCOME_UNKNOWN, str(outcome)
+            )
         case NodeStopping():
             return Refused(Reason.WAITS_ELSEWHERE)
-        case o.Refusal.TOO_OLD if has_own_id(pending.command):
+        case o.Refusal.TOO_OLD if has_generated_id(pending.command):
             return Refused(Reason.OUTCOME_UNKNOWN)  # it may have taken effect, and its record expired since
         case o.Refusal.TOO_MANY_QUOTAS:
             return Refused(REFUSALS[outcome], outcome.value)
@@ -292,4 +296,4 @@ def _refused(pending: Pending, outcome: o.Outcome | RaftError) -> Refused:
             return over_quota(bound)
         case RaftError():
             raise outcome
-    return Refused(NO_ANSWERS[type(outcome)])
+    return Refused(ERROR_OUTCOMES[type(outcome)])

@@ -18,10 +18,10 @@ from lockd.rate_limited_log import Complaints
 
 log = structlog.get_logger("lockd.audit")
 
-_KEPT_OUT = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
+_DENIED = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED)
 
 
-def note(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity: str, credential: str) -> None:
+def log_command(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity: str, credential: str) -> None:
     """Logs an audited command with its outcome. The node that received the call does this once."""
     describe = rule_of(command).audit
     if describe is None:
@@ -31,11 +31,11 @@ def note(command: c.Command, outcome: o.Outcome | RaftError, peer: str, identity
     log.info(event, **{"outcome": result, "identity": identity, "credential": credential, "peer": peer, **fields})
 
 
-def note_work(event: str, outcome: str, caller: Caller, **said: object) -> None:
+def log_action(event: str, outcome: str, caller: Caller, **fields: object) -> None:
     """Logs an administrative action that does not go through the Raft log. `outcome` is "done" or describes the
     failure.
     """
-    log.info(event, outcome=outcome, identity=caller.identity, credential=caller.credential, peer=caller.peer, **said)
+    log.info(event, outcome=outcome, identity=caller.identity, credential=caller.credential, peer=caller.peer, **fields)
 
 
 class Refusals:
@@ -44,14 +44,14 @@ class Refusals:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
         """The number of refusals, by the name of the limit that was reached, or else by reason."""
-        self._complaints = Complaints(log)
+        self._log = Complaints(log)
 
     def note(self, refused: Refused, peer: str, identity: str = "") -> None:
         """Counts one refusal, and logs it if access was denied. `peer` is the caller's address and port in gRPC's
         format.
         """
         self.counts[refused.limit or refused.reason.name] += 1
-        if refused.reason in _KEPT_OUT:
+        if refused.reason in _DENIED:
             host = peer.rpartition(":")[0]
-            who = {"reason": refused.reason.name, "identity": identity, "peer": host}
-            self._complaints.say("access denied", detail=str(refused), **who)
+            fields = {"reason": refused.reason.name, "identity": identity, "peer": host}
+            self._log.say("access denied", detail=str(refused), **fields)

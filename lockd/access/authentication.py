@@ -32,7 +32,7 @@ class KnowsCallers(Protocol):
         ...
 
 
-def nobody(_names: frozenset[str]) -> bool:
+def _is_never_node(_names: frozenset[str]) -> bool:
     """Reports that a certificate is not a node's. It is the default where client certificates are not required."""
     return False
 
@@ -40,26 +40,26 @@ def nobody(_names: frozenset[str]) -> bool:
 class Authentication:
     """Authenticates callers against the access tokens and client certificates that the cluster accepts."""
 
-    def __init__(self, authority: Authority, catch_up: CatchUp, is_node: IsNode = nobody) -> None:
+    def __init__(self, policy: Authority, catch_up: CatchUp, is_node: IsNode = _is_never_node) -> None:
         """Sets up authentication with two callbacks.
 
         `catch_up` waits until this node has applied everything committed so far, and returns whether that succeeded.
         `is_node` returns whether a certificate with the given subject alternative names belongs to a cluster member.
         """
-        self._authority, self._catch_up, self._is_node = authority, catch_up, is_node
+        self._policy, self._catch_up, self._is_node = policy, catch_up, is_node
 
     async def identity(self, authorization: Sequence[str], certificate: Certificate | None) -> Identity:
         """Returns the caller's identity, given all its `authorization` headers. Raises Refused if
         authentication fails.
         """
         name = self._client(certificate) if certificate else ""
-        if self._authority.is_open:
-            return self._authority.of_certificate(name) if name else Identity()
+        if self._policy.is_open:
+            return self._policy.of_certificate(name) if name else Identity()
         secret = secret_of(authorization)
         if secret:
             return await self._of_secret(secret)
         if name:
-            return self._authority.of_certificate(name)
+            return self._policy.of_certificate(name)
         raise Refused(
             Reason.UNAUTHENTICATED,
             "the call has no token: send an access token as `authorization: Bearer TOKEN` (LOCKD_TOKEN, --token-file)",
@@ -70,11 +70,11 @@ class Authentication:
         it rejects one.
         """
         try:
-            return self._authority.of_secret(secret)
+            return self._policy.of_secret(secret)
         except Refused:
             if not await self._catch_up():
                 raise Refused(Reason.NO_LEADER, "this node cannot reach a leader to check the access token") from None
-        return self._authority.of_secret(secret)
+        return self._policy.of_secret(secret)
 
     def _client(self, certificate: Certificate) -> str:
         """Returns the client's name from its certificate. Raises Refused if that is a node's, or names

@@ -67,7 +67,7 @@ class Grant:
         return not self.prefixes or text.startswith(self.prefixes)
 
 
-_UNSEEN = Link(owner="", session=0, agent="", name="")
+_HIDDEN_LINK = Link(owner="", session=0, agent="", name="")
 
 
 class Authority:
@@ -131,11 +131,11 @@ class Authority:
             )
         return Identity(name, _CERT + name)
 
-    def knows(self, credential: str) -> bool:
+    def is_valid(self, credential: str) -> bool:
         """Returns whether the credential is currently valid."""
         return self.is_open or self._grant(credential) is not None
 
-    def names(self) -> frozenset[str]:
+    def identities(self) -> frozenset[str]:
         """Returns every identity that has a valid access token or an accepted certificate."""
         made = (each.name for each in self._state().credentials.values() if _valid(each))
         return frozenset((*(token.name for token in self._declared.values()), *self._certificates, *made))
@@ -157,14 +157,14 @@ class Authority:
 
     # -- permissions
 
-    def admitted(self, credential: str, command: c.Command) -> c.Command:
+    def authorize(self, credential: str, command: c.Command) -> c.Command:
         """Authorizes a caller's command and returns it, masked if necessary, for proposal. Raises Refused if it is
         denied.
         """
         if self.is_open and not isinstance(command, c.CreateCredential):
             return command
         if isinstance(command, c.Release | c.Unregister):
-            command = self.veiled(credential, command)
+            command = self.mask_command(credential, command)
         self.check(credential, command)
         return command
 
@@ -179,15 +179,15 @@ class Authority:
                 "later. First add an auth section with an admin token to cluster.yml",
             )
 
-    def check_watch(self, credential: str, prefix: str) -> None:
+    def check_read(self, credential: str, prefix: str) -> None:
         """Raises Refused unless the credential may read all the locks with this prefix."""
         if not self.is_open:
-            _check_covers(self._granted(credential, Role.READ), prefix, repr(prefix))
+            _check_covers(self._require_role(credential, Role.READ), prefix, repr(prefix))
 
     def check_known(self, credential: str) -> None:
         """Raises Refused unless the credential is valid. Use it for calls that every role may make."""
         if not self.is_open:
-            self._granted(credential, Role.READ)
+            self._require_role(credential, Role.READ)
 
     def check_operator(self, credential: str) -> None:
         """Raises Refused unless the credential is an unrestricted admin, as operations on the cluster
@@ -205,14 +205,14 @@ class Authority:
             return None
         try:
             if command is None:
-                self._granted(credential, Role.READ)
+                self._require_role(credential, Role.READ)
             else:
                 self._check(credential, command)
         except Refused as refused:
             return Refusal.UNKNOWN_CALLER if refused.reason is Reason.UNAUTHENTICATED else Refusal.DENIED
         return None
 
-    def sees(self, credential: str, name: str) -> bool:
+    def may_see(self, credential: str, name: str) -> bool:
         """Returns whether this lock name may be revealed to the credential's caller."""
         if self.is_open:
             return True
@@ -226,7 +226,7 @@ class Authority:
         grant = self._grant(credential)
         return grant.covers if grant is not None else lambda _name: False
 
-    def shown(self, credential: str, command: c.Command, outcome: o.Outcome) -> o.Outcome:
+    def redact_outcome(self, credential: str, command: c.Command, outcome: o.Outcome) -> o.Outcome:
         """Removes from an outcome the lock names that the caller may not see.
 
         A fencing token can reveal the names of its hold, a registry listing all resources, and a deadlock cycle the
@@ -236,30 +236,32 @@ class Authority:
             return outcome
         match command, outcome:
             case _, o.NotHeld(holders):
-                return o.NotHeld(self._seen(credential, holders))
-            case c.ListHolds(token=token), o.Page(holders) if token:
-                return o.Page(self._seen(credential, holders))
+                return o.NotHeld(self._visible_holders(credential, holders))
+            case c.ListHolds(token=token), o.HoldPage(holders) if token:
+                return o.HoldPage(self._visible_holders(credential, holders))
             case c.ListRegistered(kind=c.Kind.RESOURCE, name="", id=0), _ if self.is_bound(credential):
                 return self._registered(credential, command)
             case c.ListRegistered(kind=c.Kind.RESOURCE), o.Registered(kind, entries):
-                return o.Registered(kind, tuple(entry for entry in entries if self.sees(credential, entry[1])))
+                return o.Registered(kind, tuple(entry for entry in entries if self.may_see(credential, entry[1])))
             case _, o.Quotas(bounds):
-                return o.Quotas(self._told(credential, bounds))
+                return o.Quotas(self._visible_quotas(credential, bounds))
             case _, o.Deadlock(cycle):
-                return o.Deadlock(tuple(link if self.sees(credential, link.name) else _UNSEEN for link in cycle))
+                return o.Deadlock(
+                    tuple(link if self.may_see(credential, link.name) else _HIDDEN_LINK for link in cycle)
+                )
         return outcome
 
-    def quotas(self, credential: str) -> tuple[o.Used, ...]:
+    def quotas(self, credential: str) -> tuple[o.QuotaUsage, ...]:
         """Returns the usage of the quotas that this caller may see, from this node's applied state."""
         state = self._state()
         found = list_quotas(state, c.ListQuotas(call=c.Call(0, 0, 0))).bounds if state.quotas else ()
-        return found if self.is_open else self._told(credential, found)
+        return found if self.is_open else self._visible_quotas(credential, found)
 
-    def _told(self, credential: str, bounds: tuple[o.Used, ...]) -> tuple[o.Used, ...]:
+    def _visible_quotas(self, credential: str, bounds: tuple[o.QuotaUsage, ...]) -> tuple[o.QuotaUsage, ...]:
         grant = self._grant(credential)
-        return tuple(bound for bound in bounds if grant is not None and _is_told(grant, bound))
+        return tuple(usage for usage in bounds if grant is not None and _may_see_quota(grant, usage))
 
-    def veiled(self, credential: str, command: c.Command) -> c.Command:
+    def mask_command(self, credential: str, command: c.Command) -> c.Command:
         """Rewrites a command that refers by number to a hold or resource that the caller may not see.
 
         The rewritten command is answered as if that object did not exist, except that a caller's own hold is still
@@ -281,38 +283,38 @@ class Authority:
                     return replace(command, id=0)
         return command
 
-    def _registered(self, credential: str, ask: c.ListRegistered) -> o.Registered:
+    def _registered(self, credential: str, command: c.ListRegistered) -> o.Registered:
         """Returns a page of the registered resources within the caller's prefixes, from this node's applied state.
 
         Pages cover fixed ranges of IDs, so the end of a page reveals nothing about other resources.
         """
-        state, sees, end = self._state(), self.sight(credential), ask.after + IDS_PER_PAGE
-        ids, _ = state.registered_after(ask.kind, ask.after, IDS_PER_PAGE)
+        state, may_see, end = self._state(), self.sight(credential), command.after + IDS_PER_PAGE
+        ids, _ = state.registered_after(command.kind, command.after, IDS_PER_PAGE)
         entries = [state.registry[id] for id in ids if id <= end]
-        found = tuple([(entry.id, entry.name) for entry in entries if sees(entry.name)])
-        if len(found) > ask.limit:
-            return o.Registered(ask.kind, found[: ask.limit], next=found[ask.limit - 1][0])
-        return o.Registered(ask.kind, found, next=end if end < state.scalars.last_entry_id else 0)
+        found = tuple([(entry.id, entry.name) for entry in entries if may_see(entry.name)])
+        if len(found) > command.limit:
+            return o.Registered(command.kind, found[: command.limit], next=found[command.limit - 1][0])
+        return o.Registered(command.kind, found, next=end if end < state.scalars.last_entry_id else 0)
 
-    def _seen(self, credential: str, holders: tuple[o.Holder, ...]) -> tuple[o.Holder, ...]:
-        return tuple(holder for holder in holders if self.sees(credential, holder.name))
+    def _visible_holders(self, credential: str, holders: tuple[o.Holder, ...]) -> tuple[o.Holder, ...]:
+        return tuple(holder for holder in holders if self.may_see(credential, holder.name))
 
     def _check(self, credential: str, command: c.Command) -> None:
         rule = rule_of(command)
-        grant = self._granted(credential, rule.role)
+        grant = self._require_role(credential, rule.role)
         if _caller(command) not in (None, grant.name):
             raise Refused(Reason.PERMISSION_DENIED, f"the command names another caller than {grant.name}")
         if not grant.prefixes:
             return
-        if rule.everywhere:
+        if rule.unrestricted_only:
             raise Refused(
                 Reason.PERMISSION_DENIED, f"{grant.name} is restricted to prefixes; this requires an unrestricted token"
             )
-        self._check_is_known(grant, command)
+        self._check_is_issued(grant, command)
         for name in rule.names(command, self._state()):
-            _check_covers(grant, name, _said(command, name))
+            _check_covers(grant, name, _label(command, name))
 
-    def _granted(self, credential: str, role: Role) -> Grant:
+    def _require_role(self, credential: str, role: Role) -> Grant:
         """Returns the credential's grant. Raises Refused if the credential is unknown or has a lower
         role than `role`.
         """
@@ -326,7 +328,7 @@ class Authority:
             )
         return grant
 
-    def _check_is_known(self, grant: Grant, command: c.Command) -> None:
+    def _check_is_issued(self, grant: Grant, command: c.Command) -> None:
         """Raises Refused if the command refers to a fencing token or resource ID that has not been issued yet.
 
         Those numbers are sequential, so a future one could belong to any lock by the time the command is applied.
@@ -342,28 +344,28 @@ class Authority:
         if number > last:
             raise Refused(
                 Reason.PERMISSION_DENIED,
-                f"{_said(command, None)} does not exist on this node yet, so it may be outside the prefixes of "
+                f"{_label(command, None)} does not exist on this node yet, so it may be outside the prefixes of "
                 f"{grant.name}",
             )
 
 
-def _check_covers(grant: Grant, name: str, said: str) -> None:
+def _check_covers(grant: Grant, name: str, label: str) -> None:
     """Raises Refused if the lock name is outside the grant's prefixes. The error refers to the lock by `label`."""
     if not grant.covers(name):
         raise Refused(
             Reason.PERMISSION_DENIED,
-            f"{said} is outside the prefixes of {grant.name}: {_listed(grant.prefixes)}",
+            f"{label} is outside the prefixes of {grant.name}: {_listed(grant.prefixes)}",
         )
 
 
-def _valid(made: Credential | None) -> Credential | None:
+def _valid(token: Credential | None) -> Credential | None:
     """Returns the access token, or None if it has no recorded creator because it was made without authentication."""
-    return made if made is not None and made.created_by else None
+    return token if token is not None and token.created_by else None
 
 
-def _is_told(grant: Grant, bound: o.Used) -> bool:
+def _may_see_quota(grant: Grant, usage: o.QuotaUsage) -> bool:
     """Returns whether the caller may see a quota, which it may if the quota counts only locks that it can see."""
-    return grant.covers(bound.prefix) or bound.identity == grant.name
+    return grant.covers(usage.prefix) or usage.identity == grant.name
 
 
 def _listed(prefixes: tuple[str, ...]) -> str:
@@ -391,7 +393,7 @@ def _caller(command: c.Command) -> str | None:
     return command.key.caller if isinstance(command, c.Cancel) else getattr(command, "caller", None)
 
 
-def _said(command: c.Command, name: str | None) -> str:
+def _label(command: c.Command, name: str | None) -> str:
     """Returns how an error should refer to a lock, without revealing its name to a caller who gave only a number."""
     match command:
         case c.Release() if name != command.name:

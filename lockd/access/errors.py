@@ -4,7 +4,7 @@ import shlex
 from enum import Enum
 
 from lockd.machine.commands import Counted
-from lockd.machine.outcomes import Used
+from lockd.machine.outcomes import QuotaUsage
 
 
 class Reason(Enum):
@@ -58,7 +58,7 @@ class Refused(Exception):
         self.reason, self.limit = reason, limit
 
 
-_WHAT = {
+_QUOTA_WORDS = {
     Counted.HOLDS: ("locks are held", "release some"),
     Counted.WAITERS: ("queue positions are taken", "wait for fewer locks at once"),
     Counted.SESSIONS: ("sessions are open", "close some"),
@@ -66,19 +66,19 @@ _WHAT = {
 """For each resource of a quota, this has the words that describe its usage and the advice for the caller."""
 
 
-def over_quota(bound: Used) -> Refused:
+def over_quota(usage: QuotaUsage) -> Refused:
     """Builds the error for a request that would exceed this limit of a quota."""
-    if bound.prefix:
-        whose, option = f"the prefix {bound.prefix!r}", f"--prefix {shlex.quote(bound.prefix)}"
+    if usage.prefix:
+        subject, option = f"the prefix {usage.prefix!r}", f"--prefix {shlex.quote(usage.prefix)}"
     else:
-        whose, option = f"the identity {bound.identity}", f"--identity {bound.identity}"
-    are_taken, help_yourself = _WHAT[bound.counts]
+        subject, option = f"the identity {usage.identity}", f"--identity {usage.identity}"
+    in_use, advice = _QUOTA_WORDS[usage.counts]
     state, too_few = "is used up", ""
-    if bound.used < bound.most:
+    if usage.used < usage.most:
         state, too_few = "would be exceeded", ", and this request needs more than are left"
     return Refused(
         Reason.QUOTA_REACHED,
-        f"the quota of {whose} {state}: {bound.used} of {bound.most} {are_taken}{too_few}. To continue, "
-        f"{help_yourself}, or ask an admin to raise it: lockd quota set {option} "
-        f"--{bound.counts.name.lower()} N",
+        f"the quota of {subject} {state}: {usage.used} of {usage.most} {in_use}{too_few}. To continue, "
+        f"{advice}, or ask an admin to raise it: lockd quota set {option} "
+        f"--{usage.counts.name.lower()} N",
     )

@@ -8,7 +8,7 @@ from lockd.raft.errors import RaftError
 BARRIER_S = 1.0
 """A node waits this long for a barrier to commit. Without a leader, it cannot know whether its state is current."""
 
-PACE_S = 0.02
+INTERVAL_S = 0.02
 """The minimum pause between two barriers, so that callers with invalid tokens cannot flood the Raft log."""
 
 PassBarrier = Callable[[float], Awaitable[object]]
@@ -46,5 +46,5 @@ class Freshness:
             self._is_fresh = True
         except RaftError:
             self._is_fresh = False
-        await asyncio.sleep(PACE_S)
+        await asyncio.sleep(INTERVAL_S)
         self._answered, self._barrier = asked, None

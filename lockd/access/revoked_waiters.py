@@ -9,48 +9,48 @@ from lockd.raft.errors import RaftError
 from lockd.raft.pending_calls import NODES
 from lockd.raft.replica import Replica
 
-LOOKS, EVERY_S = 20, 0.5
+SCANS, SCAN_INTERVAL_S = 20, 0.5
 """After a revocation, the node scans for waiters this many times, at this interval. Requests that were in flight are
 queued late, and the leader may change.
 """
 
-ENDED_A_LOOK = 1000
+CANCELS_PER_SCAN = 1000
 """One scan cancels at most this many waiters."""
 
 
-class Strays:
+class RevokedWaiters:
     """Cancels, on the leader, the waiters of revoked identities, whichever node parked them and even if they have a
     session.
     """
 
-    def __init__(self, replica: Replica, authority: Authority) -> None:
-        self._replica, self._authority = replica, authority
-        self._looks = 0
+    def __init__(self, replica: Replica, policy: Authority) -> None:
+        self._replica, self._policy = replica, policy
+        self._scans_left = 0
         self._next: asyncio.TimerHandle | None = None
 
-    def end(self) -> None:
+    def cancel_all(self) -> None:
         """Scans for the waiters of revoked identities now, and schedules the repeated scans."""
-        self._looks = LOOKS
+        self._scans_left = SCANS
         if self._next is not None:
             self._next.cancel()
-        self._look()
+        self._scan()
 
-    def _look(self) -> None:
+    def _scan(self) -> None:
         if self._replica.is_leader:
-            for key in self._found():
+            for key in self._find():
                 self._cancel(key)
-        self._looks -= 1
-        self._next = asyncio.get_running_loop().call_later(EVERY_S, self._look) if self._looks else None
+        self._scans_left -= 1
+        self._next = asyncio.get_running_loop().call_later(SCAN_INTERVAL_S, self._scan) if self._scans_left else None
 
-    def _found(self) -> list[Key]:
-        known = self._authority.names()
+    def _find(self) -> list[Key]:
+        known = self._policy.identities()
         found = (key for key in self._replica.state.waiters if key.caller not in known)
-        return [key for key, _ in zip(found, range(ENDED_A_LOOK), strict=False)]
+        return [key for key, _ in zip(found, range(CANCELS_PER_SCAN), strict=False)]
 
     def _cancel(self, key: Key) -> None:
         calls = self._replica.calls
-        calls.submit(Cancel(call=calls.new_call(), key=key), _heard, LOOKS * EVERY_S, lane=NODES)
+        calls.submit(Cancel(call=calls.new_call(), key=key), _ignore, SCANS * SCAN_INTERVAL_S, lane=NODES)
 
 
-def _heard(_: Outcome | RaftError) -> None:
+def _ignore(_: Outcome | RaftError) -> None:
     """Ignores the outcome of a Cancel. If it failed, the next scan finds the waiter again."""

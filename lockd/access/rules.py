@@ -35,163 +35,165 @@ SHA256_BYTES = 32
 # -- commands
 
 
-def check_acquire(ask: c.Acquire, limits: Limits) -> None:
-    if len(ask.wants) == 1:
-        check_name(ask.wants[0].name, limits)
+def check_acquire(command: c.Acquire, limits: Limits) -> None:
+    if len(command.wants) == 1:
+        check_name(command.wants[0].name, limits)
     else:
-        _check_set(ask.wants, limits)
-    if ask.session and ask.ttl_ms:
-        raise invalid("ttl_ms", f"is {ask.ttl_ms}, but cannot be combined with session_id; the session's TTL applies")
-    if ask.ttl_ms:
-        check_ttl(ask.ttl_ms, limits, may_be_zero=True)
-    if ask.wait_ms > limits.wait_max_ms:
-        what = f"is {ask.wait_ms}; the limit is {limits.wait_max_ms} (a negative value waits forever)"
-        raise invalid("wait_ms", what, "wait_max_ms")
-    if ask.lock_delay_ms > LOCK_DELAY_MAX_MS:
-        raise invalid("lock_delay_ms", f"is {ask.lock_delay_ms}; the limit is {LOCK_DELAY_MAX_MS}")
-    if ask.reentrant and not (ask.session and ask.agent and len(ask.wants) == 1):
+        _check_set(command.wants, limits)
+    if command.session and command.ttl_ms:
+        raise invalid(
+            "ttl_ms", f"is {command.ttl_ms}, but cannot be combined with session_id; the session's TTL applies"
+        )
+    if command.ttl_ms:
+        check_ttl(command.ttl_ms, limits, may_be_zero=True)
+    if command.wait_ms > limits.wait_max_ms:
+        problem = f"is {command.wait_ms}; the limit is {limits.wait_max_ms} (a negative value waits forever)"
+        raise invalid("wait_ms", problem, "wait_max_ms")
+    if command.lock_delay_ms > LOCK_DELAY_MAX_MS:
+        raise invalid("lock_delay_ms", f"is {command.lock_delay_ms}; the limit is {LOCK_DELAY_MAX_MS}")
+    if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
         raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
-    if ask.agent:
-        check_text("agent", ask.agent, AGENT_BYTES_MAX)
-    if ask.owner:
-        check_text("owner", ask.owner, limits.owner_bytes, "owner_bytes")
-    if ask.reason:
-        check_text("reason", ask.reason, limits.reason_bytes, "reason_bytes")
-    if ask.metadata:
-        check_metadata(ask.metadata, limits)
-    check_request(ask.request)
+    if command.agent:
+        check_text("agent", command.agent, AGENT_BYTES_MAX)
+    if command.owner:
+        check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
+    if command.reason:
+        check_text("reason", command.reason, limits.reason_bytes, "reason_bytes")
+    if command.metadata:
+        check_metadata(command.metadata, limits)
+    check_request(command.request)
 
 
 def _check_set(wants: tuple[c.Want, ...], limits: Limits) -> None:
     if not 0 < len(wants) <= SET_MAX:
         raise invalid("wants", f"has {len(wants)} names; it must have 1 to {SET_MAX}")
     seen: set[str] = set()
-    for place, (name, _) in enumerate(wants):
-        check_name(name, limits, f"wants[{place}].name")
+    for index, (name, _) in enumerate(wants):
+        check_name(name, limits, f"wants[{index}].name")
         if name in seen:
-            raise invalid(f"wants[{place}].name", "is a duplicate; a request may name each lock only once")
+            raise invalid(f"wants[{index}].name", "is a duplicate; a request may name each lock only once")
         seen.add(name)
 
 
-def check_release(ask: c.Release, limits: Limits) -> None:
-    if ask.reason or ask.owner:
-        check_text("reason", ask.reason, limits.reason_bytes, "reason_bytes")
-        check_text("owner", ask.owner, limits.owner_bytes, "owner_bytes")
-    check_request(ask.request)
-    if ask.force and not ask.token:
+def check_release(command: c.Release, limits: Limits) -> None:
+    if command.reason or command.owner:
+        check_text("reason", command.reason, limits.reason_bytes, "reason_bytes")
+        check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
+    check_request(command.request)
+    if command.force and not command.token:
         raise invalid("token", "is missing; force requires the fencing token of the hold to break")
-    if ask.session:
-        if ask.token:
+    if command.session:
+        if command.token:
             raise invalid("token", "cannot be combined with session_id; give one of them")
-        if not ask.agent:
+        if not command.agent:
             raise invalid("agent", "is missing; unlocking by session requires session_id, agent and name")
-        check_text("agent", ask.agent, AGENT_BYTES_MAX)
-    elif not ask.by_name:
-        check_token(ask.token)
-    if ask.name or not ask.token:
-        check_name(ask.name, limits)
+        check_text("agent", command.agent, AGENT_BYTES_MAX)
+    elif not command.by_name:
+        check_token(command.token)
+    if command.name or not command.token:
+        check_name(command.name, limits)
 
 
-def check_cancel(ask: c.Cancel, _limits: Limits) -> None:
-    check_key(ask.key)
+def check_cancel(command: c.Cancel, _limits: Limits) -> None:
+    check_key(command.key)
 
 
-def check_renew(ask: c.Renew, limits: Limits) -> None:
-    check_token(ask.token)
-    check_ttl(ask.ttl_ms, limits, may_be_zero=False)
+def check_renew(command: c.Renew, limits: Limits) -> None:
+    check_token(command.token)
+    check_ttl(command.ttl_ms, limits, may_be_zero=False)
 
 
-def check_open_session(ask: c.OpenSession, limits: Limits) -> None:
-    check_ttl(ask.ttl_ms, limits, may_be_zero=False)
-    check_text("owner", ask.owner, limits.owner_bytes, "owner_bytes")
-    check_request(ask.request)
+def check_open_session(command: c.OpenSession, limits: Limits) -> None:
+    check_ttl(command.ttl_ms, limits, may_be_zero=False)
+    check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
+    check_request(command.request)
 
 
-def check_session(ask: c.KeepAlive | c.CloseSession, _limits: Limits) -> None:
-    if not ask.session:
+def check_session(command: c.KeepAlive | c.CloseSession, _limits: Limits) -> None:
+    if not command.session:
         raise invalid("session_id", "is missing; use the ID that OpenSession returned")
 
 
-def check_is_locked(ask: c.IsLocked, limits: Limits) -> None:
-    check_name(ask.name, limits)
+def check_is_locked(command: c.IsLocked, limits: Limits) -> None:
+    check_name(command.name, limits)
 
 
-def check_get(ask: c.Get, limits: Limits) -> None:
-    check_name(ask.name, limits)
-    check_page(ask.limit, limits)
+def check_get(command: c.Get, limits: Limits) -> None:
+    check_name(command.name, limits)
+    check_page(command.limit, limits)
 
 
-def check_list(ask: c.ListHolds, limits: Limits) -> None:
-    check_text("prefix", ask.prefix, limits.name_bytes, "name_bytes")
-    check_text("after", ask.after, limits.name_bytes, "name_bytes")
-    check_text("owner", ask.owner, limits.owner_bytes, "owner_bytes")
-    if ask.token:
-        check_token(ask.token)
-    check_page(ask.limit, limits)
+def check_list(command: c.ListHolds, limits: Limits) -> None:
+    check_text("prefix", command.prefix, limits.name_bytes, "name_bytes")
+    check_text("after", command.after, limits.name_bytes, "name_bytes")
+    check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
+    if command.token:
+        check_token(command.token)
+    check_page(command.limit, limits)
 
 
-def check_token_of_name(ask: c.CheckToken, limits: Limits) -> None:
-    check_name(ask.name, limits)
-    check_token(ask.token)
+def check_token_of_name(command: c.CheckToken, limits: Limits) -> None:
+    check_name(command.name, limits)
+    check_token(command.token)
 
 
-def check_create_credential(ask: c.CreateCredential, limits: Limits) -> None:
-    if not NAME.fullmatch(ask.name):
+def check_create_credential(command: c.CreateCredential, limits: Limits) -> None:
+    if not NAME.fullmatch(command.name):
         raise invalid("name", f"is not a valid identity: it must be {NAME_IS}")
-    if len(ask.prefixes) > PREFIXES_MAX:
-        raise invalid("prefixes", f"has {len(ask.prefixes)}; the limit is {PREFIXES_MAX}")
-    for place, prefix in enumerate(ask.prefixes):
-        check_name(prefix, limits, f"prefixes[{place}]")
-    if len(ask.sha256) != SHA256_BYTES:
-        raise invalid("secret_sha256", f"has {len(ask.sha256)} bytes; a SHA-256 has {SHA256_BYTES}")
-    check_request(ask.request)
+    if len(command.prefixes) > PREFIXES_MAX:
+        raise invalid("prefixes", f"has {len(command.prefixes)}; the limit is {PREFIXES_MAX}")
+    for index, prefix in enumerate(command.prefixes):
+        check_name(prefix, limits, f"prefixes[{index}]")
+    if len(command.sha256) != SHA256_BYTES:
+        raise invalid("secret_sha256", f"has {len(command.sha256)} bytes; a SHA-256 has {SHA256_BYTES}")
+    check_request(command.request)
 
 
-def check_revoke_credential(ask: c.RevokeCredential, _limits: Limits) -> None:
-    if not ask.id:
+def check_revoke_credential(command: c.RevokeCredential, _limits: Limits) -> None:
+    if not command.id:
         raise invalid("token_id", "is missing; use the ID that CreateToken returned")
 
 
-def check_change_member(ask: c.ChangeMember, _limits: Limits) -> None:
-    if not ask.node:
+def check_change_member(command: c.ChangeMember, _limits: Limits) -> None:
+    if not command.node:
         raise invalid("node_id", "is missing; use the node's id from cluster.yml")
 
 
-def check_set_quota(ask: c.SetQuota, limits: Limits) -> None:
-    if bool(ask.prefix) == bool(ask.identity):
-        what = "are both set" if ask.prefix else "are both empty"
-        raise invalid("prefix and identity", f"{what}; a quota requires exactly one of them")
-    if ask.identity and not NAME.fullmatch(ask.identity):
+def check_set_quota(command: c.SetQuota, limits: Limits) -> None:
+    if bool(command.prefix) == bool(command.identity):
+        problem = "are both set" if command.prefix else "are both empty"
+        raise invalid("prefix and identity", f"{problem}; a quota requires exactly one of them")
+    if command.identity and not NAME.fullmatch(command.identity):
         raise invalid("identity", f"is not valid: it must be {NAME_IS}")
-    check_text("prefix", ask.prefix, limits.name_bytes, "name_bytes")
-    if ask.prefix and any(bound.counts is c.Counted.SESSIONS for bound in ask.bounds):
+    check_text("prefix", command.prefix, limits.name_bytes, "name_bytes")
+    if command.prefix and any(bound.counts is c.Counted.SESSIONS for bound in command.bounds):
         raise invalid("sessions", "cannot be combined with prefix; sessions are limited by identity")
-    check_request(ask.request)
+    check_request(command.request)
 
 
-def check_list_credentials(ask: c.ListCredentials, limits: Limits) -> None:
-    check_page(ask.limit, limits)
+def check_list_credentials(command: c.ListCredentials, limits: Limits) -> None:
+    check_page(command.limit, limits)
 
 
-def check_register(ask: c.Register, limits: Limits) -> None:
-    if ask.kind is c.Kind.RESOURCE:
-        check_name(ask.name, limits)
-    elif not ask.name:
+def check_register(command: c.Register, limits: Limits) -> None:
+    if command.kind is c.Kind.RESOURCE:
+        check_name(command.name, limits)
+    elif not command.name:
         raise invalid("name", f"is empty; it must have 1 to {limits.owner_bytes} bytes")
     else:
-        check_text("name", ask.name, limits.owner_bytes, "owner_bytes")
+        check_text("name", command.name, limits.owner_bytes, "owner_bytes")
 
 
-def check_unregister(ask: c.Unregister, _limits: Limits) -> None:
-    if not ask.id:
+def check_unregister(command: c.Unregister, _limits: Limits) -> None:
+    if not command.id:
         raise invalid("id", "is missing; use the ID that Register returned")
 
 
-def check_list_registered(ask: c.ListRegistered, limits: Limits) -> None:
-    if ask.name and ask.id:
+def check_list_registered(command: c.ListRegistered, limits: Limits) -> None:
+    if command.name and command.id:
         raise invalid("id", "cannot be combined with name; give one of them")
-    check_text("name", ask.name, limits.name_bytes, "name_bytes")
-    check_page(ask.limit, limits)
+    check_text("name", command.name, limits.name_bytes, "name_bytes")
+    check_page(command.limit, limits)
 
 
 # -- audit entries
@@ -206,32 +208,32 @@ class AuditEntry(NamedTuple):
     """The command's details. A key `outcome` replaces the result that is logged by default."""
 
 
-def _audit_break(ask: c.Release, outcome: object) -> AuditEntry:
-    fields = {"token": ask.token, "reason": ask.reason, "label": ask.owner}
+def _audit_break(command: c.Release, outcome: object) -> AuditEntry:
+    fields = {"token": command.token, "reason": command.reason, "label": command.owner}
     return AuditEntry("lock broken", isinstance(outcome, o.Released), fields)
 
 
-def _audit_create_credential(ask: c.CreateCredential, outcome: object) -> AuditEntry:
+def _audit_create_credential(command: c.CreateCredential, outcome: object) -> AuditEntry:
     created = {"id": outcome.id} if isinstance(outcome, o.CredentialCreated) else {}
-    fields = {**created, "name": ask.name, "role": ask.role.name.lower(), "prefixes": list(ask.prefixes)}
+    fields = {**created, "name": command.name, "role": command.role.name.lower(), "prefixes": list(command.prefixes)}
     return AuditEntry("token created", bool(created), fields)
 
 
-def _audit_revoke_credential(ask: c.RevokeCredential, outcome: object) -> AuditEntry:
-    return AuditEntry("token revoked", outcome == o.CredentialRevoked(found=True), {"id": ask.id})
+def _audit_revoke_credential(command: c.RevokeCredential, outcome: object) -> AuditEntry:
+    return AuditEntry("token revoked", outcome == o.CredentialRevoked(found=True), {"id": command.id})
 
 
-def _audit_change_member(ask: c.ChangeMember, outcome: object) -> AuditEntry:
-    event = "member removed" if ask.part == GONE else "member added"
+def _audit_change_member(command: c.ChangeMember, outcome: object) -> AuditEntry:
+    event = "member removed" if command.part == GONE else "member added"
     if isinstance(outcome, o.MemberChanged) and outcome.refused:
-        return AuditEntry(event, False, {"outcome": "refused", "node": ask.node, "why": outcome.refused})
-    return AuditEntry(event, outcome == o.MemberChanged(), {"node": ask.node})
+        return AuditEntry(event, False, {"outcome": "refused", "node": command.node, "why": outcome.refused})
+    return AuditEntry(event, outcome == o.MemberChanged(), {"node": command.node})
 
 
-def _audit_set_quota(ask: c.SetQuota, outcome: object) -> AuditEntry:
-    fields: dict[str, object] = {"prefix": ask.prefix} if ask.prefix else {"caller": ask.identity}
-    fields |= {bound.counts.name.lower(): bound.most for bound in ask.bounds}
-    return AuditEntry("quota set" if ask.bounds else "quota removed", isinstance(outcome, o.QuotaSet), fields)
+def _audit_set_quota(command: c.SetQuota, outcome: object) -> AuditEntry:
+    fields: dict[str, object] = {"prefix": command.prefix} if command.prefix else {"caller": command.identity}
+    fields |= {bound.counts.name.lower(): bound.most for bound in command.bounds}
+    return AuditEntry("quota set" if command.bounds else "quota removed", isinstance(outcome, o.QuotaSet), fields)
 
 
 # -- the table
@@ -251,11 +253,11 @@ class Rule:
     """The lowest role that may send the command."""
     names: Callable[[Any, State], Iterable[str]] = _none
     """The function that returns the lock names that must lie within the caller's prefixes."""
-    everywhere: bool = False
+    unrestricted_only: bool = False
     """True if the command requires a caller that is not restricted to prefixes."""
-    reads: bool = False
+    is_read_only: bool = False
     """True if the command changes nothing, so that a timeout leaves no doubt about its effect."""
-    frees: bool = False
+    has_priority: bool = False
     """True if the command releases or keeps alive what a caller has. It then gets extra capacity under load."""
     is_recorded: bool = False
     """True if the command leaves a request record in the state."""
@@ -263,81 +265,94 @@ class Rule:
     """The function that describes the command and its outcome for the audit log, or None if it is not audited."""
 
 
-def _named(ask: Any, _state: State) -> Iterable[str]:
-    return (ask.name,)
+def _named(command: Any, _state: State) -> Iterable[str]:
+    return (command.name,)
 
 
-def _wanted(ask: c.Acquire, _state: State) -> Iterable[str]:
-    return [name for name, _ in ask.wants]
+def _wanted(command: c.Acquire, _state: State) -> Iterable[str]:
+    return [name for name, _ in command.wants]
 
 
-def _listed(ask: c.ListHolds, _state: State) -> Iterable[str]:
-    return (ask.prefix,) if ask.prefix or not ask.token else ()
+def _listed(command: c.ListHolds, _state: State) -> Iterable[str]:
+    return (command.prefix,) if command.prefix or not command.token else ()
 
 
-def _to_break(ask: c.Release, state: State) -> Iterable[str]:
+def _to_break(command: c.Release, state: State) -> Iterable[str]:
     """Returns the lock names that a forced release affects, which are all the names of the fencing token's hold."""
-    hold = state.holds.get(ask.token)
+    hold = state.holds.get(command.token)
     names = [name for name, _ in hold.wants] if hold else []
-    return [ask.name, *names] if ask.name else names
+    return [command.name, *names] if command.name else names
 
 
-def _of_entry(ask: c.Register | c.ListRegistered, _state: State) -> Iterable[str]:
+def _of_entry(command: c.Register | c.ListRegistered, _state: State) -> Iterable[str]:
     """Returns the lock name of a resource entry. A client entry is only an owner label, so prefixes do
     not apply to it.
     """
-    return (ask.name,) if ask.name and ask.kind is c.Kind.RESOURCE else ()
+    return (command.name,) if command.name and command.kind is c.Kind.RESOURCE else ()
 
 
-def _to_unregister(ask: c.Unregister, state: State) -> Iterable[str]:
-    entry = state.registry.get(ask.id)
-    return (entry.name,) if entry and entry.kind is ask.kind is c.Kind.RESOURCE else ()
+def _to_unregister(command: c.Unregister, state: State) -> Iterable[str]:
+    entry = state.registry.get(command.id)
+    return (entry.name,) if entry and entry.kind is command.kind is c.Kind.RESOURCE else ()
 
 
 RULES: Mapping[type, Rule] = {
     c.Acquire: Rule(check=check_acquire, role=Role.LOCK, names=_wanted, is_recorded=True),
-    c.Release: Rule(check=check_release, role=Role.LOCK, frees=True, is_recorded=True),
-    c.Cancel: Rule(check=check_cancel, role=Role.LOCK, frees=True, is_recorded=True),
-    c.Renew: Rule(check=check_renew, role=Role.LOCK, frees=True),
+    c.Release: Rule(check=check_release, role=Role.LOCK, has_priority=True, is_recorded=True),
+    c.Cancel: Rule(check=check_cancel, role=Role.LOCK, has_priority=True, is_recorded=True),
+    c.Renew: Rule(check=check_renew, role=Role.LOCK, has_priority=True),
     c.OpenSession: Rule(check=check_open_session, role=Role.LOCK, is_recorded=True),
-    c.KeepAlive: Rule(check=check_session, role=Role.LOCK, frees=True),
-    c.CloseSession: Rule(check=check_session, role=Role.LOCK, frees=True),
-    c.IsLocked: Rule(check=check_is_locked, role=Role.READ, names=_named, reads=True),
-    c.Get: Rule(check=check_get, role=Role.READ, names=_named, reads=True),
-    c.ListHolds: Rule(check=check_list, role=Role.READ, names=_listed, reads=True),
-    c.CheckToken: Rule(check=check_token_of_name, role=Role.READ, names=_named, reads=True),
+    c.KeepAlive: Rule(check=check_session, role=Role.LOCK, has_priority=True),
+    c.CloseSession: Rule(check=check_session, role=Role.LOCK, has_priority=True),
+    c.IsLocked: Rule(check=check_is_locked, role=Role.READ, names=_named, is_read_only=True),
+    c.Get: Rule(check=check_get, role=Role.READ, names=_named, is_read_only=True),
+    c.ListHolds: Rule(check=check_list, role=Role.READ, names=_listed, is_read_only=True),
+    c.CheckToken: Rule(check=check_token_of_name, role=Role.READ, names=_named, is_read_only=True),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
-    c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, reads=True),
+    c.ListRegistered: Rule(check=check_list_registered, role=Role.READ, names=_of_entry, is_read_only=True),
     c.CreateCredential: Rule(
         check=check_create_credential,
         role=Role.ADMIN,
-        everywhere=True,
+        unrestricted_only=True,
         is_recorded=True,
         audit=_audit_create_credential,
     ),
     c.RevokeCredential: Rule(
-        check=check_revoke_credential, role=Role.ADMIN, everywhere=True, frees=True, audit=_audit_revoke_credential
+        check=check_revoke_credential,
+        role=Role.ADMIN,
+        unrestricted_only=True,
+        has_priority=True,
+        audit=_audit_revoke_credential,
     ),
     c.ChangeMember: Rule(
-        check=check_change_member, role=Role.ADMIN, everywhere=True, frees=True, audit=_audit_change_member
+        check=check_change_member,
+        role=Role.ADMIN,
+        unrestricted_only=True,
+        has_priority=True,
+        audit=_audit_change_member,
     ),
     c.SetQuota: Rule(
-        check=check_set_quota, role=Role.ADMIN, everywhere=True, frees=True, is_recorded=True, audit=_audit_set_quota
+        check=check_set_quota,
+        role=Role.ADMIN,
+        unrestricted_only=True,
+        has_priority=True,
+        is_recorded=True,
+        audit=_audit_set_quota,
     ),
-    c.ListQuotas: Rule(check=lambda _command, _limits: None, role=Role.READ, reads=True),
-    c.ListCredentials: Rule(check=check_list_credentials, role=Role.ADMIN, everywhere=True, reads=True),
+    c.ListQuotas: Rule(check=lambda _command, _limits: None, role=Role.READ, is_read_only=True),
+    c.ListCredentials: Rule(check=check_list_credentials, role=Role.ADMIN, unrestricted_only=True, is_read_only=True),
 }
 
 BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, audit=_audit_break)
 """This rule applies to a Release with `force`, which can break another caller's hold."""
 
 
-_OF_NODES = Rule(check=lambda _command, _limits: None, role=Role.ADMIN, everywhere=True)
+_NODE_COMMAND = Rule(check=lambda _command, _limits: None, role=Role.ADMIN, unrestricted_only=True)
 
 
 def rule_of(command: c.Command) -> Rule:
     """Returns the rule for a command. A command that only nodes propose requires an unrestricted admin."""
     if type(command) is c.Release and command.force:
         return BREAK
-    return RULES.get(type(command), _OF_NODES)
+    return RULES.get(type(command), _NODE_COMMAND)

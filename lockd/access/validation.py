@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from lockd.access.errors import Reason, Refused
 from lockd.config import Limits
 from lockd.machine import commands as c
-from lockd.machine.commands import NOTHING
+from lockd.machine.commands import NONE_ANSWERED
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.validation import SEQUENCE_MAX
 
@@ -31,9 +31,9 @@ def check_text(field: str, text: str, bytes_max: int, limit: str = "") -> None:
         raise invalid(field, f"has {size} bytes; the limit is {bytes_max}", limit)
     if text.isprintable():
         return
-    for place, character in enumerate(text):
+    for index, character in enumerate(text):
         if unicodedata.category(character) == "Cc":
-            raise invalid(field, f"has the control character U+{ord(character):04X} at position {place + 1}")
+            raise invalid(field, f"has the control character U+{ord(character):04X} at position {index + 1}")
 
 
 def check_metadata(metadata: Iterable[tuple[str, str]], limits: Limits) -> None:
@@ -89,7 +89,7 @@ def check_request(request: c.Request) -> None:
         check_key(key)
     if not not_after_ms:
         raise invalid("request.not_after_ms", "is missing; set it to the last clock_ms received + 240000")
-    if answered is not None and answered is not NOTHING:
+    if answered is not None and answered is not NONE_ANSWERED:
         _check_answered(answered)
 
 
@@ -105,17 +105,17 @@ def _check_answered(answered: c.Answered) -> None:
     if answered.below > SEQUENCE_MAX:
         raise invalid("request.answered_below", f"is {answered.below}; the limit is {SEQUENCE_MAX}")
     least = answered.below
-    for place, (first, last) in enumerate(answered.ranges):
+    for index, (first, last) in enumerate(answered.ranges):
         if last > SEQUENCE_MAX:
-            raise invalid(f"request.answered[{place}].last", f"is {last}; the limit is {SEQUENCE_MAX}")
+            raise invalid(f"request.answered[{index}].last", f"is {last}; the limit is {SEQUENCE_MAX}")
         if not least <= first <= last:
             raise invalid(
-                f"request.answered[{place}]",
+                f"request.answered[{index}]",
                 f"is {first} to {last}; ranges must ascend without overlap, above answered_below",
             )
         least = last + 1
 
 
-def invalid(field: str, what: str, limit: str = "") -> Refused:
+def invalid(field: str, problem: str, limit: str = "") -> Refused:
     """Builds an INVALID_ARGUMENT error from a field's name and the rest of the sentence."""
-    return Refused(Reason.INVALID_ARGUMENT, f"{field} {what}", limit=limit)
+    return Refused(Reason.INVALID_ARGUMENT, f"{field} {problem}", limit=limit)

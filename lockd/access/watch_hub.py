@@ -17,13 +17,13 @@ from lockd.machine.outcomes import Event
 class Watcher:
     """Queues the events of one watch on a prefix, in order, until they are sent or the watch fails."""
 
-    def __init__(self, feed: "Feed", prefix: str, from_revision: int) -> None:
+    def __init__(self, hub: "Feed", prefix: str, from_revision: int) -> None:
         self.prefix = prefix
-        self._feed, self._from = feed, from_revision
+        self._hub, self._from = hub, from_revision
         self._waiting: list[Event] = []
         self._failure: Refused | None = None
-        self._alarm: asyncio.Future[None] | None = None
-        self._told = feed.revision
+        self._wakeup: asyncio.Future[None] | None = None
+        self._reported = hub.revision
         """The latest revision that was reported to this watcher."""
 
     async def next(self) -> tuple[list[Event], int]:
@@ -33,8 +33,8 @@ class Watcher:
         shutdown.
         """
         while not self._waiting and not self._failure and not self.is_behind:
-            self._alarm = asyncio.get_running_loop().create_future()
-            await self._alarm
+            self._wakeup = asyncio.get_running_loop().create_future()
+            await self._wakeup
         self.check()
         return self.take()
 
@@ -46,28 +46,28 @@ class Watcher:
     def take(self) -> tuple[list[Event], int]:
         """Returns the queued events, which may be none, and the current revision, without waiting."""
         events, self._waiting = self._waiting, []
-        self._told = self._feed.revision
-        return events, self._told
+        self._reported = self._hub.revision
+        return events, self._reported
 
     @property
     def is_behind(self) -> bool:
         """Returns whether the watcher needs a progress report, because it could soon not resume from its
         last revision.
         """
-        return self._feed.revision - self._told > self._feed.kept_max // 2
+        return self._hub.revision - self._reported > self._hub.retained_max // 2
 
-    def remember(self, kept: "deque[Event]", skipped: int) -> None:
+    def replay(self, retained: "deque[Event]", skipped: int) -> None:
         """Queues the retained events that match the prefix, except the first `skipped`. This may scan thousands of
         events.
         """
-        past, prefix = islice(kept, max(0, skipped), None), self.prefix
+        past, prefix = islice(retained, max(0, skipped), None), self.prefix
         self._waiting = [event for event in past if event.wants[0][0].startswith(prefix) or _concerns(event, prefix)]
 
     def put(self, event: Event) -> None:
         if event.revision < self._from or self._failure:
             return
-        if len(self._waiting) >= self._feed.kept_max:
-            self.fail(Refused(Reason.COMPACTED, f"the watcher fell more than {self._feed.kept_max} events behind"))
+        if len(self._waiting) >= self._hub.retained_max:
+            self.fail(Refused(Reason.COMPACTED, f"the watcher fell more than {self._hub.retained_max} events behind"))
             return
         self._waiting.append(event)
         self.wake()
@@ -77,21 +77,21 @@ class Watcher:
         self.wake()
 
     def wake(self) -> None:
-        if self._alarm is not None and not self._alarm.done():
-            self._alarm.set_result(None)
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
 
     def close(self) -> None:
-        self._feed.forget(self)
+        self._hub.forget(self)
 
 
 class Feed:
     """Retains the recent lock events of a node, and routes new ones to the watchers of matching prefixes."""
 
-    def __init__(self, revision: int, kept_max: int, watchers_max: int) -> None:
+    def __init__(self, revision: int, retained_max: int, watchers_max: int) -> None:
         """Creates the hub. `revision` is that of the last event that this node has applied."""
-        self.revision, self.kept_max = revision, kept_max
+        self.revision, self.retained_max = revision, retained_max
         self._watchers_max = watchers_max
-        self._kept: deque[Event] = deque(maxlen=kept_max)
+        self._retained: deque[Event] = deque(maxlen=retained_max)
         self._watchers: dict[str, dict[Watcher, None]] = {}
         """The open watchers, by prefix."""
         self._lengths: Counter[int] = Counter()
@@ -103,7 +103,7 @@ class Feed:
     @property
     def first(self) -> int:
         """Returns the oldest revision from which a watch can start."""
-        return self._kept[0].revision if self._kept else self.revision + 1
+        return self._retained[0].revision if self._retained else self.revision + 1
 
     def publish(self, events: Sequence[Event], revision: int) -> None:
         """Delivers newly applied events to their watchers, and advances to `revision`.
@@ -112,14 +112,14 @@ class Feed:
         """
         reached = events[0].revision - 1 if events else revision
         if reached != self.revision:
-            self._begin_again(reached)
+            self._reset(reached)
         self.revision = revision
-        self._kept.extend(events)
+        self._retained.extend(events)
         if self._count:
             for event in events:
                 for watcher in self._watchers_of(event):
                     watcher.put(event)
-            self._wake_those_behind()
+            self._wake_idle_watchers()
 
     def watch(self, prefix: str, from_revision: int) -> Watcher:
         """Opens a watcher, which the caller must close. It starts at `from_revision`, which may lie ahead, or now if
@@ -137,7 +137,7 @@ class Feed:
             )
         watcher = Watcher(self, prefix, from_revision)
         if 0 < from_revision <= self.revision:
-            watcher.remember(self._kept, from_revision - self.first)
+            watcher.replay(self._retained, from_revision - self.first)
         self._watchers.setdefault(prefix, {})[watcher] = None
         self._lengths[len(prefix)] += 1
         self._count += 1
@@ -160,9 +160,9 @@ class Feed:
         for watcher in self._all():
             watcher.fail(self._failure)
 
-    def _begin_again(self, revision: int) -> None:
+    def _reset(self, revision: int) -> None:
         """Drops the retained events and fails all watchers, because a snapshot skipped ahead to this revision."""
-        self._kept.clear()
+        self._retained.clear()
         for watcher in self._all():
             watcher.fail(Refused(Reason.COMPACTED, f"this node skipped the events up to revision {revision}"))
         self.revision = self._checked_at = revision
@@ -174,17 +174,17 @@ class Feed:
         prefixes = {name[:length] for name, _ in event.wants for length in self._lengths if length <= len(name)}
         return (watcher for prefix in prefixes for watcher in self._watchers.get(prefix, ()))
 
-    def _wake_those_behind(self) -> None:
+    def _wake_idle_watchers(self) -> None:
         """Wakes all watchers at intervals of a quarter of the retained events, so that idle ones can
         report progress.
         """
-        if self.revision - self._checked_at > self.kept_max // 4:
+        if self.revision - self._checked_at > self.retained_max // 4:
             self._checked_at = self.revision
             for watcher in self._all():
                 watcher.wake()
 
     def _all(self) -> list[Watcher]:
-        return [watcher for those in self._watchers.values() for watcher in those]
+        return [watcher for watchers in self._watchers.values() for watcher in watchers]
 
 
 def _concerns(event: Event, prefix: str) -> bool:

@@ -20,7 +20,7 @@ RECORDS_PER_ENTRY = 1_000
 NAMES_PER_PAGE = 5_000
 """One page of a listing scans at most this many lock names, whether or not they match its filters."""
 
-HOLDERS_SHOWN = 32
+HOLDERS_REPORTED_MAX = 32
 """The answer to a conflicting request lists at most this many holders."""
 
 SET_MAX = 64

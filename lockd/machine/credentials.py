@@ -4,52 +4,52 @@ The commands have already been authorized by lockd.access.
 """
 
 from lockd.machine.commands import CreateCredential, Deny, ListCredentials, RevokeCredential
-from lockd.machine.dedup import keep, known, repeated_once
-from lockd.machine.outcomes import CredentialCreated, CredentialRevoked, Credentials, CredentialShown, Outcome, Refusal
+from lockd.machine.dedup import keep, look_up, replay_final
+from lockd.machine.outcomes import CredentialCreated, CredentialInfo, CredentialRevoked, Credentials, Outcome, Refusal
 from lockd.machine.state import State
 from lockd.machine.tables import Credential
 from lockd.machine.transaction import Turn
 
 
-def create(turn: Turn, ask: CreateCredential) -> None:
-    turn.answer(ask.call, _create(turn, ask))
+def create(txn: Turn, command: CreateCredential) -> None:
+    txn.answer(command.call, _create(txn, command))
 
 
-def _create(turn: Turn, ask: CreateCredential) -> Outcome:
-    before = known(turn, ask.request)
-    if before is not None:
-        return repeated_once(turn, before)
-    state = turn.state
-    if state.credential_of(ask.sha256) is not None:
+def _create(txn: Turn, command: CreateCredential) -> Outcome:
+    previous = look_up(txn, command.request)
+    if previous is not None:
+        return replay_final(txn, previous)
+    state = txn.state
+    if state.credential_of(command.sha256) is not None:
         return Refusal.SECRET_IN_USE
     id = state.scalars.last_credential + 1
     state.set_scalars(last_credential=id)
     state.put_credential(
         Credential(
             id=id,
-            name=ask.name,
-            role=ask.role,
-            prefixes=ask.prefixes,
-            sha256=ask.sha256,
-            created_ms=turn.now,
-            created_by=ask.request.key.caller,
+            name=command.name,
+            role=command.role,
+            prefixes=command.prefixes,
+            sha256=command.sha256,
+            created_ms=txn.now,
+            created_by=command.request.key.caller,
         )
     )
-    return keep(turn, ask.request, CredentialCreated(id), token=id)
+    return keep(txn, command.request, CredentialCreated(id), token=id)
 
 
-def revoke(turn: Turn, ask: RevokeCredential) -> None:
-    credential = turn.state.credentials.get(ask.id)
+def revoke(txn: Turn, command: RevokeCredential) -> None:
+    credential = txn.state.credentials.get(command.id)
     if credential is not None:
-        turn.state.drop_credential(credential)
-    turn.answer(ask.call, CredentialRevoked(credential is not None))
+        txn.state.drop_credential(credential)
+    txn.answer(command.call, CredentialRevoked(credential is not None))
 
 
-def list_credentials(state: State, ask: ListCredentials) -> Credentials:
-    found = [row for id, row in state.credentials.items() if id > ask.after]
-    page = found[: ask.limit]
-    shown = tuple(
-        CredentialShown(
+def list_credentials(state: State, command: ListCredentials) -> Credentials:
+    found = [row for id, row in state.credentials.items() if id > command.after]
+    page = found[: command.limit]
+    entries = tuple(
+        CredentialInfo(
             id=row.id,
             name=row.name,
             role=row.role,
@@ -59,8 +59,8 @@ def list_credentials(state: State, ask: ListCredentials) -> Credentials:
         )
         for row in page
     )
-    return Credentials(shown, page[-1].id if len(found) > len(page) else 0)
+    return Credentials(entries, page[-1].id if len(found) > len(page) else 0)
 
 
-def deny(turn: Turn, ask: Deny) -> None:
-    turn.answer(ask.call, Refusal.DENIED if ask.is_known else Refusal.UNKNOWN_CALLER)
+def deny(txn: Turn, command: Deny) -> None:
+    txn.answer(command.call, Refusal.DENIED if command.is_known else Refusal.UNKNOWN_CALLER)

@@ -21,22 +21,22 @@ class SearchTooLong(Exception):
     """Deadlock detection exceeded CYCLE_SEARCH_MAX steps, so it is unknown whether there is a cycle."""
 
 
-def closing_cycle(state: State, ask: Acquire) -> tuple[Link, ...]:
+def find_cycle(state: State, command: Acquire) -> tuple[Link, ...]:
     """Returns the deadlock cycle that the request would close by waiting, or an empty tuple if there is none.
 
     The first link is the request's own. Raises SearchTooLong if the search exceeds its limit.
     """
-    asker = Agent(ask.request.key.caller, ask.session, ask.agent)
-    if not ask.agent or not state.of_agent(asker).holds:
+    requester = Agent(command.request.key.caller, command.session, command.agent)
+    if not command.agent or not state.of_agent(requester).holds:
         return ()
-    return _Search(state, asker).run(ask)
+    return _Search(state, requester).run(command)
 
 
 class _Search:
     """Runs one depth-first search of the wait-for graph."""
 
-    def __init__(self, state: State, asker: Agent) -> None:
-        self._state, self._asker = state, asker
+    def __init__(self, state: State, requester: Agent) -> None:
+        self._state, self._requester = state, requester
         self._reached: dict[Agent, tuple[Agent, Link]] = {}
         """For each visited agent, this holds the agent and the wait through which the search first reached it."""
         self._todo: list[Agent] = []
@@ -44,8 +44,8 @@ class _Search:
         self._closing: tuple[Agent, Link] | None = None
         self._steps_left = CYCLE_SEARCH_MAX
 
-    def run(self, ask: Acquire) -> tuple[Link, ...]:
-        if self._follow(self._asker, ask.owner, ask.wants, None):
+    def run(self, command: Acquire) -> tuple[Link, ...]:
+        if self._follow(self._requester, command.owner, command.wants, None):
             return self._cycle()
         while self._todo:
             agent = self._todo.pop()
@@ -62,9 +62,9 @@ class _Search:
         for want in wants:
             for blocker in self._blockers(want, key):
                 self._step(1)
-                other = blocker.who
+                other = blocker.agent_id
                 link = Link(owner, agent.session, agent.name, want.name)
-                if other == self._asker and isinstance(blocker, Hold):
+                if other == self._requester and isinstance(blocker, Hold):
                     self._closing = agent, link
                     return True
                 if other is not None and other not in self._reached:
@@ -78,9 +78,9 @@ class _Search:
         for token, mode in lock.holders.items():
             if Mode.EXCLUSIVE in (mode, want.mode):
                 yield self._state.holds[token]
-        keys, places = self._queue(want.name)
-        for place in range(places[key] if key else len(keys), 0, -1):
-            ahead = keys[place - 1]
+        keys, positions = self._queue(want.name)
+        for position in range(positions[key] if key else len(keys), 0, -1):
+            ahead = keys[position - 1]
             is_exclusive = ahead in lock.exclusives
             if is_exclusive or want.mode is Mode.EXCLUSIVE:
                 yield self._state.waiters[ahead]
@@ -91,7 +91,7 @@ class _Search:
         if name not in self._queues:
             keys = list(self._state.lock(name).queue)
             self._step(len(keys))
-            self._queues[name] = keys, {key: place for place, key in enumerate(keys)}
+            self._queues[name] = keys, {key: position for position, key in enumerate(keys)}
         return self._queues[name]
 
     def _step(self, steps: int) -> None:
@@ -104,7 +104,7 @@ class _Search:
         assert self._closing is not None
         agent, link = self._closing
         links = [link]
-        while agent != self._asker:
+        while agent != self._requester:
             agent, link = self._reached[agent]
             links.append(link)
         return tuple(reversed(links))

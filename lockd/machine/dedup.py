@@ -6,7 +6,7 @@ acknowledgements are collected in a mark, which replaces the records that it cov
 
 from collections.abc import Collection
 
-from lockd.machine.commands import CLIENT, CLIENT_ID, NOTHING, SEQUENCE, Answered, Counted, Key, Request
+from lockd.machine.commands import CLIENT, CLIENT_ID, NONE_ANSWERED, SEQUENCE, Answered, Counted, Key, Request
 from lockd.machine.constants import MARK_RANGES_MAX
 from lockd.machine.outcomes import (
     Cancelled,
@@ -21,89 +21,89 @@ from lockd.machine.outcomes import (
     OverQuota,
     Queued,
     QuotaSet,
+    QuotaUsage,
     Refusal,
     Released,
     SessionEnded,
     TimedOut,
     UpgradeRefused,
-    Used,
     Withdrawn,
 )
 from lockd.machine.tables import Client, Link, Mark, MarkKey, QuotaKey, Record
 from lockd.machine.transaction import Turn
 
 
-def known(turn: Turn, request: Request) -> Refusal | Record | None:
+def look_up(txn: Turn, request: Request) -> Refusal | Record | None:
     """Returns the record of an earlier attempt at the request, a refusal if its ID is unusable, or None if it is new.
 
     It also applies the acknowledgements that the request carries, which deletes the records that they cover.
     """
-    state, (key, asked, not_after_ms, answered) = turn.state, request
+    state, (key, asked, not_after_ms, answered) = txn.state, request
     caller, id = key
     if id[:1] == CLIENT_ID:
         client = caller, id[CLIENT]
         mark = state.marks.get(client)
-        if answered is not None and (mark is None or mark is not turn.last_mark or answered != NOTHING):
-            mark = _heed(turn, client, mark, answered)
+        if answered is not None and (mark is None or mark is not txn.last_mark or answered != NONE_ANSWERED):
+            mark = _update_mark(txn, client, mark, answered)
         if mark is not None and covers(mark.answered, int.from_bytes(id[SEQUENCE])):
             return Refusal.ANSWERED
     record = state.records.get(key)
     if record is None:
-        return Refusal.TOO_OLD if turn.now > not_after_ms else None
+        return Refusal.TOO_OLD if txn.now > not_after_ms else None
     if record.asked and record.asked != asked:
         return Refusal.ID_REUSED
     return record
 
 
-def _heed(turn: Turn, client: Client, before: Mark | None, answered: Answered) -> Mark:
+def _update_mark(txn: Turn, client: Client, before: Mark | None, answered: Answered) -> Mark:
     """Merges a client's acknowledgements into its mark, and deletes the records that are no longer needed."""
-    state = turn.state
-    old = before.answered if before else NOTHING
+    state = txn.state
+    old = before.answered if before else NONE_ANSWERED
     new = union(old, answered, MARK_RANGES_MAX)
-    if before is not None and new is old and before.until_ms >= turn.kept_until_ms:
+    if before is not None and new is old and before.until_ms >= txn.record_expiry_ms:
         return before
-    mark = turn.last_mark = Mark(*client, new, turn.kept_until_ms)
+    mark = txn.last_mark = Mark(*client, new, txn.record_expiry_ms)
     state.put_mark(mark)
     if new != old:
         present = state.sequences_of(client)
-        over = newly(old, new, present)
+        covered = newly_covered(old, new, present)
         if state.waiters:
-            over = [sequence for sequence in over if present[sequence] not in state.waiters]
-        state.drop_sequences(client, over)
+            covered = [sequence for sequence in covered if present[sequence] not in state.waiters]
+        state.drop_sequences(client, covered)
     return mark
 
 
-def is_answered(turn: Turn, key: Key) -> bool:
+def is_answered(txn: Turn, key: Key) -> bool:
     """Returns whether the client has acknowledged the answer to the request with this key."""
-    mark = turn.state.marks.get(MarkKey(key.caller, key.client)) if key.client else None
+    mark = txn.state.marks.get(MarkKey(key.caller, key.client)) if key.client else None
     return mark is not None and covers(mark.answered, key.sequence)
 
 
-def repeated_once(turn: Turn, known: Refusal | Record) -> Outcome:
+def replay_final(txn: Turn, previous: Refusal | Record) -> Outcome:
     """Returns the answer to a retry of a command that never waits, given the result of look_up()."""
-    if isinstance(known, Refusal):
-        return known
-    return Refusal.ID_REUSED if known.outcome == "Queued" else repeated(turn, known)
+    if isinstance(previous, Refusal):
+        return previous
+    return Refusal.ID_REUSED if previous.outcome == "Queued" else replay(txn, previous)
 
 
-def repeated(turn: Turn, record: Record) -> Outcome:
+def replay(txn: Turn, record: Record) -> Outcome:
     """Rebuilds the outcome of a request from its record. Remaining lease times and conflicts reflect the
     current state.
     """
     match record.outcome:
         case "Granted":
-            return _granted_again(turn, record)
+            return _granted_again(txn, record)
         case "Opened":
-            lease = turn.state.leases.get(record.token)
+            lease = txn.state.leases.get(record.token)
             if lease is None or lease.ending:
                 return SessionEnded()
-            return Opened(lease.id, turn.state.remaining_ms(lease.id), lease.ttl_ms)
+            return Opened(lease.id, txn.state.remaining_ms(lease.id), lease.ttl_ms)
         case "HeldByOther":
-            return HeldByOther(turn.conflict(record.names))
+            return HeldByOther(txn.conflict(record.names))
         case "TimedOut":
-            return TimedOut(turn.conflict(record.names))
+            return TimedOut(txn.conflict(record.names))
         case "NotHeld":
-            return NotHeld(turn.conflict(record.names).holders)
+            return NotHeld(txn.conflict(record.names).holders)
         case "Deadlock":
             return Deadlock(record.cycle)
         case "UpgradeRefused":
@@ -114,10 +114,10 @@ def repeated(turn: Turn, record: Record) -> Outcome:
             return CredentialCreated(record.token)
         case "OverQuota":
             prefix, identity, counts = record.names
-            return OverQuota(Used(prefix, identity, Counted[counts], record.count, record.token))
+            return OverQuota(QuotaUsage(prefix, identity, Counted[counts], record.count, record.token))
         case "QuotaSet":
             prefix, identity = record.names
-            return QuotaSet(record.count > 0, turn.state.quota_usage(QuotaKey(prefix, identity)))
+            return QuotaSet(record.count > 0, txn.state.quota_usage(QuotaKey(prefix, identity)))
         case "SessionEnded":
             return SessionEnded()
         case "Withdrawn":
@@ -127,8 +127,8 @@ def repeated(turn: Turn, record: Record) -> Outcome:
     raise AssertionError(f"a record cannot have the outcome {record.outcome}")
 
 
-def _granted_again(turn: Turn, record: Record) -> Outcome:
-    state = turn.state
+def _granted_again(txn: Turn, record: Record) -> Outcome:
+    state = txn.state
     hold = state.holds.get(record.token)
     if hold is None or (hold.lease and state.leases[hold.lease].ending):
         return Lost(record.token)
@@ -136,7 +136,7 @@ def _granted_again(turn: Turn, record: Record) -> Outcome:
 
 
 def keep(
-    turn: Turn,
+    txn: Turn,
     request: Request,
     outcome: Outcome,
     *,
@@ -150,8 +150,8 @@ def keep(
     The record of a grant or a wait lasts as long as the hold or waiter. Any other record expires after RECORD_KEEP_MS.
     """
     kind = type(outcome)
-    until_ms = 0 if kind is Granted or kind is Queued else turn.kept_until_ms
-    turn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms))
+    until_ms = 0 if kind is Granted or kind is Queued else txn.record_expiry_ms
+    txn.state.put_record(Record(request.key, request.asked, kind.__name__, token, count, names, cycle, until_ms))
     return outcome
 
 
@@ -181,12 +181,12 @@ def union(one: Answered, other: Answered, ranges_max: int) -> Answered:
     return merged
 
 
-def newly(old: Answered, new: Answered, present: Collection[int]) -> list[int]:
+def newly_covered(old: Answered, new: Answered, present: Collection[int]) -> list[int]:
     """Returns the sequence numbers in `present` that `new` covers and `old` does not."""
     if not old.ranges and not new.ranges and new.below - old.below <= len(present):
         return list(filter(present.__contains__, range(old.below, new.below)))
-    known = set(old.ranges)
-    spans = [(old.below, new.below - 1), *(span for span in new.ranges if span not in known)]
+    previous = set(old.ranges)
+    spans = [(old.below, new.below - 1), *(span for span in new.ranges if span not in previous)]
     if sum([last - first + 1 for first, last in spans]) > len(present):
         return [sequence for sequence in present if covers(new, sequence) and not covers(old, sequence)]
     return [

@@ -19,110 +19,110 @@ from lockd.machine.tables import DelayKey, Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Turn
 
 
-def end_due(turn: Turn) -> None:
+def expire_due(txn: Turn) -> None:
     """Expires everything that is overdue. It runs once per entry, after the clock advances and before the commands."""
-    state = turn.state
+    state = txn.state
     for node in [state.nodes[key] for key in sorted(state.ending_nodes)]:
-        end_node(turn, node)
+        end_node(txn, node)
     for lease in [state.leases[id] for id in sorted(state.ending_leases)]:
-        end_lease(turn, lease)
-    _end_due_nodes(turn)
-    _end_due_waits(turn)
-    _end_due_delays(turn)
-    _end_due_leases(turn)
-    _end_due_records(turn)
-    turn.serve()
+        end_lease(txn, lease)
+    _expire_nodes(txn)
+    _expire_waits(txn)
+    _expire_delays(txn)
+    _expire_leases(txn)
+    _expire_records(txn)
+    txn.grant_waiters()
 
 
 def more_is_due(state: State) -> bool:
     """Returns whether expiry is unfinished, so that another entry would expire more even without
     advancing the clock.
     """
-    bound = state.next_bound_ms()
-    return bound is not None and bound < state.scalars.clock_ms
+    deadline = state.next_bound_ms()
+    return deadline is not None and deadline < state.scalars.clock_ms
 
 
-def end_lease(turn: Turn, lease: Lease) -> None:
+def end_lease(txn: Turn, lease: Lease) -> None:
     """Continues to end a lease by removing its waiters and then its holds, as far as this entry's budget allows."""
-    state, use = turn.state, turn.state.on_lease(lease.id)
-    for key in list(use.waiters):
-        if not turn.waiters_left:
+    state, dependents = txn.state, txn.state.on_lease(lease.id)
+    for key in list(dependents.waiters):
+        if not txn.waiters_left:
             return
-        turn.waiters_left -= 1
-        turn.leave(state.waiters[key], SessionEnded(), "session ended")
-    for token in list(islice(use.holds, turn.names_left + 1)):  # one extra shows whether any remain
+        txn.waiters_left -= 1
+        txn.end_wait(state.waiters[key], SessionEnded(), "session ended")
+    for token in list(islice(dependents.holds, txn.names_left + 1)):  # one extra shows whether any remain
         hold = state.holds[token]
-        if turn.names_left < len(hold.wants):
+        if txn.names_left < len(hold.wants):
             return
-        turn.names_left -= len(hold.wants)
-        turn.free(hold, What.RELEASED if lease.closed else What.EXPIRED)
+        txn.names_left -= len(hold.wants)
+        txn.end_hold(hold, What.RELEASED if lease.closed else What.EXPIRED)
     if lease.is_session:  # a hold's own lease was already dropped with the hold
         state.drop_lease(state.leases[lease.id])
     if lease.closer:
-        turn.answer(lease.closer, Closed())
+        txn.answer(lease.closer, Closed())
 
 
-def end_node(turn: Turn, node: NodeLease) -> None:
+def end_node(txn: Turn, node: NodeLease) -> None:
     """Continues to end a node's lease by withdrawing the waiters without a session whose calls the node holds open."""
-    state, key = turn.state, NodeKey(node.node, node.life)
+    state, key = txn.state, NodeKey(node.node, node.life)
     for parked in sorted(state.parked_by(key), key=lambda parked: state.waiters[parked].arrival):
-        if not turn.waiters_left:
+        if not txn.waiters_left:
             return
-        turn.waiters_left -= 1
-        turn.leave(state.waiters[parked], Withdrawn(), "node gone")
+        txn.waiters_left -= 1
+        txn.end_wait(state.waiters[parked], Withdrawn(), "node gone")
     state.drop_node(key)
 
 
-def _end_due_nodes(turn: Turn) -> None:
-    state = turn.state
-    while (key := state.node_ends.due(turn.now)) is not None:
+def _expire_nodes(txn: Turn) -> None:
+    state = txn.state
+    while (key := state.node_ends.due(txn.now)) is not None:
         node = replace(state.nodes[key], ending=True)
         state.put_node(node)
-        end_node(turn, node)
+        end_node(txn, node)
 
 
-def _end_due_waits(turn: Turn) -> None:
-    state = turn.state
-    while turn.waiters_left and (due := state.wait_ends.due(turn.now)) is not None:
-        turn.waiters_left -= 1
+def _expire_waits(txn: Turn) -> None:
+    state = txn.state
+    while txn.waiters_left and (due := state.wait_deadlines.due(txn.now)) is not None:
+        txn.waiters_left -= 1
         waiter = state.waiters[due[1]]
-        turn.time_out(waiter)
+        txn.time_out(waiter)
 
 
-def _end_due_delays(turn: Turn) -> None:
+def _expire_delays(txn: Turn) -> None:
     """Ends overdue lock delays. The limit for waiters suffices, because an entry expires no more held
     names than that.
     """
-    state, left = turn.state, WAITERS_PER_ENTRY
-    while left and (due := state.delay_ends.due(turn.now)) is not None:
+    state, left = txn.state, WAITERS_PER_ENTRY
+    while left and (due := state.delay_deadlines.due(txn.now)) is not None:
         left -= 1
-        turn.end_delay(state.delays[DelayKey(due[0], Mode[due[1]])])
+        txn.end_delay(state.delays[DelayKey(due[0], Mode[due[1]])])
 
 
-def _end_due_leases(turn: Turn) -> None:
-    state, left = turn.state, LEASES_PER_ENTRY
-    while left and turn.names_left and turn.waiters_left and (id := state.lease_ends.due(turn.now)) is not None:
+def _expire_leases(txn: Turn) -> None:
+    state, left = txn.state, LEASES_PER_ENTRY
+    while left and txn.names_left and txn.waiters_left and (id := state.lease_deadlines.due(txn.now)) is not None:
         lease = state.leases[id]
-        if not lease.is_session and not _fits(turn, id):
+        if not lease.is_session and not _fits(txn, id):
             return
         left -= 1
         if lease.is_session:
             lease = replace(lease, ending=True)
             state.put_lease(lease)
-        end_lease(turn, lease)
+        end_lease(txn, lease)
 
 
-def _fits(turn: Turn, lease: int) -> bool:
+def _fits(txn: Turn, lease: int) -> bool:
     """Returns whether this entry's budget covers all the names of the lease's single hold."""
-    token = next(iter(turn.state.on_lease(lease).holds))
-    return len(turn.state.holds[token].wants) <= turn.names_left
+    token = next(iter(txn.state.on_lease(lease).holds))
+    return len(txn.state.holds[token].wants) <= txn.names_left
 
 
-def _end_due_records(turn: Turn) -> None:
-    state, left = turn.state, RECORDS_PER_ENTRY
-    while left and (key := state.record_ends.due(turn.now)) is not None:
+def _expire_records(txn: Turn) -> None:
+    state, left = txn.state, RECORDS_PER_ENTRY
+    while left and (key := state.record_deadlines.due(txn.now)) is not None:
         left -= 1
         state.drop_record(state.records[key])
-    while left and (client := state.mark_ends.due(turn.now)) is not None:
+    while left and (client := state.mark_deadlines.due(txn.now)) is not None:
         left -= 1
         state.drop_mark(client)

@@ -5,8 +5,8 @@ from typing import Protocol
 
 from lockd.machine import tables as t
 from lockd.machine.commands import Key, Mode
-from lockd.machine.index.locks import NO_USE, Index
-from lockd.machine.index.quota_usage import Tallies, Tally
+from lockd.machine.index.locks import NO_DEPENDENTS, Index
+from lockd.machine.index.quota_usage import QuotaCounter, QuotaCounters
 
 
 class Tables(Protocol):
@@ -22,7 +22,7 @@ class Tables(Protocol):
     credentials: dict[int, t.Credential]
     members: dict[int, t.Member]
     quotas: dict[t.QuotaKey, t.Quota]
-    tallies: Tallies
+    quota_counters: QuotaCounters
 
 
 def violations(state: Tables, index: Index) -> Iterator[str]:
@@ -35,7 +35,7 @@ def violations(state: Tables, index: Index) -> Iterator[str]:
     names = {want.name for want in wants} | {delay.name for delay in state.delays.values()}
     if list(index.locks.names) != sorted(names) or set(index.locks.by_name) != names:
         yield "the name index differs from the locks"
-    if state.tallies != _recount(state):
+    if state.quota_counters != _recount(state):
         yield "the quota counters differ from the locks"
 
 
@@ -75,7 +75,7 @@ def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
     for id, lease in state.leases.items():
         if id != lease.id or not 0 < id <= state.scalars.last_lease:
             yield f"lease {id} has an id that was never issued"
-        if not lease.is_session and len(index.leases.get(id, NO_USE).holds) != 1:
+        if not lease.is_session and len(index.leases.get(id, NO_DEPENDENTS).holds) != 1:
             yield f"lease {id} belongs to no hold"
     for key, record in state.records.items():
         if record.until_ms:
@@ -93,11 +93,11 @@ def _others_invariants(state: Tables, index: Index) -> Iterator[str]:
         yield "a node is a member with two storage IDs"
 
 
-def _recount(state: Tables) -> Tallies:
+def _recount(state: Tables) -> QuotaCounters:
     """Counts the usage of every quota from scratch."""
-    fresh = Tallies()
+    fresh = QuotaCounters()
     for key in state.quotas:
-        fresh.begin(key, Tally())
+        fresh.add_quota(key, QuotaCounter())
     if state.quotas:
         for hold in state.holds.values():
             fresh.add_hold(hold)

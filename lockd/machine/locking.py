@@ -4,8 +4,8 @@ from msgspec.structs import replace
 
 from lockd.machine.commands import Acquire, Agent, Cancel, Counted, Mode, Release, Renew, Withdraw
 from lockd.machine.constants import LOCK_DELAY_MAX_MS, SET_MAX
-from lockd.machine.deadlock import SearchTooLong, closing_cycle
-from lockd.machine.dedup import is_answered, keep, known, repeated, repeated_once
+from lockd.machine.deadlock import SearchTooLong, find_cycle
+from lockd.machine.dedup import is_answered, keep, look_up, replay, replay_final
 from lockd.machine.index.locks import NO_LOCK
 from lockd.machine.outcomes import (
     Cancelled,
@@ -34,124 +34,124 @@ from lockd.machine.validation import DURATION_MAX_MS, check_ttl
 # -- Acquire
 
 
-def validate_acquire(ask: Acquire) -> str:
+def validate_acquire(command: Acquire) -> str:
     """Returns the reason why an Acquire must not enter the log, or an empty string if it is valid."""
-    names = {name for name, _ in ask.wants}
-    if not 0 < len(ask.wants) <= SET_MAX or len(names) < len(ask.wants) or "" in names:
+    names = {name for name, _ in command.wants}
+    if not 0 < len(command.wants) <= SET_MAX or len(names) < len(command.wants) or "" in names:
         return f"wants: must be 1 to {SET_MAX} different names"
-    if ask.session and ask.ttl_ms:
+    if command.session and command.ttl_ms:
         return "ttl_ms: must be 0 in a session"
-    if ask.wait_ms > DURATION_MAX_MS:
-        return f"wait_ms: {ask.wait_ms} is above {DURATION_MAX_MS}"
-    if ask.lock_delay_ms > LOCK_DELAY_MAX_MS:
-        return f"lock_delay_ms: {ask.lock_delay_ms} is above {LOCK_DELAY_MAX_MS}"
-    if ask.reentrant and not (ask.session and ask.agent and len(ask.wants) == 1):
+    if command.wait_ms > DURATION_MAX_MS:
+        return f"wait_ms: {command.wait_ms} is above {DURATION_MAX_MS}"
+    if command.lock_delay_ms > LOCK_DELAY_MAX_MS:
+        return f"lock_delay_ms: {command.lock_delay_ms} is above {LOCK_DELAY_MAX_MS}"
+    if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
         return "reentrant: requires a session, an agent and one name"
-    return check_ttl(ask.ttl_ms)
+    return check_ttl(command.ttl_ms)
 
 
-def acquire(turn: Turn, ask: Acquire) -> None:
-    turn.answer(ask.call, _acquire(turn, ask), ask.request.key)
+def acquire(txn: Turn, command: Acquire) -> None:
+    txn.answer(command.call, _acquire(txn, command), command.request.key)
 
 
-def _acquire(turn: Turn, ask: Acquire) -> Outcome:
-    node = turn.state.nodes.get(NodeKey(ask.call.node, ask.call.life))
+def _acquire(txn: Turn, command: Acquire) -> Outcome:
+    node = txn.state.nodes.get(NodeKey(command.call.node, command.call.life))
     if node is None or node.ending:
         return Refusal.STALE_NODE
-    before = known(turn, ask.request)
-    if before is None:
-        return _new(turn, ask)
-    if isinstance(before, Refusal):
-        return before
-    if before.outcome == "Queued":
-        return _attempt_again(turn, ask)
-    if before.outcome == "Granted":
-        _is_told(turn, ask, before)
-    return repeated(turn, before)
+    previous = look_up(txn, command.request)
+    if previous is None:
+        return _acquire_new(txn, command)
+    if isinstance(previous, Refusal):
+        return previous
+    if previous.outcome == "Queued":
+        return _retry_waiting(txn, command)
+    if previous.outcome == "Granted":
+        _mark_delivered(txn, command, previous)
+    return replay(txn, previous)
 
 
-def _attempt_again(turn: Turn, ask: Acquire) -> Outcome:
+def _retry_waiting(txn: Turn, command: Acquire) -> Outcome:
     """Handles a retry of a waiting request: the new call replaces the earlier one and keeps its queue position."""
-    waiter = turn.state.waiters[ask.request.key]
-    if ask.call != waiter.call:
-        if ask.attempt and ask.attempt <= waiter.attempt:
+    waiter = txn.state.waiters[command.request.key]
+    if command.call != waiter.call:
+        if command.attempt and command.attempt <= waiter.attempt:
             return Superseded()
-        turn.answer(waiter.call, Superseded(), waiter.key)
-        attempt = ask.attempt or waiter.attempt + 1
-        waiter = replace(waiter, call=ask.call, attempt=attempt, parked_ms=turn.now)
-        turn.state.put_waiter(waiter)
-    return Queued(_position(turn.state, waiter))
+        txn.answer(waiter.call, Superseded(), waiter.key)
+        attempt = command.attempt or waiter.attempt + 1
+        waiter = replace(waiter, call=command.call, attempt=attempt, parked_ms=txn.now)
+        txn.state.put_waiter(waiter)
+    return Queued(_position(txn.state, waiter))
 
 
-def _is_told(turn: Turn, ask: Acquire, record: Record) -> None:
+def _mark_delivered(txn: Turn, command: Acquire, record: Record) -> None:
     """Notes that a retry has received the grant, so that a withdrawal of the original call can no longer release the
     hold.
     """
-    hold = turn.state.holds.get(record.token)
-    if hold is not None and hold.call is not None and hold.call != ask.call:
-        turn.state.put_hold(replace(hold, call=None))
+    hold = txn.state.holds.get(record.token)
+    if hold is not None and hold.call is not None and hold.call != command.call:
+        txn.state.put_hold(replace(hold, call=None))
 
 
-def _new(turn: Turn, ask: Acquire) -> Outcome:
+def _acquire_new(txn: Turn, command: Acquire) -> Outcome:
     """Grants, queues or refuses a request that has not been seen before."""
-    state, request = turn.state, ask.request
-    if ask.session and state.session(ask.session, request.key.caller) is None:
-        return keep(turn, request, SessionEnded())
-    if ask.reentrant and ask.session and (held := _held_by(state, ask)) is not None:
-        return _again(turn, ask, held)
-    if _is_free(state, ask):
-        if state.quotas and (over := refused(turn, request, Counted.HOLDS, ask.wants)):
-            return over
-        hold = turn.grant(ask, request.key, turn.now, by_name=ask.by_name)
-        return keep(turn, request, Granted(hold.token, state.remaining_ms(hold.lease)), token=hold.token)
-    if not ask.wait_ms:
-        names = tuple([name for name, _ in ask.wants])
-        return keep(turn, request, HeldByOther(turn.conflict(names)), names=names)
-    if state.quotas and (over := refused(turn, request, Counted.WAITERS, ask.wants)):
-        return over
+    state, request = txn.state, command.request
+    if command.session and state.session(command.session, request.key.caller) is None:
+        return keep(txn, request, SessionEnded())
+    if command.reentrant and command.session and (held := _held_by(state, command)) is not None:
+        return _reenter(txn, command, held)
+    if _is_free(state, command):
+        if state.quotas and (refusal := refused(txn, request, Counted.HOLDS, command.wants)):
+            return refusal
+        hold = txn.grant(command, request.key, txn.now, by_name=command.by_name)
+        return keep(txn, request, Granted(hold.token, state.remaining_ms(hold.lease)), token=hold.token)
+    if not command.wait_ms:
+        names = tuple([name for name, _ in command.wants])
+        return keep(txn, request, HeldByOther(txn.conflict(names)), names=names)
+    if state.quotas and (refusal := refused(txn, request, Counted.WAITERS, command.wants)):
+        return refusal
     unchecked = False
     try:
-        if cycle := closing_cycle(state, ask):
-            return keep(turn, request, Deadlock(cycle), cycle=cycle)
+        if cycle := find_cycle(state, command):
+            return keep(txn, request, Deadlock(cycle), cycle=cycle)
     except SearchTooLong:
         unchecked = True
-    return _enqueue(turn, ask, unchecked=unchecked)
+    return _enqueue(txn, command, unchecked=unchecked)
 
 
-def _enqueue(turn: Turn, ask: Acquire, *, unchecked: bool) -> Outcome:
-    state = turn.state
+def _enqueue(txn: Turn, command: Acquire, *, unchecked: bool) -> Outcome:
+    state = txn.state
     arrival = state.scalars.last_arrival + 1
     state.set_scalars(last_arrival=arrival)
     waiter = Waiter(
         arrival=arrival,
-        key=ask.request.key,
-        wants=ask.wants,
-        session=ask.session,
-        agent=ask.agent,
-        ttl_ms=ask.ttl_ms,
-        until_ms=turn.now + ask.wait_ms if ask.wait_ms > 0 else 0,
-        lock_delay_ms=ask.lock_delay_ms,
-        owner=ask.owner,
-        reason=ask.reason,
-        metadata=ask.metadata,
-        since_ms=turn.now,
-        call=ask.call,
-        attempt=ask.attempt or 1,
-        parked_ms=turn.now,
+        key=command.request.key,
+        wants=command.wants,
+        session=command.session,
+        agent=command.agent,
+        ttl_ms=command.ttl_ms,
+        until_ms=txn.now + command.wait_ms if command.wait_ms > 0 else 0,
+        lock_delay_ms=command.lock_delay_ms,
+        owner=command.owner,
+        reason=command.reason,
+        metadata=command.metadata,
+        since_ms=txn.now,
+        call=command.call,
+        attempt=command.attempt or 1,
+        parked_ms=txn.now,
     )
     state.put_waiter(waiter)
-    turn.tell(What.WAITING, waiter, 0, waiter.reason, 0)
-    return keep(turn, ask.request, Queued(_position(state, waiter), unchecked))
+    txn.emit(What.WAITING, waiter, 0, waiter.reason, 0)
+    return keep(txn, command.request, Queued(_position(state, waiter), unchecked))
 
 
-def _is_free(state: State, ask: Acquire) -> bool:
+def _is_free(state: State, command: Acquire) -> bool:
     """Returns whether no hold, lock delay or waiter conflicts with any lock of the request."""
-    for name, mode in ask.wants:
+    for name, mode in command.wants:
         lock = state.lock(name)
         if lock is NO_LOCK:
             continue
-        before = lock.queue if mode is Mode.EXCLUSIVE else lock.exclusives
-        if before or not lock.admits(mode):
+        previous = lock.queue if mode is Mode.EXCLUSIVE else lock.exclusives
+        if previous or not lock.admits(mode):
             return False
     return True
 
@@ -161,7 +161,7 @@ def _position(state: State, waiter: Waiter) -> int:
 
     It counts from the tail of each queue, which is fast for a new waiter.
     """
-    places = 0
+    position = 0
     for name, _ in waiter.wants:
         queue = state.lock(name).queue
         behind = 0
@@ -169,17 +169,17 @@ def _position(state: State, waiter: Waiter) -> int:
             if arrival <= waiter.arrival:
                 break
             behind += 1
-        places += len(queue) - behind - 1
-    return places
+        position += len(queue) - behind - 1
+    return position
 
 
 # -- re-entrancy
 
 
-def _held_by(state: State, ask: Acquire) -> Hold | None:
+def _held_by(state: State, command: Acquire) -> Hold | None:
     """Returns the hold that the requesting agent already has on the requested lock in its session, if any."""
-    agent = Agent(ask.request.key.caller, ask.session, ask.agent)
-    return _hold_of(state, agent, ask.wants[0].name)
+    agent = Agent(command.request.key.caller, command.session, command.agent)
+    return _hold_of(state, agent, command.wants[0].name)
 
 
 def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
@@ -187,116 +187,116 @@ def _hold_of(state: State, agent: Agent, name: str) -> Hold | None:
     return next((state.holds[token] for token in state.of_agent(agent).holds if token in holders), None)
 
 
-def _again(turn: Turn, ask: Acquire, hold: Hold) -> Outcome:
+def _reenter(txn: Turn, command: Acquire, hold: Hold) -> Outcome:
     """Re-enters a hold that the agent already has, unless the request would upgrade it from shared to exclusive."""
-    name, mode = ask.wants[0]
-    if mode is Mode.EXCLUSIVE and turn.state.lock(name).holders[hold.token] is Mode.SHARED:
-        return keep(turn, ask.request, UpgradeRefused(hold.token), token=hold.token)
+    name, mode = command.wants[0]
+    if mode is Mode.EXCLUSIVE and txn.state.lock(name).holders[hold.token] is Mode.SHARED:
+        return keep(txn, command.request, UpgradeRefused(hold.token), token=hold.token)
     counted = replace(hold, count=hold.count + 1)
-    turn.state.put_hold(counted)
-    granted = Granted(hold.token, turn.state.remaining_ms(hold.lease), count=counted.count)
-    return keep(turn, ask.request, granted, token=hold.token)
+    txn.state.put_hold(counted)
+    granted = Granted(hold.token, txn.state.remaining_ms(hold.lease), count=counted.count)
+    return keep(txn, command.request, granted, token=hold.token)
 
 
-def _let_go(turn: Turn, hold: Hold, *, reason: str = "") -> int:
+def _release_once(txn: Turn, hold: Hold, *, reason: str = "") -> int:
     """Decrements the hold's re-entrancy count, ends the hold if that reaches 0, and returns the remaining count."""
     if hold.count > 1:
-        turn.state.put_hold(replace(hold, count=hold.count - 1))
+        txn.state.put_hold(replace(hold, count=hold.count - 1))
         return hold.count - 1
-    turn.free(hold, What.RELEASED, reason=reason)
+    txn.end_hold(hold, What.RELEASED, reason=reason)
     return 0
 
 
 # -- Release, Cancel, Withdraw, Renew
 
 
-def release(turn: Turn, ask: Release) -> None:
-    turn.answer(ask.call, _release(turn, ask))
+def release(txn: Turn, command: Release) -> None:
+    txn.answer(command.call, _release(txn, command))
 
 
-def _release(turn: Turn, ask: Release) -> Outcome:
-    before = known(turn, ask.request)
-    if before is not None:
-        return repeated_once(turn, before)
-    hold = _named(turn.state, ask)
+def _release(txn: Turn, command: Release) -> Outcome:
+    previous = look_up(txn, command.request)
+    if previous is not None:
+        return replay_final(txn, previous)
+    hold = _hold_to_release(txn.state, command)
     if hold is None:
-        other = turn.state.holds.get(ask.token)
-        name = ask.name or (other.wants[0].name if other else "")
+        other = txn.state.holds.get(command.token)
+        name = command.name or (other.wants[0].name if other else "")
         names = (name,) if name else ()
-        return keep(turn, ask.request, NotHeld(turn.conflict(names).holders), names=names)
-    if ask.force:
-        turn.break_hold(hold, ask)
+        return keep(txn, command.request, NotHeld(txn.conflict(names).holders), names=names)
+    if command.force:
+        txn.break_hold(hold, command)
         count = 0
     else:
-        count = _let_go(turn, hold)
-    return keep(turn, ask.request, Released(hold.token, count), token=hold.token, count=count)
+        count = _release_once(txn, hold)
+    return keep(txn, command.request, Released(hold.token, count), token=hold.token, count=count)
 
 
-def _named(state: State, ask: Release) -> Hold | None:
+def _hold_to_release(state: State, command: Release) -> Hold | None:
     """Returns the hold that a Release identifies, or None if there is none or the caller may not release it."""
-    caller = ask.request.key.caller
-    if ask.by_name:
-        held = [state.holds[token] for token in state.lock(ask.name).holders]
+    caller = command.request.key.caller
+    if command.by_name:
+        held = [state.holds[token] for token in state.lock(command.name).holders]
         return next((hold for hold in held if hold.by_name and not hold.lease and hold.key.caller == caller), None)
-    if ask.session:
-        return _hold_of(state, Agent(caller, ask.session, ask.agent), ask.name)
-    hold = state.holds.get(ask.token)
-    if hold is None or (ask.name and ask.token not in state.lock(ask.name).holders):
+    if command.session:
+        return _hold_of(state, Agent(caller, command.session, command.agent), command.name)
+    hold = state.holds.get(command.token)
+    if hold is None or (command.name and command.token not in state.lock(command.name).holders):
         return None
-    return hold if ask.force or hold.key.caller == caller else None
+    return hold if command.force or hold.key.caller == caller else None
 
 
-def cancel(turn: Turn, ask: Cancel) -> None:
-    turn.answer(ask.call, _cancel(turn, ask))
+def cancel(txn: Turn, command: Cancel) -> None:
+    txn.answer(command.call, _cancel(txn, command))
 
 
-def _cancel(turn: Turn, ask: Cancel) -> Outcome:
-    state = turn.state
-    if is_answered(turn, ask.key):
+def _cancel(txn: Turn, command: Cancel) -> Outcome:
+    state = txn.state
+    if is_answered(txn, command.key):
         return Refusal.ANSWERED
-    record = state.records.get(ask.key)
+    record = state.records.get(command.key)
     if record is None:
-        record = Record(key=ask.key, asked=b"", outcome="Cancelled")
-        turn.expire_record(record)
+        record = Record(key=command.key, asked=b"", outcome="Cancelled")
+        txn.expire_record(record)
     elif record.outcome == "Queued":
-        turn.leave(state.waiters[ask.key], Cancelled(), "cancelled")
+        txn.end_wait(state.waiters[command.key], Cancelled(), "cancelled")
     elif record.outcome == "Granted" and (hold := state.holds.get(record.token)):
-        turn.expire_record(replace(record, outcome="Cancelled"))
-        _let_go(turn, hold, reason="cancelled")
+        txn.expire_record(replace(record, outcome="Cancelled"))
+        _release_once(txn, hold, reason="cancelled")
     return Cancelled()
 
 
-def withdraw(turn: Turn, ask: Withdraw) -> None:
+def withdraw(txn: Turn, command: Withdraw) -> None:
     """Removes the waiter or releases the hold of a call that has ended, unless a retry has taken over the request."""
-    state = turn.state
-    record = state.records.get(ask.key)
+    state = txn.state
+    record = state.records.get(command.key)
     if record and record.outcome == "Queued":
-        waiter = state.waiters[ask.key]
-        if waiter.call == ask.ended and not waiter.session:
-            turn.leave(waiter, Withdrawn(), "withdrawn")
+        waiter = state.waiters[command.key]
+        if waiter.call == command.ended and not waiter.session:
+            txn.end_wait(waiter, Withdrawn(), "withdrawn")
     elif record and record.outcome == "Granted":
         hold = state.holds.get(record.token)
-        if hold and hold.call == ask.ended and not hold.session:
-            turn.expire_record(replace(record, outcome="Withdrawn"))
-            turn.free(hold, What.RELEASED, reason="withdrawn")
-    turn.answer(ask.call, Passed())
+        if hold and hold.call == command.ended and not hold.session:
+            txn.expire_record(replace(record, outcome="Withdrawn"))
+            txn.end_hold(hold, What.RELEASED, reason="withdrawn")
+    txn.answer(command.call, Passed())
 
 
-def renew(turn: Turn, ask: Renew) -> None:
-    turn.answer(ask.call, _renew(turn, ask))
+def renew(txn: Turn, command: Renew) -> None:
+    txn.answer(command.call, _renew(txn, command))
 
 
-def _renew(turn: Turn, ask: Renew) -> Outcome:
-    state = turn.state
-    hold = state.holds.get(ask.token)
-    if hold is None or hold.key.caller != ask.caller:
+def _renew(txn: Turn, command: Renew) -> Outcome:
+    state = txn.state
+    hold = state.holds.get(command.token)
+    if hold is None or hold.key.caller != command.caller:
         return NotHeld()
     if not hold.lease:
         return Refusal.NO_LEASE
     if hold.session:
         return Refusal.IN_SESSION
     lease = state.leases[hold.lease]
-    deadline_ms = turn.now + ask.ttl_ms
+    deadline_ms = txn.now + command.ttl_ms
     if deadline_ms >= lease.deadline_ms:
-        state.put_lease(replace(lease, deadline_ms=deadline_ms, ttl_ms=ask.ttl_ms))
+        state.put_lease(replace(lease, deadline_ms=deadline_ms, ttl_ms=command.ttl_ms))
     return Renewed(state.remaining_ms(lease.id))

@@ -22,37 +22,37 @@ before the table existed.
 """
 
 
-def validate(ask: ChangeMember) -> str:
+def validate(command: ChangeMember) -> str:
     """Returns the reason why a proposed ChangeMember must not enter the log, or an empty string if it is valid."""
-    if ask.part not in (LEARNS, GONE):
-        return f"part: is {ask.part}; it must be {LEARNS} (add a node) or {GONE} (remove it)"
+    if command.part not in (LEARNS, GONE):
+        return f"part: is {command.part}; it must be {LEARNS} (add a node) or {GONE} (remove it)"
     return (
         "only part and node may be set"
-        if ask.disk or ask.after or ask.founders or ask.refused or ask.is_passing
+        if command.disk or command.after or command.founders or command.refused or command.is_passing
         else ""
     )
 
 
-def change(turn: Turn, ask: ChangeMember) -> None:
-    state = turn.state
-    if not ask.refused and ask.after == state.scalars.member_changes and _is_next(state, ask):
+def change(txn: Turn, command: ChangeMember) -> None:
+    state = txn.state
+    if not command.refused and command.after == state.scalars.member_changes and _is_legal_step(state, command):
         if not state.members:
-            for founder in ask.founders:
+            for founder in command.founders:
                 state.put_member(Member(founder.disk, founder.node, VOTES))
         for other in list(state.members.values()):
-            if other.node == ask.node and other.disk != ask.disk and other.part != GONE:
+            if other.node == command.node and other.disk != command.disk and other.part != GONE:
                 state.put_member(Member(other.disk, other.node, GONE))
-        state.put_member(Member(ask.disk, ask.node, ask.part))
-        state.set_scalars(member_changes=ask.after + 1)
-    turn.answer(ask.call, MemberChanged(ask.refused, ask.is_passing))
+        state.put_member(Member(command.disk, command.node, command.part))
+        state.set_scalars(member_changes=command.after + 1)
+    txn.answer(command.call, MemberChanged(command.refused, command.is_passing))
 
 
-def _is_next(state: State, ask: ChangeMember) -> bool:
+def _is_legal_step(state: State, command: ChangeMember) -> bool:
     """Returns whether the change is a legal next step: a new member starts as a learner, and a role only advances."""
     if not state.members:
-        return bool(ask.founders)
-    known = state.members.get(ask.disk)
-    return ask.part == LEARNS if known is None else known.node == ask.node and known.part < ask.part
+        return bool(command.founders)
+    known = state.members.get(command.disk)
+    return command.part == LEARNS if known is None else known.node == command.node and known.part < command.part
 
 
 class Roster(Struct, frozen=True):

@@ -34,7 +34,7 @@ class Holder(Struct, frozen=True, gc=False, kw_only=True):
     """The authenticated caller that acquired the hold. It is empty if authentication is disabled."""
 
 
-class Waiting(Struct, frozen=True, gc=False, kw_only=True):
+class WaiterInfo(Struct, frozen=True, gc=False, kw_only=True):
     """Describes one waiter on one lock, as it is reported to callers. `position` counts the waiters ahead of it."""
 
     name: str
@@ -52,7 +52,7 @@ class Waiting(Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Conflict(Struct, frozen=True, gc=False):
-    """Describes what blocks a request: up to HOLDERS_SHOWN holds, the number of waiters, and any lock delay."""
+    """Describes what blocks a request: up to HOLDERS_REPORTED_MAX holds, the number of waiters, and any delay."""
 
     holders: tuple[Holder, ...] = ()
     waiters: int = 0
@@ -164,15 +164,15 @@ class LockState(Struct, frozen=True, gc=False):
     """Reports the state of one lock. `holders` and `waiters` may be truncated, but the counts are always complete."""
 
     holders: tuple[Holder, ...] = ()
-    waiters: tuple[Waiting, ...] = ()
+    waiters: tuple[WaiterInfo, ...] = ()
     holders_count: int = 0
     waiters_count: int = 0
     delayed_until_ms: int = 0
 
 
-class Page(Struct, frozen=True, gc=False):
+class HoldPage(Struct, frozen=True, gc=False):
     holders: tuple[Holder, ...]
-    waiters: tuple[Waiting, ...] = ()
+    waiters: tuple[WaiterInfo, ...] = ()
     next: str = ""
     """The lock name after which the next page starts, or an empty string on the last page."""
 
@@ -208,7 +208,7 @@ class CredentialRevoked(Struct, frozen=True, gc=False):
     found: bool
 
 
-class CredentialShown(Struct, frozen=True, gc=False, kw_only=True):
+class CredentialInfo(Struct, frozen=True, gc=False, kw_only=True):
     """Describes an access token for a listing, without the hash of its secret."""
 
     id: int
@@ -222,7 +222,7 @@ class CredentialShown(Struct, frozen=True, gc=False, kw_only=True):
 class Credentials(Struct, frozen=True, gc=False):
     """Holds one page of access tokens. The next page starts after the ID `next`, which is 0 on the last page."""
 
-    shown: tuple[CredentialShown, ...]
+    entries: tuple[CredentialInfo, ...]
     next: int = 0
 
 
@@ -237,7 +237,7 @@ class MemberChanged(Struct, frozen=True, gc=False):
     """True if the refusal is temporary, so that a retry may succeed."""
 
 
-class Used(Struct, frozen=True, gc=False):
+class QuotaUsage(Struct, frozen=True, gc=False):
     """Reports one limit of a quota and its current usage. Exactly one of `prefix` and `identity` is set."""
 
     prefix: str
@@ -250,18 +250,18 @@ class Used(Struct, frozen=True, gc=False):
 class OverQuota(Struct, frozen=True, gc=False):
     """An Acquire or OpenSession was refused because it would exceed this limit of a quota."""
 
-    bound: Used
+    usage: QuotaUsage
 
 
 class QuotaSet(Struct, frozen=True, gc=False):
     """Reports whether a quota existed before a SetQuota, and its limits now. `bounds` is empty if it was removed."""
 
     was_there: bool
-    bounds: tuple[Used, ...]
+    bounds: tuple[QuotaUsage, ...]
 
 
 class Quotas(Struct, frozen=True, gc=False):
-    bounds: tuple[Used, ...]
+    bounds: tuple[QuotaUsage, ...]
 
 
 class Refusal(Enum):
@@ -299,7 +299,7 @@ Outcome = (
     | Kept
     | Closed
     | LockState
-    | Page
+    | HoldPage
     | TokenState
     | Registered
     | Unregistered

@@ -3,19 +3,19 @@
 from collections.abc import Iterator
 
 from lockd.machine.commands import CheckToken, Get, IsLocked, ListHolds, Mode
-from lockd.machine.constants import HOLDERS_SHOWN, NAMES_PER_PAGE
-from lockd.machine.outcomes import Holder, LockState, Page, TokenState, Waiting
+from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_PAGE
+from lockd.machine.outcomes import Holder, HoldPage, LockState, TokenState, WaiterInfo
 from lockd.machine.state import State
 from lockd.machine.tables import Waiter
 from lockd.machine.transaction import holder, holders
 
 
-def is_locked(state: State, ask: IsLocked) -> LockState:
-    return _lock_state(state, ask.name, holders_max=HOLDERS_SHOWN, waiters_max=0)
+def is_locked(state: State, command: IsLocked) -> LockState:
+    return _lock_state(state, command.name, holders_max=HOLDERS_REPORTED_MAX, waiters_max=0)
 
 
-def get(state: State, ask: Get) -> LockState:
-    return _lock_state(state, ask.name, holders_max=ask.limit, waiters_max=ask.limit)
+def get(state: State, command: Get) -> LockState:
+    return _lock_state(state, command.name, holders_max=command.limit, waiters_max=command.limit)
 
 
 def _lock_state(state: State, name: str, *, holders_max: int, waiters_max: int) -> LockState:
@@ -29,78 +29,78 @@ def _lock_state(state: State, name: str, *, holders_max: int, waiters_max: int) 
     )
 
 
-def list_holds(state: State, ask: ListHolds) -> Page:
+def list_holds(state: State, command: ListHolds) -> HoldPage:
     """Returns one page of holds, and optionally of waiters, in order of lock name.
 
     A lock is never split across pages, so a page may exceed its limit by the holds and waiters of its last lock (at
     most `limit` of each).
     """
-    if ask.token:
-        return _names_of_hold(state, ask)
+    if command.token:
+        return _names_of_hold(state, command)
     found: list[Holder] = []
-    waiting: list[Waiting] = []
+    waiting: list[WaiterInfo] = []
     last = ""
-    for looked_at, name in enumerate(state.names_after(ask.prefix, ask.after)):
-        if len(found) + len(waiting) >= ask.limit or looked_at == NAMES_PER_PAGE:
-            return Page(tuple(found), tuple(waiting), next=last)
-        found += _holders_asked_for(state, ask, name)
-        if ask.with_waiters:
-            waiting += _waiters_asked_for(state, ask, name)
+    for scanned, name in enumerate(state.names_after(command.prefix, command.after)):
+        if len(found) + len(waiting) >= command.limit or scanned == NAMES_PER_PAGE:
+            return HoldPage(tuple(found), tuple(waiting), next=last)
+        found += _matching_holders(state, command, name)
+        if command.with_waiters:
+            waiting += _matching_waiters(state, command, name)
         last = name
-    return Page(tuple(found), tuple(waiting))
+    return HoldPage(tuple(found), tuple(waiting))
 
 
-def _names_of_hold(state: State, ask: ListHolds) -> Page:
+def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
     """Lists the locks of the hold with the requested fencing token, of which there are at most SET_MAX.
 
     They are all on one page, because `next` could reveal a name that the caller may not see.
     """
-    hold = state.holds.get(ask.token)
+    hold = state.holds.get(command.token)
     if hold is None:
-        return Page(())
-    wants = [want for want in hold.wants if want.name.startswith(ask.prefix) and want.name > ask.after]
-    found = [holder(state, hold, name, mode) for name, mode in sorted(wants) if _is_asked_for(ask, hold.owner, mode)]
-    return Page(tuple(found))
+        return HoldPage(())
+    wants = [want for want in hold.wants if want.name.startswith(command.prefix) and want.name > command.after]
+    found = [holder(state, hold, name, mode) for name, mode in sorted(wants) if _matches(command, hold.owner, mode)]
+    return HoldPage(tuple(found))
 
 
-def _holders_asked_for(state: State, ask: ListHolds, name: str) -> list[Holder]:
+def _matching_holders(state: State, command: ListHolds, name: str) -> list[Holder]:
     held = [(state.holds[token], mode) for token, mode in state.lock(name).holders.items()]
-    found = [(hold, mode) for hold, mode in held if _is_asked_for(ask, hold.owner, mode)]
-    return [holder(state, hold, name, mode) for hold, mode in found[: ask.limit]]
+    found = [(hold, mode) for hold, mode in held if _matches(command, hold.owner, mode)]
+    return [holder(state, hold, name, mode) for hold, mode in found[: command.limit]]
 
 
-def _waiters_asked_for(state: State, ask: ListHolds, name: str) -> list[Waiting]:
-    found: list[Waiting] = []
+def _matching_waiters(state: State, command: ListHolds, name: str) -> list[WaiterInfo]:
+    found: list[WaiterInfo] = []
     lock = state.lock(name)
     for position, key in enumerate(lock.queue):
-        if len(found) == ask.limit:
+        if len(found) == command.limit:
             break
         waiter = state.waiters[key]
         mode = Mode.EXCLUSIVE if key in lock.exclusives else Mode.SHARED
-        if _is_asked_for(ask, waiter.owner, mode):
+        if _matches(command, waiter.owner, mode):
             found.append(_waiting(waiter, name, position))
     return found
 
 
-def _is_asked_for(ask: ListHolds, owner: str, mode: Mode) -> bool:
-    return ask.owner in ("", owner) and ask.mode in (None, mode)
+def _matches(command: ListHolds, owner: str, mode: Mode) -> bool:
+    return command.owner in ("", owner) and command.mode in (None, mode)
 
 
-def check_token(state: State, ask: CheckToken) -> TokenState:
-    is_current = ask.token in state.lock(ask.name).holders
-    return TokenState(is_current, tuple(holders(state, ask.name, HOLDERS_SHOWN)))
+def check_token(state: State, command: CheckToken) -> TokenState:
+    is_current = command.token in state.lock(command.name).holders
+    return TokenState(is_current, tuple(holders(state, command.name, HOLDERS_REPORTED_MAX)))
 
 
-def _waiters(state: State, name: str, most: int) -> Iterator[Waiting]:
+def _waiters(state: State, name: str, limit: int) -> Iterator[WaiterInfo]:
     for position, key in enumerate(state.lock(name).queue):
-        if position == most:
+        if position == limit:
             return
         yield _waiting(state.waiters[key], name, position)
 
 
-def _waiting(waiter: Waiter, name: str, position: int) -> Waiting:
+def _waiting(waiter: Waiter, name: str, position: int) -> WaiterInfo:
     mode = next(want.mode for want in waiter.wants if want.name == name)
-    return Waiting(
+    return WaiterInfo(
         name=name,
         mode=mode,
         position=position,

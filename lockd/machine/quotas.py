@@ -9,7 +9,7 @@ from collections import Counter
 
 from lockd.machine.commands import Counted, ListQuotas, Request, SetQuota, Want
 from lockd.machine.constants import QUOTAS_MAX
-from lockd.machine.dedup import keep, known, repeated_once
+from lockd.machine.dedup import keep, look_up, replay_final
 from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, Refusal
 from lockd.machine.state import State
 from lockd.machine.tables import Quota, QuotaKey
@@ -18,57 +18,57 @@ from lockd.machine.transaction import Turn
 QUOTA_MAX = 2**32 - 1
 
 
-def validate(ask: SetQuota) -> str:
+def validate(command: SetQuota) -> str:
     """Returns the reason why a SetQuota must not enter the log, or an empty string if it is valid."""
-    counted = [bound.counts for bound in ask.bounds]
-    if bool(ask.prefix) == bool(ask.identity):
+    counted = [limit.counts for limit in command.bounds]
+    if bool(command.prefix) == bool(command.identity):
         return "prefix, identity: exactly one must be set"
     if len(set(counted)) < len(counted):
         return "bounds: a resource is listed twice"
-    if ask.prefix and Counted.SESSIONS in counted:
+    if command.prefix and Counted.SESSIONS in counted:
         return "bounds: sessions cannot be limited by prefix"
-    if any(not 0 <= bound.most <= QUOTA_MAX for bound in ask.bounds):
+    if any(not 0 <= limit.most <= QUOTA_MAX for limit in command.bounds):
         return f"bounds: a limit must be 0 to {QUOTA_MAX}"
     return ""
 
 
-def set_quota(turn: Turn, ask: SetQuota) -> None:
-    turn.answer(ask.call, _set(turn, ask))
+def set_quota(txn: Turn, command: SetQuota) -> None:
+    txn.answer(command.call, _set(txn, command))
 
 
-def _set(turn: Turn, ask: SetQuota) -> Outcome:
-    before = known(turn, ask.request)
-    if before is not None:
-        return repeated_once(turn, before)
-    state, key = turn.state, QuotaKey(ask.prefix, ask.identity)
+def _set(txn: Turn, command: SetQuota) -> Outcome:
+    previous = look_up(txn, command.request)
+    if previous is not None:
+        return replay_final(txn, previous)
+    state, key = txn.state, QuotaKey(command.prefix, command.identity)
     present = state.quotas.get(key)
-    if ask.bounds:
+    if command.bounds:
         if present is None and len(state.quotas) >= QUOTAS_MAX:
             return Refusal.TOO_MANY_QUOTAS
-        bounds = {bound.counts: bound for bound in (*(present.bounds if present else ()), *ask.bounds)}
-        ordered = sorted(bounds.values(), key=lambda bound: bound.counts.value)
-        state.put_quota(Quota(ask.prefix, ask.identity, tuple(ordered)))
+        bounds = {limit.counts: limit for limit in (*(present.bounds if present else ()), *command.bounds)}
+        ordered = sorted(bounds.values(), key=lambda limit: limit.counts.value)
+        state.put_quota(Quota(command.prefix, command.identity, tuple(ordered)))
     elif present is not None:
         state.drop_quota(key)
     done = QuotaSet(present is not None, state.quota_usage(key))
-    return keep(turn, ask.request, done, count=int(done.was_there), names=tuple(key))
+    return keep(txn, command.request, done, count=int(done.was_there), names=tuple(key))
 
 
-def list_quotas(state: State, _ask: ListQuotas) -> Quotas:
+def list_quotas(state: State, _command: ListQuotas) -> Quotas:
     return Quotas(tuple([used for key in sorted(state.quotas) for used in state.quota_usage(key)]))
 
 
-def refused(turn: Turn, request: Request, counts: Counted, wants: tuple[Want, ...] = ()) -> Outcome | None:
+def refused(txn: Turn, request: Request, counts: Counted, wants: tuple[Want, ...] = ()) -> Outcome | None:
     """Returns OverQuota if the request would exceed a quota on the resource `counts`, and otherwise None.
 
     `wants` lists the locks that the request would hold or wait for, and is empty for a new session. A refusal is
     recorded, because a duplicate of the request may still be in flight.
     """
-    state, caller = turn.state, request.key.caller
-    needed = Counter(state.tallies.counting(caller, wants) if wants else [QuotaKey("", caller)])
+    state, caller = txn.state, request.key.caller
+    needed = Counter(state.quota_counters.applicable(caller, wants) if wants else [QuotaKey("", caller)])
     for key, more in needed.items():
         for usage in state.quota_usage(key):
             if usage.counts is counts and usage.used + more > usage.most:
                 names = (usage.prefix, usage.identity, counts.name)
-                return keep(turn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)
+                return keep(txn, request, OverQuota(usage), token=usage.used, count=usage.most, names=names)
     return None

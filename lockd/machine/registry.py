@@ -7,26 +7,26 @@ from lockd.machine.tables import Entry
 from lockd.machine.transaction import Turn
 
 
-def register(turn: Turn, ask: Register) -> None:
-    state = turn.state
-    id = state.registered(ask.kind, ask.name)
+def register(txn: Turn, command: Register) -> None:
+    state = txn.state
+    id = state.registered(command.kind, command.name)
     if not id:
         id = state.scalars.last_entry_id + 1
         state.set_scalars(last_entry_id=id)
-        state.put_entry(Entry(id, ask.kind, ask.name))
-    turn.answer(ask.call, Registered(ask.kind, ((id, ask.name),)))
+        state.put_entry(Entry(id, command.kind, command.name))
+    txn.answer(command.call, Registered(command.kind, ((id, command.name),)))
 
 
-def unregister(turn: Turn, ask: Unregister) -> None:
-    state = turn.state
-    entry = state.registry.get(ask.id)
-    if entry is None or entry.kind is not ask.kind:
-        turn.answer(ask.call, Unregistered(found=False))
+def unregister(txn: Turn, command: Unregister) -> None:
+    state = txn.state
+    entry = state.registry.get(command.id)
+    if entry is None or entry.kind is not command.kind:
+        txn.answer(command.call, Unregistered(found=False))
         return
     in_use = _is_in_use(state, entry)
     if not in_use:
         state.drop_entry(entry)
-    turn.answer(ask.call, Unregistered(found=True, in_use=in_use))
+    txn.answer(command.call, Unregistered(found=True, in_use=in_use))
 
 
 def _is_in_use(state: State, entry: Entry) -> bool:
@@ -34,11 +34,11 @@ def _is_in_use(state: State, entry: Entry) -> bool:
     return state.owns_anything(entry.name) if entry.kind is Kind.CLIENT else not state.lock(entry.name).is_idle
 
 
-def list_registered(state: State, ask: ListRegistered) -> Registered:
-    if ask.name or ask.id:
-        entry = state.registry.get(ask.id or state.registered(ask.kind, ask.name))
-        is_there = entry is not None and entry.kind is ask.kind
-        return Registered(ask.kind, ((entry.id, entry.name),) if entry and is_there else ())
-    ids, more = state.registered_after(ask.kind, ask.after, ask.limit)
+def list_registered(state: State, command: ListRegistered) -> Registered:
+    if command.name or command.id:
+        entry = state.registry.get(command.id or state.registered(command.kind, command.name))
+        is_there = entry is not None and entry.kind is command.kind
+        return Registered(command.kind, ((entry.id, entry.name),) if entry and is_there else ())
+    ids, more = state.registered_after(command.kind, command.after, command.limit)
     page = tuple([(id, state.registry[id].name) for id in ids])
-    return Registered(ask.kind, page, ids[-1] if ids and more else 0)
+    return Registered(command.kind, page, ids[-1] if ids and more else 0)

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from lockd.machine.commands import CloseSession, Counted, KeepAlive, OpenNode, OpenSession
 from lockd.machine.constants import WAIT_GRACE_MS
-from lockd.machine.dedup import keep, known, repeated_once
+from lockd.machine.dedup import keep, look_up, replay_final
 from lockd.machine.expiry import end_lease, end_node
 from lockd.machine.outcomes import Closed, Kept, Opened, Outcome, Passed, Refusal, SessionEnded, Superseded
 from lockd.machine.quotas import refused
@@ -12,70 +12,70 @@ from lockd.machine.tables import Lease, NodeKey, NodeLease
 from lockd.machine.transaction import Turn
 
 
-def open_session(turn: Turn, ask: OpenSession) -> None:
-    turn.answer(ask.call, _open(turn, ask))
+def open_session(txn: Turn, command: OpenSession) -> None:
+    txn.answer(command.call, _open(txn, command))
 
 
-def _open(turn: Turn, ask: OpenSession) -> Outcome:
-    before = known(turn, ask.request)
-    if before is not None:
-        return repeated_once(turn, before)
-    state, id = turn.state, turn.last_lease + 1
-    if state.quotas and (over := refused(turn, ask.request, Counted.SESSIONS)):
-        return over
-    turn.last_lease = id
-    caller = ask.request.key.caller
+def _open(txn: Turn, command: OpenSession) -> Outcome:
+    previous = look_up(txn, command.request)
+    if previous is not None:
+        return replay_final(txn, previous)
+    state, id = txn.state, txn.last_lease + 1
+    if state.quotas and (refusal := refused(txn, command.request, Counted.SESSIONS)):
+        return refusal
+    txn.last_lease = id
+    caller = command.request.key.caller
     lease = Lease(
         id=id,
-        deadline_ms=turn.now + ask.ttl_ms,
-        ttl_ms=ask.ttl_ms,
+        deadline_ms=txn.now + command.ttl_ms,
+        ttl_ms=command.ttl_ms,
         is_session=True,
         caller=caller,
-        owner=ask.owner,
+        owner=command.owner,
     )
     state.put_lease(lease)
-    return keep(turn, ask.request, Opened(id, ask.ttl_ms, ask.ttl_ms), token=id)
+    return keep(txn, command.request, Opened(id, command.ttl_ms, command.ttl_ms), token=id)
 
 
-def keep_alive(turn: Turn, ask: KeepAlive) -> None:
-    state = turn.state
-    lease = state.session(ask.session, ask.caller)
+def keep_alive(txn: Turn, command: KeepAlive) -> None:
+    state = txn.state
+    lease = state.session(command.session, command.caller)
     if lease is None:
-        turn.answer(ask.call, SessionEnded())
+        txn.answer(command.call, SessionEnded())
         return
-    deadline_ms = turn.now + lease.ttl_ms
+    deadline_ms = txn.now + lease.ttl_ms
     if deadline_ms > lease.deadline_ms:
         state.put_lease(replace(lease, deadline_ms=deadline_ms))
-    turn.answer(ask.call, Kept(state.remaining_ms(lease.id)))
+    txn.answer(command.call, Kept(state.remaining_ms(lease.id)))
 
 
-def close_session(turn: Turn, ask: CloseSession) -> None:
+def close_session(txn: Turn, command: CloseSession) -> None:
     """Starts to end a session. The call is answered once all its waiters and holds are gone, perhaps entries later."""
-    lease = turn.state.leases.get(ask.session)
-    if lease is None or not lease.is_session or lease.caller != ask.caller:
-        turn.answer(ask.call, Closed())
+    lease = txn.state.leases.get(command.session)
+    if lease is None or not lease.is_session or lease.caller != command.caller:
+        txn.answer(command.call, Closed())
         return
-    if lease.closer is not None and lease.closer != ask.call:
-        turn.answer(lease.closer, Superseded())
-    closing = replace(lease, ending=True, closed=lease.closed or not lease.ending, closer=ask.call)
-    turn.state.put_lease(closing)
-    end_lease(turn, closing)
+    if lease.closer is not None and lease.closer != command.call:
+        txn.answer(lease.closer, Superseded())
+    closing = replace(lease, ending=True, closed=lease.closed or not lease.ending, closer=command.call)
+    txn.state.put_lease(closing)
+    end_lease(txn, closing)
 
 
-def open_node(turn: Turn, ask: OpenNode) -> None:
+def open_node(txn: Turn, command: OpenNode) -> None:
     """Opens or renews a node's lease.
 
     This also ends the leases of earlier incarnations of the node, and so withdraws their waiters that have no session.
     """
-    state = turn.state
-    mine = NodeKey(ask.call.node, ask.call.life)
+    state = txn.state
+    mine = NodeKey(command.call.node, command.call.life)
     for key in [key for key in sorted(state.nodes) if key.node == mine.node and key != mine]:
         node = replace(state.nodes[key], ending=True)
         state.put_node(node)
-        end_node(turn, node)
+        end_node(txn, node)
     present = state.nodes.get(mine)
     if present is not None and present.ending:
-        turn.answer(ask.call, Refusal.STALE_NODE)  # the next entries finish ending the old lease
+        txn.answer(command.call, Refusal.STALE_NODE)  # the next entries finish ending the old lease
         return
-    state.put_node(NodeLease(mine.node, mine.life, turn.now + WAIT_GRACE_MS))
-    turn.answer(ask.call, Passed())
+    state.put_node(NodeLease(mine.node, mine.life, txn.now + WAIT_GRACE_MS))
+    txn.answer(command.call, Passed())

@@ -42,26 +42,26 @@ def _of_request(row: Hold | Waiter) -> int:
         texts = f"{row.owner}{row.reason}{row.agent}{row.wants[0].name}"
         if texts.isascii():
             return len(texts) + (_AGENT if row.agent else 0)
-    size = _texts((row.owner, row.reason, row.agent, *[name for name, _ in row.wants]))
+    size = _string_bytes((row.owner, row.reason, row.agent, *[name for name, _ in row.wants]))
     if row.agent:
         size += _AGENT
     if row.metadata:
-        size += sum([_PAIR + _texts(pair) for pair in row.metadata])
+        size += sum([_PAIR + _string_bytes(pair) for pair in row.metadata])
     return size
 
 
 def of_record(record: Record) -> int:
     if not (record.names or record.cycle):
         return 0
-    return len(record.names) * _NAMED + _texts(record.names) + sum(map(_of_link, record.cycle))
+    return len(record.names) * _NAMED + _string_bytes(record.names) + sum(map(_of_link, record.cycle))
 
 
 def _of_link(link: Link) -> int:
-    return _LINK + _texts((link.owner, link.agent, link.name))
+    return _LINK + _string_bytes((link.owner, link.agent, link.name))
 
 
 def of_lease(lease: Lease) -> int:
-    return _texts((lease.owner,)) if lease.owner else 0
+    return _string_bytes((lease.owner,)) if lease.owner else 0
 
 
 def of_mark(mark: Mark | None) -> int:
@@ -69,14 +69,14 @@ def of_mark(mark: Mark | None) -> int:
 
 
 def of_entry(entry: Entry) -> int:
-    return _texts((entry.name,))
+    return _string_bytes((entry.name,))
 
 
 def of_credential(credential: Credential) -> int:
-    return len(credential.prefixes) * _NAMED + _texts(credential.prefixes)
+    return len(credential.prefixes) * _NAMED + _string_bytes(credential.prefixes)
 
 
-def _texts(texts: Iterable[str]) -> int:
+def _string_bytes(texts: Iterable[str]) -> int:
     """Estimates the memory of some strings. Python uses up to four bytes per character if a string is
     not pure ASCII.
     """

@@ -7,7 +7,7 @@ order.
 from msgspec.structs import replace
 
 from lockd.machine.commands import Acquire, Call, Key, Mode, Release, Want
-from lockd.machine.constants import HOLDERS_SHOWN, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
+from lockd.machine.constants import HOLDERS_REPORTED_MAX, NAMES_PER_ENTRY, RECORD_KEEP_MS, TOKEN_MAX, WAITERS_PER_ENTRY
 from lockd.machine.outcomes import (
     Answer,
     Applied,
@@ -30,7 +30,7 @@ class Turn:
     def __init__(self, state: State) -> None:
         """Starts the transaction. The entry must already have advanced the state's clock."""
         self.state, self.now = state, state.scalars.clock_ms
-        self.kept_until_ms = self.now + RECORD_KEEP_MS
+        self.record_expiry_ms = self.now + RECORD_KEEP_MS
         """The expiry time of the request records and marks that this entry writes."""
         self.last_mark: Mark | None = None
         """The mark that this entry wrote most recently, if any."""
@@ -45,7 +45,7 @@ class Turn:
         self._revision, self._last_token, self.last_lease = scalars.revision, scalars.last_token, scalars.last_lease
         """These counters are written back to the state by finish()."""
 
-    def applied(self) -> Applied:
+    def finish(self) -> Applied:
         """Writes the counters back to the state and returns the entry's results. Call it once, at the end."""
         if self._events or self.last_lease != self.state.scalars.last_lease:
             self.state.set_scalars(revision=self._revision, last_token=self._last_token, last_lease=self.last_lease)
@@ -56,16 +56,16 @@ class Turn:
     def answer(self, call: Call, outcome: Outcome, key: Key | None = None) -> None:
         self.answers.append(Answer(call, outcome, key))
 
-    def tell(self, what: What, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
+    def emit(self, kind: What, row: Hold | Waiter, token: int, reason: str, since_ms: int) -> Event:
         """Appends an event about a hold or waiter, and returns it. `token` is 0 for a waiter."""
         revision = self._revision = self._revision + 1
-        event = Event(revision, what, row.wants, self.now, token, row.owner, row.session, reason, "", "", "", since_ms)
+        event = Event(revision, kind, row.wants, self.now, token, row.owner, row.session, reason, "", "", "", since_ms)
         self._events.append(event)
         return event
 
     def expire_record(self, record: Record) -> None:
         """Stores a request record that expires after RECORD_KEEP_MS, because no waiter or hold keeps it alive."""
-        self.state.put_record(replace(record, until_ms=self.kept_until_ms))
+        self.state.put_record(replace(record, until_ms=self.record_expiry_ms))
 
     # -- holds
 
@@ -97,14 +97,14 @@ class Turn:
             by_name,
         )
         state.put_hold(hold)
-        self.tell(What.GRANTED, hold, token, hold.reason, since_ms)
+        self.emit(What.GRANTED, hold, token, hold.reason, since_ms)
         return hold
 
     def break_hold(self, hold: Hold, by: Release) -> None:
         """Ends a hold on an operator's request, regardless of its re-entrancy count."""
-        self.free(hold, What.BROKEN, reason=by.reason, by=by)
+        self.end_hold(hold, What.BROKEN, reason=by.reason, by=by)
 
-    def free(self, hold: Hold, what: What, *, reason: str = "", by: Release | None = None) -> None:
+    def end_hold(self, hold: Hold, kind: What, *, reason: str = "", by: Release | None = None) -> None:
         """Ends a hold and its own lease, and starts the expiry of its request records.
 
         If the hold expired or was broken, its lock delay begins.
@@ -116,7 +116,7 @@ class Turn:
             state.drop_lease(state.leases[hold.lease])
         for record in state.records_of_hold(hold):
             self.expire_record(record)
-        if hold.lock_delay_ms and what in (What.EXPIRED, What.BROKEN):
+        if hold.lock_delay_ms and kind in (What.EXPIRED, What.BROKEN):
             until_ms = self.now + hold.lock_delay_ms
             for name, mode in hold.wants:
                 if until_ms > state.lock(name).delays.get(mode, 0):
@@ -125,7 +125,7 @@ class Turn:
             for name, _ in hold.wants:
                 if state.lock(name).queue:
                     self.dirty[name] = None
-        event = self.tell(what, hold, hold.token, reason, hold.acquired_ms)
+        event = self.emit(kind, hold, hold.token, reason, hold.acquired_ms)
         if by:
             identity = by.request.key.caller
             event = self._events[-1] = replace(event, by=by.owner, by_identity=identity, by_credential=by.credential)
@@ -139,29 +139,29 @@ class Turn:
 
     # -- waiters
 
-    def leave(self, waiter: Waiter, outcome: Outcome, why: str) -> None:
+    def end_wait(self, waiter: Waiter, outcome: Outcome, reason: str) -> None:
         """Removes a waiter without granting it, records the outcome, and sends that to the waiting call."""
-        self._take_out(waiter, type(outcome).__name__, why)
+        self._dequeue(waiter, type(outcome).__name__, reason)
         self.answer(waiter.call, outcome, waiter.key)
 
     def time_out(self, waiter: Waiter) -> None:
         """Removes a waiter whose wait has timed out, and tells its call which other requests block the locks."""
-        names = self._take_out(waiter, TimedOut.__name__, "timed out")
+        names = self._dequeue(waiter, TimedOut.__name__, "timed out")
         self.answer(waiter.call, TimedOut(self.conflict(names)), waiter.key)
 
-    def _take_out(self, waiter: Waiter, outcome: str, why: str) -> tuple[str, ...]:
+    def _dequeue(self, waiter: Waiter, outcome: str, reason: str) -> tuple[str, ...]:
         state = self.state
         state.drop_waiter(waiter)
         names = tuple(name for name, _ in waiter.wants)
         self.expire_record(replace(state.records[waiter.key], outcome=outcome, names=names))
         self.dirty.update(dict.fromkeys(names))
-        event = self.tell(What.LEFT, waiter, 0, why, waiter.since_ms)
+        event = self.emit(What.LEFT, waiter, 0, reason, waiter.since_ms)
         self._ended.append(Ended(waiter, event, with_session=False))
         return names
 
     # -- the queues
 
-    def serve(self) -> None:
+    def grant_waiters(self) -> None:
         """Grants, in arrival order, every waiter on a dirty lock that is no longer blocked.
 
         One pass is enough: a grant turns queue positions into holds of the same modes, which unblocks nobody.
@@ -213,8 +213,8 @@ class Turn:
     # -- conflicts
 
     def conflict(self, names: tuple[str, ...]) -> Conflict:
-        """Describes what blocks these locks: up to HOLDERS_SHOWN holders, the number of waiters, and the last lock
-        delay.
+        """Describes what blocks these locks: up to HOLDERS_REPORTED_MAX holders, the number of waiters, and the
+        end of the longest lock delay.
         """
         holders: list[Holder] = []
         waiters = delayed_until_ms = 0
@@ -222,18 +222,18 @@ class Turn:
             lock = self.state.lock(name)
             waiters += len(lock.queue)
             delayed_until_ms = max(delayed_until_ms, lock.delayed_until_ms)
-            holders += self.holders(name, HOLDERS_SHOWN - len(holders))
+            holders += self.holders(name, HOLDERS_REPORTED_MAX - len(holders))
         return Conflict(tuple(holders), waiters, delayed_until_ms)
 
-    def holders(self, name: str, most: int) -> list[Holder]:
-        return holders(self.state, name, most)
+    def holders(self, name: str, limit: int) -> list[Holder]:
+        return holders(self.state, name, limit)
 
 
-def holders(state: State, name: str, most: int) -> list[Holder]:
+def holders(state: State, name: str, limit: int) -> list[Holder]:
     """Returns up to `most` holders of a lock, in the order in which they were granted."""
     found: list[Holder] = []
     for token, mode in state.lock(name).holders.items():
-        if len(found) >= most:
+        if len(found) >= limit:
             break
         found.append(holder(state, state.holds[token], name, mode))
     return found

@@ -15,13 +15,13 @@ Context = grpc.aio.ServicerContext[Any, Any]
 class Callers:
     """Authenticates gRPC calls."""
 
-    def __init__(self, authentication: KnowsCallers | None, guests: Guests | None = None) -> None:
+    def __init__(self, authentication: KnowsCallers | None, client_certs: Guests | None = None) -> None:
         """Sets up authentication for one group of services.
 
         If `authentication` is None, all callers are anonymous. Health and reflection use that, since they reveal
         nothing about locks. The tracker of client certificates is None if TLS is off.
         """
-        self._authentication, self._guests = authentication, guests
+        self._authentication, self._client_certs = authentication, client_certs
 
     async def caller(self, context: Context, timeout_s: float | None = None) -> Caller:
         """Returns the authenticated caller of a gRPC call. Raises Refused if authentication fails."""
@@ -33,9 +33,9 @@ class Callers:
             return Identity()
         authorization = [_text(value) for key, value in context.invocation_metadata() or () if key == HEADER]
         auth = context.auth_context()
-        if self._guests is not None:
+        if self._client_certs is not None:
             for certificate in auth.get("x509_pem_cert", ()):
-                self._guests.check(context.peer(), certificate)
+                self._client_certs.check(context.peer(), certificate)
         return await self._authentication.identity(authorization, _certificate(auth))
 
 

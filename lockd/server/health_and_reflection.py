@@ -27,7 +27,7 @@ class Health:
 
     def __init__(self, services: Sequence[str], watchers_max: int) -> None:
         self._known = {"", *services}
-        self._places = Places("watchers_max", watchers_max)
+        self._slots = Places("watchers_max", watchers_max)
         self._serving = False
         self._watchers: set[asyncio.Event] = set()
 
@@ -49,19 +49,19 @@ class Health:
 
     async def Watch(self, message: health.HealthCheckRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Streams the health status, and every change of it, until the client disconnects."""
-        with self._places.one(caller.key):
-            await self._tell(message, send)
+        with self._slots.one(caller.key):
+            await self._stream_status(message, send)
 
-    async def _tell(self, message: health.HealthCheckRequest, send: Send) -> None:
+    async def _stream_status(self, message: health.HealthCheckRequest, send: Send) -> None:
         changed = asyncio.Event()
         self._watchers.add(changed)
-        told = None
+        last_sent = None
         try:
             while True:
                 changed.clear()
                 status = self._status(message.service)
-                if status != told:
-                    told = status
+                if status != last_sent:
+                    last_sent = status
                     await send(status.SerializeToString())
                 await changed.wait()
         finally:
@@ -79,11 +79,11 @@ class Reflection:
 
     def __init__(self, services: Sequence[str], watchers_max: int) -> None:
         self._servicer = reflection.aio.ReflectionServicer(services)
-        self._places = Places("watchers_max", watchers_max)
+        self._slots = Places("watchers_max", watchers_max)
 
     async def ServerReflectionInfo(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Answers reflection requests until the client closes its side of the stream."""
-        with self._places.one(caller.key):
+        with self._slots.one(caller.key):
             await self._answer(receive, send)
 
     async def _answer(self, receive: Receive, send: Send) -> None:

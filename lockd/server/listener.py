@@ -15,7 +15,7 @@ KEEPALIVE = (
 ping_timeout_ms, gRPC waits a minute for the answer to a ping, regardless of keepalive_timeout_ms.
 """
 
-MESSAGE_ROOM = 4
+MESSAGE_SIZE_FACTOR = 4
 """gRPC accepts messages up to this multiple of `limits.message_bytes`, so that lockd can answer most oversized requests
 with its own error.
 """
@@ -46,7 +46,7 @@ def server(message_bytes: int, connections_max: int, options: ServerOptions = CO
     return grpc.aio.server(
         options=[
             ("grpc.so_reuseport", 0),
-            ("grpc.max_receive_message_length", MESSAGE_ROOM * message_bytes),
+            ("grpc.max_receive_message_length", MESSAGE_SIZE_FACTOR * message_bytes),
             ("grpc.max_metadata_size", 16 * 1024),
             ("grpc.max_allowed_incoming_connections", connections_max),
             *options,

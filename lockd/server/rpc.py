@@ -56,14 +56,14 @@ class Edge:
     leader_address: Callable[[], str]
     message_bytes: int
     """The size in bytes of the largest request that is accepted."""
-    room: Room
+    shared_limits: Room
     calls: Calls = field(default_factory=Calls)
     cluster_id: Callable[[], str] = str
     """This function returns the node's cluster ID, which is empty while it has none."""
 
 
 def generic_handler(
-    service: ServiceDescriptor, implementations: tuple[object, ...], edge: Edge
+    service: ServiceDescriptor, implementations: tuple[object, ...], front_end: Edge
 ) -> grpc.GenericRpcHandler:
     """Builds the gRPC handler of a service. Each RPC goes to the first implementation that has a method of that name.
 
@@ -71,7 +71,7 @@ def generic_handler(
     request (or a Receive, if the requests are a stream too), its Caller and a Send. Any method may raise Refused.
     """
     methods = {
-        method.name: _method_handler(method, _implementation(method, implementations), edge)
+        method.name: _method_handler(method, _implementation(method, implementations), front_end)
         for method in service.methods
     }
     return grpc.method_handlers_generic_handler(service.full_name, methods)
@@ -81,15 +81,17 @@ def _implementation(method: MethodDescriptor, implementations: tuple[object, ...
     return next(getattr(each, method.name) for each in implementations if hasattr(each, method.name))
 
 
-def _method_handler(method: MethodDescriptor, implementation: Any, edge: Edge) -> "grpc.RpcMethodHandler[Any, Any]":
-    decode = partial(decoded, message_factory.GetMessageClass(method.input_type), edge.message_bytes)
+def _method_handler(
+    method: MethodDescriptor, implementation: Any, front_end: Edge
+) -> "grpc.RpcMethodHandler[Any, Any]":
+    decode = partial(decoded, message_factory.GetMessageClass(method.input_type), front_end.message_bytes)
     # Without a response serializer, gRPC sends the bytes as they are.
     if not method.server_streaming:
         return grpc.unary_unary_rpc_method_handler(
-            _answering(implementation, method, edge), request_deserializer=decode, response_serializer=None
+            _unary(implementation, method, front_end), request_deserializer=decode, response_serializer=None
         )
     make = grpc.stream_stream_rpc_method_handler if method.client_streaming else grpc.unary_stream_rpc_method_handler
-    return make(_streaming(implementation, method, edge), request_deserializer=decode, response_serializer=None)
+    return make(_streaming(implementation, method, front_end), request_deserializer=decode, response_serializer=None)
 
 
 def _decoded(request: Any) -> Any:
@@ -99,56 +101,56 @@ def _decoded(request: Any) -> Any:
     return request
 
 
-def _check_cluster(context: Context, edge: Edge) -> None:
+def _check_cluster(context: Context, front_end: Edge) -> None:
     """Raises Refused if the call's metadata says that it is meant for another cluster."""
     for key, value in context.invocation_metadata() or ():
-        if key == CLUSTER_HEADER and value != edge.cluster_id():
+        if key == CLUSTER_HEADER and value != front_end.cluster_id():
             raise Refused(Reason.CLUSTER_MISMATCH)
 
 
-def _answering(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any:
+def _unary(implementation: Any, method: MethodDescriptor, front_end: Edge) -> Any:
     name = label(method.containing_service, method.name)
 
     async def answer(request: Any, context: Context) -> Any:
         try:
-            with edge.calls.caused_by(context.invocation_metadata), edge.calls.one(name) as call:
-                caller = await edge.callers.caller(context, _timeout_s(context))
-                _check_cluster(context, edge)
-                edge.room.unsent.check(caller.key)
-                await edge.room.turns.take(caller.key)
+            with front_end.calls.caused_by(context.invocation_metadata), front_end.calls.one(name) as call:
+                caller = await front_end.callers.caller(context, _timeout_s(context))
+                _check_cluster(context, front_end)
+                front_end.shared_limits.unsent.check(caller.key)
+                await front_end.shared_limits.turns.take(caller.key)
                 found = call.answer(await implementation(_decoded(request), caller))
             response = found.SerializeToString()
         except Refused as refused:
-            await _refuse(context, refused, edge)
+            await _refuse(context, refused, front_end)
         except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
             log.exception("a call failed", method=method.full_name)
             await _fail(context, error)
-        if leader := edge.leader_address():
+        if leader := front_end.leader_address():
             context.set_trailing_metadata(((LEADER_TRAILER, leader),))
-        edge.room.turns.charge(len(response))
-        _count_until_sent(context, edge.room.unsent, caller.key, len(response))
+        front_end.shared_limits.turns.charge(len(response))
+        _count_until_sent(context, front_end.shared_limits.unsent, caller.key, len(response))
         return response
 
     return answer
 
 
-def _count_until_sent(context: Context, unsent: Unsent, key: str, size: int) -> None:
-    unsent.add(key, size)
-    context.add_done_callback(lambda *_: unsent.drop(key, size))  # type: ignore[arg-type]  # the stub names its argument
+def _count_until_sent(context: Context, send_buffers: Unsent, key: str, size: int) -> None:
+    send_buffers.add(key, size)
+    context.add_done_callback(lambda *_: send_buffers.drop(key, size))  # type: ignore[arg-type]  # the stub names its argument
 
 
-def _streaming(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any:
+def _streaming(implementation: Any, method: MethodDescriptor, front_end: Edge) -> Any:
     name = label(method.containing_service, method.name)
 
     async def stream(request: Any, context: Context) -> None:
         try:
-            with edge.calls.one(name, grpc.aio.InternalError):
-                caller = await edge.callers.caller(context)
-                _check_cluster(context, edge)
+            with front_end.calls.one(name, grpc.aio.InternalError):
+                caller = await front_end.callers.caller(context)
+                _check_cluster(context, front_end)
                 message = context.read if method.client_streaming else _decoded(request)
                 await implementation(message, caller, context.write)
         except Refused as refused:
-            await _refuse(context, refused, edge)
+            await _refuse(context, refused, front_end)
         except grpc.aio.InternalError:
             raise  # the connection is closed, and gRPC handles that itself
         except Exception as error:  # the caller gets INTERNAL, and the log gets the traceback
@@ -158,11 +160,11 @@ def _streaming(implementation: Any, method: MethodDescriptor, edge: Edge) -> Any
     return stream
 
 
-async def _refuse(context: Context, refused: Refused, edge: Edge) -> NoReturn:
-    edge.refusals.note(refused, context.peer())
+async def _refuse(context: Context, refused: Refused, front_end: Edge) -> NoReturn:
+    front_end.refusals.note(refused, context.peer())
     if refused.reason in FULL:
         await asyncio.sleep(LIMIT_PAUSE_S)
-    await _abort(context, refused.reason, str(refused), edge.leader_address())
+    await _abort(context, refused.reason, str(refused), front_end.leader_address())
 
 
 async def _fail(context: Context, error: Exception) -> NoReturn:

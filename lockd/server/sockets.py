@@ -20,8 +20,8 @@ class Peer(NamedTuple):
 
 def peer_of(text: str) -> Peer | None:
     """Parses a gRPC peer string, such as `ipv4:10.0.0.1:40000` or `ipv6:%5B::1%5D:40000`. Other kinds give None."""
-    kind, _, place = unquote(text).partition(":")
-    host, _, port = place.rpartition(":")
+    kind, _, address = unquote(text).partition(":")
+    host, _, port = address.rpartition(":")
     return _peer(host.strip("[]"), int(port)) if kind in ("ipv4", "ipv6") and port.isdecimal() else None
 
 
@@ -30,12 +30,12 @@ def connected(port: int) -> frozenset[Peer]:
     return frozenset(peer for peer, _ in _connections(port))
 
 
-def cut(peers: Container[Peer], port: int) -> int:
+def disconnect(peers: Container[Peer], port: int) -> int:
     """Shuts down the connections from these peers to this local port, and returns how many there were."""
     count = 0
     for peer, descriptor in _connections(port):
         if peer in peers:
-            count += _shut(descriptor, peer)
+            count += _shut_down(descriptor, peer)
     return count
 
 
@@ -52,20 +52,20 @@ def _ends(descriptor: int) -> tuple[Peer, int] | None:
     connected IP socket.
     """
     try:
-        one = socket.socket(fileno=descriptor)
+        sock = socket.socket(fileno=descriptor)
     except OSError:  # not a socket
         return None
     try:
-        if one.family not in (socket.AF_INET, socket.AF_INET6):
+        if sock.family not in (socket.AF_INET, socket.AF_INET6):
             return None
-        return _peer(*one.getpeername()[:2]), one.getsockname()[1]
+        return _peer(*sock.getpeername()[:2]), sock.getsockname()[1]
     except OSError:  # a listening socket, or the peer has disconnected
         return None
     finally:
-        one.detach()
+        sock.detach()
 
 
-def _shut(descriptor: int, peer: Peer) -> bool:
+def _shut_down(descriptor: int, peer: Peer) -> bool:
     """Shuts down a socket if it is still connected to the peer, and returns whether it did.
 
     The descriptor may have been reused for another file, so the check and the shutdown use a duplicate, which cannot
@@ -76,11 +76,11 @@ def _shut(descriptor: int, peer: Peer) -> bool:
         try:
             found = _ends(copy)
             if found and found[0] == peer:
-                one = socket.socket(fileno=copy)
+                sock = socket.socket(fileno=copy)
                 try:
-                    one.shutdown(socket.SHUT_RDWR)
+                    sock.shutdown(socket.SHUT_RDWR)
                 finally:
-                    one.detach()
+                    sock.detach()
                 return True
         finally:
             os.close(copy)

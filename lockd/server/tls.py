@@ -2,18 +2,18 @@
 
 import grpc
 
-from lockd.server.client_certs import Guests, Judge
+from lockd.server.client_certs import Guests, VerifyCert
 
 
 class ServerTls:
     """Supplies the current certificate, key and trusted CAs to each new TLS connection."""
 
-    def __init__(self, cert: bytes, key: bytes, ca: bytes, judge: Judge, *, asks_clients: bool) -> None:
+    def __init__(self, cert: bytes, key: bytes, ca: bytes, verify: VerifyCert, *, asks_clients: bool) -> None:
         """Creates the credentials from PEM data. If `asks_clients` is set, clients need a certificate issued by a CA in
         `ca`.
         """
         self._asks_clients = asks_clients
-        self.guests = Guests(judge, ca)
+        self.guests = Guests(verify, ca)
         self._next: grpc.ServerCertificateConfiguration | None = None
         self.credentials = grpc.dynamic_ssl_server_credentials(
             self._configuration(cert, key, ca),

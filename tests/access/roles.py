@@ -39,7 +39,7 @@ def calls(role: Role, *, everywhere: bool = False) -> list[str]:
     found = [
         NAMES.get(command, command.__name__)
         for command, rule in RULES.items()
-        if (rule.role, rule.everywhere) == (role, everywhere)
+        if (rule.role, rule.unrestricted_only) == (role, everywhere)
     ]
     return found + (ANSWERED_BY_A_NODE if role is Role.READ else [])
 

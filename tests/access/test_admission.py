@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from lockd.access.admission import NO_ANSWERS, REFUSALS, Admission, Answer, Pending
+from lockd.access.admission import ERROR_OUTCOMES, REFUSALS, Admission, Answer, Pending
 from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.idless_calls import own_request
+from lockd.access.idless_calls import generate_request
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -73,7 +73,7 @@ class Asker:
     def with_old_id(self, name: str) -> c.Command:
         """With an id of the node's own, made from the clock that it had at its beginning."""
         call = self.leader.replica.calls.new_call()
-        return replace(acquire(name), call=call, request=own_request(call, "", clock_ms=0))
+        return replace(acquire(name), call=call, request=generate_request(call, "", clock_ms=0))
 
     def refusal(self, command: c.Command) -> str:
         refused = self.ask(command)
@@ -205,7 +205,7 @@ def test_a_fault_in_an_answer_is_its_callers_alone(monkeypatch: pytest.MonkeyPat
     def fails(*_: object) -> None:
         raise OSError("no space left on device")
 
-    monkeypatch.setattr("lockd.access.audit.note", fails)
+    monkeypatch.setattr("lockd.access.audit.log_command", fails)
     asker = Asker()
     ended: list[object] = []
 
@@ -227,7 +227,7 @@ def test_a_fault_in_an_answer_is_its_callers_alone(monkeypatch: pytest.MonkeyPat
 def test_every_refusal_has_its_reason():
     asked_again = {o.Refusal.STALE_EPOCH, o.Refusal.STALE_NODE}
     assert set(REFUSALS) == set(o.Refusal) - asked_again
-    assert len({*REFUSALS.values(), *NO_ANSWERS.values()}) == len(REFUSALS) + len(NO_ANSWERS), "each its own"
+    assert len({*REFUSALS.values(), *ERROR_OUTCOMES.values()}) == len(REFUSALS) + len(ERROR_OUTCOMES), "each its own"
 
 
 @pytest.mark.parametrize(
@@ -287,12 +287,12 @@ def test_an_id_of_the_nodes_own_survives_a_clock_that_lies_behind():
     asker.cluster.until(lambda: len(ended) == 2)
     assert isinstance(ended["alone"], o.Granted)
     assert isinstance(ended["in a message"], o.Granted)
-    assert not admission.allowance.in_work
+    assert not admission.caller_limits.in_flight
 
 
 def test_an_id_of_the_nodes_own_that_has_grown_old_is_in_doubt(monkeypatch: pytest.MonkeyPatch):
     """TOO_OLD proves nothing then: the command may have been carried out, and its record gone since."""
-    monkeypatch.setattr("lockd.access.admission.OWN_ID_YOUNG_S", -1.0)
+    monkeypatch.setattr("lockd.access.admission.GENERATED_ID_RECENT_S", -1.0)
     asker = Asker()
     asker.cluster.run(400.0)
     asker.cluster.do(range(1))

@@ -4,7 +4,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.memory import Memory
+from lockd.access.limits.memory import MemoryLimit
 from lockd.machine import commands as c
 from tests.machine.driver import Machine, break_lock, call, cancel, free_key, lock, open_session, unlock, unlock_by_name
 
@@ -18,7 +18,7 @@ def machine() -> Machine:
     return machine
 
 
-def is_refused(memory: Memory, command: c.Command, machine: Machine) -> bool:
+def is_refused(memory: MemoryLimit, command: c.Command, machine: Machine) -> bool:
     try:
         memory.check(command, machine.state)
     except Refused as refused:
@@ -28,18 +28,18 @@ def is_refused(memory: Memory, command: c.Command, machine: Machine) -> bool:
 
 def test_below_the_bound_everything_is_taken_in(machine: Machine) -> None:
     for bound in (0, machine.state.bytes + 1):
-        assert not is_refused(Memory(bound), lock("new"), machine)
+        assert not is_refused(MemoryLimit(bound), lock("new"), machine)
 
 
 def test_from_the_bound_on_nothing_new_is_taken_in(machine: Machine) -> None:
-    memory = Memory(machine.state.bytes)
+    memory = MemoryLimit(machine.state.bytes)
     registers = c.Register(call=call(), kind=c.Kind.CLIENT, name="ann")
     assert all(is_refused(memory, command, machine) for command in (lock("new"), open_session(), registers))
 
 
 def test_what_frees_is_taken_in_however_much_there_is(machine: Machine) -> None:
     waits = machine.wait("a")
-    memory = Memory(1)
+    memory = MemoryLimit(1)
     for command in (unlock(1), unlock_by_name("b"), break_lock(1, caller="ops"), cancel(waits)):
         assert not is_refused(memory, command, machine)
 
@@ -47,7 +47,7 @@ def test_what_frees_is_taken_in_however_much_there_is(machine: Machine) -> None:
 def test_what_frees_nothing_has_a_reserve(machine: Machine) -> None:
     """This node may lag, and the hold may be there. Whoever asks for ever comes to an end."""
     others = (unlock(99), unlock(1, caller="eve"), unlock_by_name("c"), cancel(free_key()))
-    at_the_bound, far_beyond = Memory(machine.state.bytes), Memory(machine.state.bytes // 2)
+    at_the_bound, far_beyond = MemoryLimit(machine.state.bytes), MemoryLimit(machine.state.bytes // 2)
     for command in others:
         assert not is_refused(at_the_bound, command, machine)
         assert is_refused(far_beyond, command, machine)
@@ -57,8 +57,8 @@ def test_the_log_says_so_before_and_then(machine: Machine) -> None:
     used = machine.state.bytes
     with capture_logs() as said:
         for bound in (2 * used, used + 1, used + 1):
-            is_refused(Memory(bound), lock("new"), machine)
-        memory = Memory(used)
+            is_refused(MemoryLimit(bound), lock("new"), machine)
+        memory = MemoryLimit(used)
         for _ in range(3):
             assert is_refused(memory, lock("new"), machine)
     assert [line["event"] for line in said] == [

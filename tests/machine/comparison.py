@@ -75,11 +75,11 @@ def small_bounds() -> Iterator[None]:
 PATCHED = [
     (transaction, "NAMES_PER_ENTRY", LIMITS.names),
     (transaction, "WAITERS_PER_ENTRY", LIMITS.waiters),
-    (transaction, "HOLDERS_SHOWN", LIMITS.holders_shown),
+    (transaction, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
     (expiry, "LEASES_PER_ENTRY", LIMITS.leases),
     (expiry, "WAITERS_PER_ENTRY", LIMITS.waiters),
     (expiry, "RECORDS_PER_ENTRY", LIMITS.records),
-    (queries, "HOLDERS_SHOWN", LIMITS.holders_shown),
+    (queries, "HOLDERS_REPORTED_MAX", LIMITS.holders_shown),
     (queries, "NAMES_PER_PAGE", LIMITS.names_per_page),
     (dedup, "MARK_RANGES_MAX", LIMITS.mark_ranges),
     (quotas, "QUOTAS_MAX", LIMITS.quotas),

@@ -219,7 +219,7 @@ class Model(ModelQuotas):
             self.note(key, "SessionEnded")
             return o.SessionEnded()
         who = c.Agent(key.caller, ask.session, ask.agent)
-        mine = [hold for hold in self.holds.values() if hold.who == who and names[0] in names_of(hold.wants)]
+        mine = [hold for hold in self.holds.values() if hold.agent_id == who and names[0] in names_of(hold.wants)]
         if ask.reentrant and ask.session and mine:
             return self.reenter(ask, mine[0])
         waiter = self.as_waiter(ask)
@@ -271,15 +271,17 @@ class Model(ModelQuotas):
 
     def closes_a_cycle(self, asking: t.Waiter) -> bool:
         """Whether whoever is in its way, or in the way of those, waits for a hold of the agent that asks."""
-        if not any(hold.who == asking.who for hold in self.holds.values()):
+        if not any(hold.agent_id == asking.agent_id for hold in self.holds.values()):
             return False
         edges: set[tuple[Link, tuple[int, str]]] = set()
         followed, closes = [asking], False
         for waiter in followed:
             for name, blocker in self.in_the_way_of(waiter):
                 edges.add((Link(waiter.owner, waiter.session, waiter.agent, name), (blocker.session, blocker.agent)))
-                closes |= blocker.who == asking.who and isinstance(blocker, t.Hold)
-                followed += [other for other in self.waiters if other.who == blocker.who and other not in followed]
+                closes |= blocker.agent_id == asking.agent_id and isinstance(blocker, t.Hold)
+                followed += [
+                    other for other in self.waiters if other.agent_id == blocker.agent_id and other not in followed
+                ]
         self.edges[asking.key] = edges
         return closes
 
@@ -312,7 +314,7 @@ class Model(ModelQuotas):
             if ask.by_name:
                 return named and own and hold.by_name and not hold.lease
             if ask.session:
-                return named and hold.who == c.Agent(ask.request.key.caller, ask.session, ask.agent)
+                return named and hold.agent_id == c.Agent(ask.request.key.caller, ask.session, ask.agent)
             return hold.token == ask.token and own and (named or not ask.name)
 
         meant = [hold for hold in self.holds.values() if is_meant(hold)]

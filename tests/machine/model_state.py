@@ -154,7 +154,7 @@ class ModelState:
                 return o.CredentialCreated(record.token)
             case "OverQuota":
                 prefix, identity, counts = record.names
-                return o.OverQuota(o.Used(prefix, identity, c.Counted[counts], record.count, record.token))
+                return o.OverQuota(o.QuotaUsage(prefix, identity, c.Counted[counts], record.count, record.token))
             case "QuotaSet":
                 return o.QuotaSet(record.count > 0, self.all_used(t.QuotaKey(*record.names)))
             case "Granted" if hold and not (hold.lease and self.leases[hold.lease].ending):
@@ -180,7 +180,7 @@ class ModelState:
         plain = {"SessionEnded": o.SessionEnded(), "Withdrawn": o.Withdrawn(), "Cancelled": o.Cancelled()}
         return plain[record.outcome]  # type: ignore[return-value]
 
-    def used(self, key: t.QuotaKey, bound: c.Bound) -> o.Used:
+    def used(self, key: t.QuotaKey, bound: c.Bound) -> o.QuotaUsage:
         """Counted anew each time, over all holds and waiters."""
         if bound.counts is c.Counted.SESSIONS:
             count = len([lease for lease in self.leases.values() if lease.is_session and lease.caller == key.identity])
@@ -188,9 +188,9 @@ class ModelState:
             rows = self.holds.values() if bound.counts is c.Counted.HOLDS else self.waiters
             whose = [row for row in rows if key.identity in ("", row.key.caller)]
             count = len([name for row in whose for name in names_of(row.wants) if name.startswith(key.prefix)])
-        return o.Used(key.prefix, key.identity, bound.counts, bound.most, count)
+        return o.QuotaUsage(key.prefix, key.identity, bound.counts, bound.most, count)
 
-    def all_used(self, key: t.QuotaKey) -> tuple[o.Used, ...]:
+    def all_used(self, key: t.QuotaKey) -> tuple[o.QuotaUsage, ...]:
         return tuple(self.used(key, bound) for bound in self.quotas[key].bounds) if key in self.quotas else ()
 
     # -- who is there
@@ -214,10 +214,10 @@ class ModelState:
             if want.name == name
         ]
 
-    def waiting(self, name: str) -> list[o.Waiting]:
+    def waiting(self, name: str) -> list[o.WaiterInfo]:
         places = [(waiter, want) for waiter in self.waiters for want in waiter.wants if want.name == name]
         return [
-            o.Waiting(
+            o.WaiterInfo(
                 name=name,
                 mode=want.mode,
                 position=position,
@@ -255,20 +255,20 @@ class ModelState:
 
     def ListHolds(self, ask: c.ListHolds) -> None:
         if ask.token:
-            return self.answer(ask.call, o.Page(tuple(self.rows_of_token(ask))))
+            return self.answer(ask.call, o.HoldPage(tuple(self.rows_of_token(ask))))
         held = [name for hold in self.holds.values() for name in names_of(hold.wants)]
         waited = [name for waiter in self.waiters for name in names_of(waiter.wants)]
         names = {*held, *waited, *(delay.name for delay in self.delays.values())}
         page = [name for name in sorted(names) if name.startswith(ask.prefix) and name > ask.after]
         found: list[o.Holder] = []
-        waiting: list[o.Waiting] = []
+        waiting: list[o.WaiterInfo] = []
         for place, name in enumerate(page):
             if len(found) + len(waiting) >= ask.limit or place == self.limits.names_per_page:
-                return self.answer(ask.call, o.Page(tuple(found), tuple(waiting), next=page[place - 1]))
+                return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting), next=page[place - 1]))
             found += [each for each in self.holders(name) if self.is_asked_for(ask, each)][: ask.limit]
             if ask.with_waiters:
                 waiting += [each for each in self.waiting(name) if self.is_asked_for(ask, each)][: ask.limit]
-        return self.answer(ask.call, o.Page(tuple(found), tuple(waiting)))
+        return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting)))
 
     def rows_of_token(self, ask: c.ListHolds) -> list[o.Holder]:
         names = sorted({name for hold in self.holds.values() for name in names_of(hold.wants)})
@@ -276,7 +276,7 @@ class ModelState:
         in_place = [row for row in rows if row.name.startswith(ask.prefix) and row.name > ask.after]
         return [row for row in in_place if self.is_asked_for(ask, row)]
 
-    def is_asked_for(self, ask: c.ListHolds, row: o.Holder | o.Waiting) -> bool:
+    def is_asked_for(self, ask: c.ListHolds, row: o.Holder | o.WaiterInfo) -> bool:
         return ask.owner in ("", row.owner) and ask.mode in (None, row.mode)
 
     def CheckToken(self, ask: c.CheckToken) -> None:
@@ -353,7 +353,7 @@ class ModelState:
     def ListCredentials(self, ask: c.ListCredentials) -> None:
         found = [row for row in self.credentials.values() if row.id > ask.after]
         page = found[: ask.limit]
-        shown = tuple(o.CredentialShown(**{name: getattr(row, name) for name in CREDENTIAL_AS_SHOWN}) for row in page)
+        shown = tuple(o.CredentialInfo(**{name: getattr(row, name) for name in CREDENTIAL_AS_SHOWN}) for row in page)
         self.answer(ask.call, o.Credentials(shown, page[-1].id if len(page) < len(found) else 0))
 
     def Deny(self, ask: c.Deny) -> None:

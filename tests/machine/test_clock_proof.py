@@ -6,7 +6,7 @@ import pytest
 
 from lockd.machine.apply import apply
 from lockd.machine.commands import Batch, BeginEpoch, Entry
-from lockd.machine.index.deadlines import Bounds
+from lockd.machine.index.deadlines import DeadlineIndex
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.raft.leader import Reign
@@ -56,7 +56,7 @@ def without_terms_any_beginning_is_taken(state: State, entry: Entry, append_term
     return without_terms(state, entry, append_term)
 
 
-class DueAtTheBound(Bounds[int]):
+class DueAtTheBound(DeadlineIndex[int]):
     def due(self, clock: int) -> int | None:
         return super().due(clock + 1)
 
@@ -64,7 +64,7 @@ class DueAtTheBound(Bounds[int]):
 class EndsAtTheDeadline(State):
     def __init__(self) -> None:
         super().__init__()
-        self.lease_ends = DueAtTheBound()
+        self.lease_deadlines = DueAtTheBound()
 
 
 @pytest.mark.parametrize(

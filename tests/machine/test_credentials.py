@@ -5,9 +5,9 @@ from msgspec.structs import replace
 from lockd.machine.commands import CreateCredential, Deny, ListCredentials, RevokeCredential, Role
 from lockd.machine.outcomes import (
     CredentialCreated,
+    CredentialInfo,
     CredentialRevoked,
     Credentials,
-    CredentialShown,
     NotHeld,
     Refusal,
     Released,
@@ -88,7 +88,7 @@ def test_they_are_listed_in_pages_without_their_hashes(machine):
 
 
 def shown(id, name):
-    return CredentialShown(id=id, name=name, role=Role.LOCK, prefixes=("ci/",), created_ms=0, created_by="ops")
+    return CredentialInfo(id=id, name=name, role=Role.LOCK, prefixes=("ci/",), created_ms=0, created_by="ops")
 
 
 def test_what_a_leader_denies_changes_nothing(machine):

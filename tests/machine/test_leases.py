@@ -129,9 +129,9 @@ def test_a_lease_that_is_renewed_for_long_takes_no_room_for_its_old_deadlines(ma
     token = machine.hold("jobs", ttl_ms=100_000)
     for at in range(1, 500):
         machine.run(renew(token, 100_000), at=at)
-        assert len(machine.state.lease_ends) == 1
+        assert len(machine.state.lease_deadlines) == 1
     assert machine.state.next_bound_ms() == 499 + 100_000
-    assert len(list(machine.state.lease_ends._sorted)) == 1
+    assert len(list(machine.state.lease_deadlines._sorted)) == 1
 
 
 # -- what comes next

@@ -6,14 +6,14 @@ from itertools import islice
 import pytest
 
 from lockd.machine.index import names, sorted_set
-from lockd.machine.index.names import Names
+from lockd.machine.index.names import SortedNames
 
 
 @pytest.mark.parametrize("share", [0.5, 0.9, 0.2], ids=["as many come as go", "it grows", "it is mostly empty"])
 def test_they_are_in_order_whatever_comes_and_goes(monkeypatch: pytest.MonkeyPatch, share: float):
-    monkeypatch.setattr(sorted_set, "PART", 4)
+    monkeypatch.setattr(sorted_set, "CHUNK_SIZE", 4)
     monkeypatch.setattr(names, "UNSORTED_MAX", 4)
-    chance, known = random.Random(1), Names()
+    chance, known = random.Random(1), SortedNames()
     plain: set[str] = set()
     for _ in range(2_000):
         name = f"{chance.randrange(300):03}"
@@ -26,7 +26,7 @@ def test_they_are_in_order_whatever_comes_and_goes(monkeypatch: pytest.MonkeyPat
         start = f"{chance.randrange(300):03}"
         for after in (True, False):
             expected = [each for each in sorted(plain) if each > start or (each == start and not after)]
-            assert list(islice(known.beginning(start, after=after), 9)) == expected[:9]
+            assert list(islice(known.iter_from(start, after=after), 9)) == expected[:9]
         prefix = start[: chance.randrange(4)]
         assert known.count(prefix) == sum(each.startswith(prefix) for each in plain)
-    assert list(known) == sorted(plain) == list(Names(plain))
+    assert list(known) == sorted(plain) == list(SortedNames(plain))

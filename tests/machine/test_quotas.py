@@ -7,7 +7,17 @@ import pytest
 
 from lockd.machine.commands import Bound, Counted, ListQuotas, SetQuota
 from lockd.machine.constants import QUOTAS_MAX, RECORD_KEEP_MS
-from lockd.machine.outcomes import Granted, HeldByOther, Opened, OverQuota, Queued, Quotas, QuotaSet, Refusal, Used
+from lockd.machine.outcomes import (
+    Granted,
+    HeldByOther,
+    Opened,
+    OverQuota,
+    Queued,
+    Quotas,
+    QuotaSet,
+    QuotaUsage,
+    Refusal,
+)
 from tests.machine.driver import (
     SHARED,
     again,
@@ -53,7 +63,7 @@ def test_beyond_a_quota_nothing_more_is_held_under_the_prefix(machine):
     machine.run(quota("ci/", holds=2))
     machine.hold("ci/a")
     token = machine.hold("ci/b")
-    assert machine.run(lock("ci/c")) == OverQuota(Used("ci/", "", HOLDS, 2, 2))
+    assert machine.run(lock("ci/c")) == OverQuota(QuotaUsage("ci/", "", HOLDS, 2, 2))
     assert granted(machine.run(lock("db/c"))), "it counts nobody else"
     assert granted(machine.run(lock("ci"))), "nor what does not begin so"
     machine.run(unlock(token))
@@ -68,7 +78,7 @@ def test_who_could_wait_is_refused_at_once_too(machine):
 
 def test_a_set_counts_each_of_its_names(machine):
     machine.run(quota("ci/", holds=2))
-    assert machine.run(lock("ci/a", "ci/b", "ci/c")) == OverQuota(Used("ci/", "", HOLDS, 2, 0))
+    assert machine.run(lock("ci/a", "ci/b", "ci/c")) == OverQuota(QuotaUsage("ci/", "", HOLDS, 2, 0))
     assert granted(machine.run(lock("ci/a", "ci/b", "db")))
     assert used(machine) == 2
 
@@ -95,10 +105,10 @@ def test_what_is_taken_again_reentrantly_counts_once_and_is_never_refused(machin
 def test_the_innermost_and_the_outermost_prefix_both_bound(machine):
     machine.run(quota("ci/", holds=3), quota("ci/a/", holds=1))
     machine.hold("ci/a/1")
-    assert machine.run(lock("ci/a/2")) == OverQuota(Used("ci/a/", "", HOLDS, 1, 1))
+    assert machine.run(lock("ci/a/2")) == OverQuota(QuotaUsage("ci/a/", "", HOLDS, 1, 1))
     machine.hold("ci/b/1")
     machine.hold("ci/b/2")
-    assert machine.run(lock("ci/b/3")) == OverQuota(Used("ci/", "", HOLDS, 3, 3))
+    assert machine.run(lock("ci/b/3")) == OverQuota(QuotaUsage("ci/", "", HOLDS, 3, 3))
 
 
 def test_an_identity_is_bound_wherever_it_asks(machine):
@@ -111,7 +121,7 @@ def test_an_identity_is_bound_wherever_it_asks(machine):
 def test_an_identity_has_so_many_sessions(machine):
     machine.run(quota(identity="ann", sessions=1))
     session = machine.session()
-    assert machine.run(open_session()) == OverQuota(Used("", "ann", SESSIONS, 1, 1))
+    assert machine.run(open_session()) == OverQuota(QuotaUsage("", "ann", SESSIONS, 1, 1))
     assert isinstance(machine.run(open_session(req=request(free_key(caller="bo")))), Opened)
     machine.run(close(session))
     assert isinstance(machine.run(open_session()), Opened)
@@ -121,7 +131,7 @@ def test_so_many_wait(machine):
     machine.run(quota("ci/", waiters=1))
     machine.hold("ci/a")
     first = machine.wait("ci/a")
-    assert machine.run(lock("ci/a", wait_ms=-1)) == OverQuota(Used("ci/", "", WAITERS, 1, 1))
+    assert machine.run(lock("ci/a", wait_ms=-1)) == OverQuota(QuotaUsage("ci/", "", WAITERS, 1, 1))
     assert isinstance(machine.run(lock("ci/a")), HeldByOther), "who does not wait takes no place"
     assert isinstance(machine.run(again(first)), Queued), "another attempt of one that waits takes none either"
     machine.run(cancel(first))
@@ -141,7 +151,7 @@ def test_a_waiter_gets_its_turn_though_the_holds_are_used_up(machine):
 
 def test_a_quota_below_the_use_takes_nothing_away(machine):
     tokens = [machine.hold(f"ci/{each}", ttl_ms=5_000) for each in range(3)]
-    bound = Used("ci/", "", HOLDS, 1, 3)
+    bound = QuotaUsage("ci/", "", HOLDS, 1, 3)
     assert machine.run(quota("ci/", holds=1)) == QuotaSet(was_there=False, bounds=(bound,))
     machine.run(renew(tokens[0], 9_000))
     assert machine.tokens("ci/0") == [tokens[0]]
@@ -202,7 +212,7 @@ def test_a_late_copy_of_an_earlier_change_changes_nothing(machine):
     first = quota("ci/", holds=5)
     machine.run(first)
     machine.run(quota("ci/", holds=6))
-    assert machine.run(first) == QuotaSet(was_there=False, bounds=(Used("ci/", "", HOLDS, 6, 0),))
+    assert machine.run(first) == QuotaSet(was_there=False, bounds=(QuotaUsage("ci/", "", HOLDS, 6, 0),))
 
 
 def test_a_late_copy_of_a_refused_request_is_refused_again(machine):

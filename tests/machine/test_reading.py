@@ -4,7 +4,7 @@ import pytest
 
 from lockd.machine.apply import read
 from lockd.machine.commands import CheckToken, ListHolds
-from lockd.machine.outcomes import LockState, Page, TokenState, Waiting
+from lockd.machine.outcomes import HoldPage, LockState, TokenState, WaiterInfo
 from tests.machine.driver import (
     EXCLUSIVE,
     SHARED,
@@ -47,7 +47,7 @@ def test_get_lists_holders_and_waiters_in_order(machine):
     machine.wait(shared("jobs"), "mail", owner="dan")
     state = machine.lock_state("jobs")
     assert [(holder.owner, holder.mode) for holder in state.holders] == [("ann", SHARED), ("bob", SHARED)]
-    assert state.waiters[0] == Waiting(
+    assert state.waiters[0] == WaiterInfo(
         name="jobs",
         mode=EXCLUSIVE,
         position=0,
@@ -74,7 +74,7 @@ def test_get_shows_a_bounded_number_of_each_and_counts_the_rest(machine):
 
 
 def test_answers_to_conflicts_show_a_bounded_number_of_holders(machine, monkeypatch):
-    monkeypatch.setattr("lockd.machine.transaction.HOLDERS_SHOWN", 3)
+    monkeypatch.setattr("lockd.machine.transaction.HOLDERS_REPORTED_MAX", 3)
     machine.entry(*(lock("jobs", mode=SHARED) for _ in range(5)))
     machine.hold("mail")
     assert [holder.token for holder in machine.run(lock("mail", "jobs")).conflict.holders] == [6, 1, 2]
@@ -115,7 +115,7 @@ def full(machine):
 def listed(full):
     def page(**ask):
         outcome = full.run(ListHolds(call=call(), **ask))
-        assert isinstance(outcome, Page)
+        assert isinstance(outcome, HoldPage)
         return [holder.name for holder in outcome.holders], outcome.next
 
     return page
@@ -262,7 +262,7 @@ def test_a_name_that_only_rests_is_passed_over(machine):
     machine.hold("jobs", ttl_ms=10, lock_delay_ms=1_000)
     machine.entry(at=11)
     assert list(machine.names()) == ["jobs"]
-    assert machine.run(ListHolds(call=call())) == Page(())
+    assert machine.run(ListHolds(call=call())) == HoldPage(())
 
 
 # -- without the log

@@ -138,7 +138,7 @@ CASES = {
     ),
     "is it locked": Case(is_locked("leased"), o.LockState),
     "one lock": Case(get("leased"), o.LockState),
-    "a list": Case(ListHolds(call=call(), mode=EXCLUSIVE, with_waiters=True), o.Page),
+    "a list": Case(ListHolds(call=call(), mode=EXCLUSIVE, with_waiters=True), o.HoldPage),
     "a token": Case(CheckToken(call=call(), name="leased", token=LEASED), o.TokenState),
     "a list of entries": Case(ListRegistered(call=call(), kind=Kind.CLIENT), o.Registered),
     "a barrier": Case(barrier(), o.Passed()),

@@ -388,7 +388,7 @@ def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
         await ask(node, ADMIN, "RevokeToken", token_id=id)
         node.streams.end_unknown()
         await async_eventually(lambda: not node.replica.state.waiters, WITHIN_S)
-        assert not node.admission.allowance.waiting
+        assert not node.admission.caller_limits.waiting
         assert not node.unsent._bytes
         assert not stream.done()
         stream.cancel()

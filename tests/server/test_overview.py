@@ -32,7 +32,7 @@ async def waiting(node: Node, name: str, count: int, **fields: Any) -> "asyncio.
 
 
 def test_the_longest_wait_comes_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overview, "ROWS_AT_ONCE", 2)
+    monkeypatch.setattr(overview, "ROWS_PER_CHUNK", 2)
 
     async def go() -> None:
         async with running() as node:

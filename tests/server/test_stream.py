@@ -12,7 +12,7 @@ import pytest
 from lockd.access.audit import Refusals
 from lockd.access.authorization import Authority
 from lockd.access.caller import Caller
-from lockd.access.limits.scheduler import STARTS_A_TURN
+from lockd.access.limits.scheduler import STARTS_PER_ITERATION
 from lockd.access.limits.send_buffers import Unsent
 from lockd.access.limits.shared import Room
 from lockd.config import Limits
@@ -228,7 +228,7 @@ def test_a_lost_stream_withdraws_what_waits_without_a_session_and_ends_no_sessio
         left = await node.waiters("a", 1)
         assert left.waiters[0].session_id == session
         await async_eventually(lambda: not node.streams._open, WITHIN_S)
-        assert not node.admission.allowance.in_work
+        assert not node.admission.caller_limits.in_flight
 
     on_a_node(scenario)
 
@@ -338,20 +338,20 @@ def test_what_keeps_a_session_does_not_wait_for_room_among_its_callers_locks():
     async def scenario(node: Node) -> None:
         locks = [lock(id, "a", timeout_ms=60_000) for id in range(3)]
         async with node.stream(*locks) as full, node.stream() as other:
-            await async_eventually(lambda: sum(node.admission.allowance.in_work.values()) == 2, WITHIN_S)
+            await async_eventually(lambda: sum(node.admission.caller_limits.in_flight.values()) == 2, WITHIN_S)
             keep = pb.Operation(id=1, timeout_ms=50, keep_alive=pb.KeepAliveRequest(session_id=1))
             await other.send(keep)
             assert error(await other.result())[1] == "NO_LEADER", "it was taken in"
-            assert sum(node.admission.allowance.in_work.values()) == 2, "and the third lock was not"
+            assert sum(node.admission.caller_limits.in_flight.values()) == 2, "and the third lock was not"
             full.call.cancel()
-        await async_eventually(lambda: not node.admission.allowance.in_work, WITHIN_S)
+        await async_eventually(lambda: not node.admission.caller_limits.in_flight, WITHIN_S)
 
     on_a_node(scenario, leads=False, calls_per_caller_max=2)
 
 
 def test_a_message_of_many_operations_leaves_others_their_turns():
     """What is answered at once would otherwise be answered twenty thousand times in a row."""
-    count = 4 * STARTS_A_TURN
+    count = 4 * STARTS_PER_ITERATION
     turns = 0
     seen: set[int] = set()
 
@@ -405,7 +405,7 @@ def test_a_stream_that_met_a_limit_is_not_read_again_at_once(monkeypatch):
 
     async def scenario(node: Node) -> None:
         await node.lock("held")
-        more = [lock(id, "more") for id in range(2, 2 + module.REFUSED_A_PAUSE)]
+        more = [lock(id, "more") for id in range(2, 2 + module.REFUSALS_PER_PAUSE)]
         async with node.stream(lock(1, "held", wait_ms=-1), *more) as talk:
             results = await talk.results(1 + len(more))
             assert error(results[2])[1] == "LIMIT_REACHED"
@@ -465,7 +465,7 @@ def test_a_client_that_reads_slowly_is_not_read_from(monkeypatch):
         serving = asyncio.ensure_future(node.streams.Stream(requests.get, Caller("peer"), send))
         await async_eventually(lambda: node.streams._open, WITHIN_S)
         (stream,) = node.streams._open
-        await async_eventually(lambda: stream._room is not None and stream._unsent > 1_000, WITHIN_S)
+        await async_eventually(lambda: stream._drained is not None and stream._unsent > 1_000, WITHIN_S)
         assert requests.qsize() == 1
         assert stream._unsent < 1_200
         is_free.set()

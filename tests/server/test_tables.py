@@ -5,7 +5,7 @@ from typing import get_args
 import grpc
 import pytest
 
-from lockd.access.admission import NO_ANSWERS
+from lockd.access.admission import ERROR_OUTCOMES
 from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -28,7 +28,7 @@ def test_every_reason_has_a_code():
 
 def brings_an_id(method: Method) -> bool:
     """Whether its command has a request id, which is made here where the message has none."""
-    return "request" in method.asks.__annotations__
+    return "request" in method.command_type.__annotations__
 
 
 def test_every_call_is_in_the_table():
@@ -62,7 +62,7 @@ def test_every_operation_of_a_stream_is_one_of_the_calls():
 def test_what_the_table_says_of_a_message_is_true(name):
     fields = set(SERVICE.methods_by_name[name].input_type.fields_by_name)
     method = METHODS[name]
-    assert ("wait_ms" in method.asks.__annotations__) == ("wait_ms" in fields)
+    assert ("wait_ms" in method.command_type.__annotations__) == ("wait_ms" in fields)
     assert method.may_be_stale == ("consistency" in fields)
     assert brings_an_id(method) == ("request" in fields and name != "Cancel")
 
@@ -88,7 +88,7 @@ ANSWERS = (
     o.Kept(5),
     o.Closed(),
     o.LockState(holders_count=1),
-    o.Page(()),
+    o.HoldPage(()),
     o.TokenState(is_current=True),
     o.CredentialCreated(7),
     o.CredentialRevoked(found=True),
@@ -105,7 +105,7 @@ OF_QUOTAS = (o.QuotaSet, o.Quotas)
 
 def test_every_outcome_is_an_answer_or_an_error():
     answered = {type(answer) for answer in ANSWERS}
-    elsewhere = {*NO_ANSWERS, *NEVER_TO_CALLERS, *OF_MEMBERS, *OF_QUOTAS}
+    elsewhere = {*ERROR_OUTCOMES, *NEVER_TO_CALLERS, *OF_MEMBERS, *OF_QUOTAS}
     assert answered | elsewhere == set(get_args(o.Outcome))
 
 

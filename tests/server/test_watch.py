@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from lockd.access.limits.scheduler import STARTS_A_TURN
+from lockd.access.limits.scheduler import STARTS_PER_ITERATION
 from lockd.server.services import watch as module
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.eventually import async_eventually
@@ -168,13 +168,13 @@ def test_a_node_that_stops_ends_its_watches():
 def test_many_who_read_the_past_leave_room_between_their_parts(monkeypatch: pytest.MonkeyPatch):
     """How much is done in one turn of the loop is counted, not how long that takes."""
     looked_at: list[int] = []
-    part = module.Watches._part
+    part = module.Watches._encode
 
     def counted(self: module.Watches, event: Any, sees: Any) -> bytes:
         looked_at[-1] += 1
         return part(self, event, sees)
 
-    monkeypatch.setattr(module.Watches, "_part", counted)
+    monkeypatch.setattr(module.Watches, "_encode", counted)
 
     async def count_turns() -> None:
         while True:
@@ -191,7 +191,7 @@ def test_many_who_read_the_past_leave_room_between_their_parts(monkeypatch: pyte
         turns.cancel()
         assert all([event.revision for event in each] == list(range(1, 301)) for each in found)
         assert sum(looked_at) == 30 * 300
-        assert max(looked_at) <= 2 * module.EVENTS_A_START * STARTS_A_TURN
+        assert max(looked_at) <= 2 * module.EVENTS_PER_START * STARTS_PER_ITERATION
 
     on_a_node(scenario)
 
@@ -203,9 +203,9 @@ def test_events_are_shown_to_each_as_they_may_see_them():
         wants = [pb.Want(name="a"), pb.Want(name="b")]
         await node.lock(wants=wants)
         node.replica.news.hand_on()
-        (event,) = node.feed._kept
-        everything, some = (node.watches._part(event, sees) for sees in (lambda _: True, lambda name: name == "a"))
-        again = node.watches._part(event, lambda _: True)
+        (event,) = node.feed._retained
+        everything, some = (node.watches._encode(event, sees) for sees in (lambda _: True, lambda name: name == "a"))
+        again = node.watches._encode(event, lambda _: True)
         names = [
             [want.name for want in pb.WatchResponse.FromString(part).events[0].wants]
             for part in (everything, some, again)

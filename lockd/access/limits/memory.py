@@ -14,7 +14,7 @@ from lockd.rate_limited_log import Complaints
 
 log = structlog.get_logger("lockd")
 
-WARNED_FROM = 0.8
+WARNING_FRACTION = 0.8
 """The node logs a warning once the state reaches this fraction of its memory limit."""
 
 RESERVE = 1.25
@@ -22,20 +22,20 @@ RESERVE = 1.25
 limit.
 """
 
-COUNTED_S = 0.1
+RECOUNT_S = 0.1
 """The state's size is recomputed at most this often, in seconds. It can grow only slightly in between."""
 
 LIMIT = "state_bytes_max"
 _MIB = 1024 * 1024
 
 
-class Memory:
+class MemoryLimit:
     """Enforces `state_bytes_max`, the limit on the size of the replicated state."""
 
     def __init__(self, bytes_max: int) -> None:
         """Creates the limit. If `bytes_max` is 0, the size is unlimited."""
         self._bytes_max = bytes_max
-        self._complaints = Complaints(log)
+        self._log = Complaints(log)
         self._used = 0
         self._count_at = float("-inf")
 
@@ -46,24 +46,22 @@ class Memory:
         if not self._bytes_max:
             return
         if (now := monotonic()) >= self._count_at:
-            self._used, self._count_at = state.bytes, now + COUNTED_S
-        used, bound = self._used, self._bytes_max
-        if used < WARNED_FROM * bound:
+            self._used, self._count_at = state.bytes, now + RECOUNT_S
+        used, limit = self._used, self._bytes_max
+        if used < WARNING_FRACTION * limit:
             return
-        detail = f"{used // _MIB} of {bound // _MIB} MiB"
-        if used < bound:
-            self._complaints.say("the state is close to its memory limit", limit=LIMIT, detail=detail)
+        detail = f"{used // _MIB} of {limit // _MIB} MiB"
+        if used < limit:
+            self._log.say("the state is close to its memory limit", limit=LIMIT, detail=detail)
             return
-        self._complaints.say(
-            "the state has reached its memory limit; new locks are refused", limit=LIMIT, detail=detail
-        )
-        if _frees(command, state) or (isinstance(command, c.Release | c.Cancel) and used < RESERVE * bound):
+        self._log.say("the state has reached its memory limit; new locks are refused", limit=LIMIT, detail=detail)
+        if _frees(command, state) or (isinstance(command, c.Release | c.Cancel) and used < RESERVE * limit):
             return
-        what = (
+        message = (
             f"{LIMIT}: locks, waits, sessions and request records use {detail} of memory; nothing was done. "
             "Locks can still be released; try again later"
         )
-        raise Refused(Reason.LIMIT_REACHED, what, limit=LIMIT)
+        raise Refused(Reason.LIMIT_REACHED, message, limit=LIMIT)
 
 
 def _frees(command: c.Command, state: State) -> bool:

@@ -10,26 +10,26 @@ from typing import Any, Protocol
 
 from lockd.access.caller import Caller
 from lockd.access.errors import Refused
-from lockd.access.limits.memory import Memory
+from lockd.access.limits.memory import MemoryLimit
 from lockd.access.limits.send_buffers import Unsent as Unsent  # reexport
 from lockd.access.limits.shared import Room as Room  # reexport
-from lockd.access.limits.slots import check_limit, check_share, limit_met
+from lockd.access.limits.slots import check_limit, check_share, limit_reached
 from lockd.access.rules import RULES, Rule
 from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine.constants import MARK_RANGES_MAX, RECORD_KEEP_MS
 from lockd.machine.state import State
 
-SPAN_S = 10.0
+BUCKET_S = 10.0
 """The requests of an anonymous connection are counted in time buckets of this many seconds."""
 
-KEPT_SPANS = int(RECORD_KEEP_MS / 1000 / SPAN_S) + 1
+KEPT_BUCKETS = int(RECORD_KEEP_MS / 1000 / BUCKET_S) + 1
 
 CONNECTIONS_MIN = 1000
 """Counters of anonymous connections are first swept at this number, and then at twice the number that survived."""
 
 _RECORDED = frozenset(kind for kind, rule in RULES.items() if rule.is_recorded)
-_PLACES_A_MARK = 1 + MARK_RANGES_MAX
+_RECORDS_PER_MARK_MAX = 1 + MARK_RANGES_MAX
 """One client's mark counts as at most this many request records."""
 
 
@@ -37,36 +37,34 @@ class _Replica(Protocol):
     state: State
 
 
-class Allowance:
+class CallerLimits:
     """Counts what each caller uses, and refuses commands that would exceed a per-caller limit."""
 
     def __init__(self, replica: _Replica, limits: Limits) -> None:
         self._replica, self._limits = replica, limits
-        self.in_work: dict[str, int] = {}
+        self.in_flight: dict[str, int] = {}
         """The total weight of each caller's calls in flight on this node, not counting those that wait for a lock. Idle
         callers have no entry.
         """
         self.waiting: dict[str, int] = {}
         """The number of calls that are waiting for a lock, by caller key."""
         self._waiters_max = min(limits.waiters_per_name_max, limits.waiters_per_session_max)
-        self._unnamed = Unnamed()
-        self._memory = Memory(limits.state_bytes_max)
+        self._anonymous = AnonymousUsage()
+        self._memory = MemoryLimit(limits.state_bytes_max)
 
-    def room(self, key: str, *, frees: bool = False) -> int:
-        """Returns how much more weight a caller may have in flight. Releases and renewals (`frees`) get twice the
-        limit.
-        """
-        return self._limits.calls_per_caller_max * (2 if frees else 1) - self.in_work.get(key, 0)
+    def capacity(self, key: str, *, has_priority: bool = False) -> int:
+        """Returns how much more weight a caller may have in flight. Commands with priority get twice the limit."""
+        return self._limits.calls_per_caller_max * (2 if has_priority else 1) - self.in_flight.get(key, 0)
 
     def check(self, command: c.Command, rule: Rule, caller: Caller) -> None:
         """Raises Refused if the command would exceed one of the caller's limits, or the limit on the state's size."""
-        room = 2 if rule.frees else 1
-        used, bound = self.in_work.get(caller.key, 0), room * self._limits.calls_per_caller_max
-        if used >= bound:
-            raise limit_met("calls_per_caller_max", used, bound)
+        factor = 2 if rule.has_priority else 1
+        used, limit = self.in_flight.get(caller.key, 0), factor * self._limits.calls_per_caller_max
+        if used >= limit:
+            raise limit_reached("calls_per_caller_max", used, limit)
         if rule.is_recorded:
             try:
-                self._check_places(command, caller, room)
+                self._check_rows(command, caller, factor)
             except Refused:
                 if not self._is_on_record(command):  # a retry adds no row
                     raise
@@ -75,14 +73,14 @@ class Allowance:
 
     def take(self, caller: Caller, command: Any, weight: int) -> None:
         """Counts a newly admitted command as in flight, and towards the request records of an anonymous connection."""
-        self.in_work[caller.key] = self.in_work.get(caller.key, 0) + weight
+        self.in_flight[caller.key] = self.in_flight.get(caller.key, 0) + weight
         if not caller.identity and type(command) in _RECORDED:
             answered = None if type(command) is c.Cancel else command.request.answered
-            self._unnamed.asked(caller.key, 1 + len(answered.ranges) if answered else 1)
+            self._anonymous.add_records(caller.key, 1 + len(answered.ranges) if answered else 1)
 
     def park(self, key: str, weight: int) -> None:
         """Counts a call as waiting for a lock instead of in flight."""
-        _drop(self.in_work, key, weight)
+        _drop(self.in_flight, key, weight)
         self.waiting[key] = self.waiting.get(key, 0) + 1
 
     def end(self, key: str, weight: int, *, is_parked: bool) -> None:
@@ -90,11 +88,11 @@ class Allowance:
         if is_parked:
             _drop(self.waiting, key, 1)
         else:
-            _drop(self.in_work, key, weight)
+            _drop(self.in_flight, key, weight)
 
     def opened(self, session: int, caller: Caller) -> None:
         if not caller.identity:
-            self._unnamed.opened(caller.key, session, self._replica.state.leases)
+            self._anonymous.opened(caller.key, session, self._replica.state.leases)
 
     def _check_registry(self, command: c.Register) -> None:
         """Raises Refused if the registry or the state is full, unless the name is already registered."""
@@ -107,35 +105,35 @@ class Allowance:
         key = command.key if type(command) is c.Cancel else command.request.key
         return key in self._replica.state.records
 
-    def _check_places(self, command: c.Command, caller: Caller, room: int) -> None:
+    def _check_rows(self, command: c.Command, caller: Caller, factor: int) -> None:
         """Raises Refused if the command would add too many records, waiters, sessions or access tokens to the state.
 
         A caller's own usage is looked up only once the total of all callers has reached the per-caller limit.
         """
         state, limits = self._replica.state, self._limits
         self._memory.check(command, state)
-        if len(state.records) + len(state.marks) * _PLACES_A_MARK >= limits.records_per_caller_max:
-            self._check_records(caller, room * limits.records_per_caller_max)
+        if len(state.records) + len(state.marks) * _RECORDS_PER_MARK_MAX >= limits.records_per_caller_max:
+            self._check_records(caller, factor * limits.records_per_caller_max)
         if type(command) is c.Acquire:
             if command.wait_ms:
                 waits = self.waiting.get(caller.key, 0)
                 if waits >= limits.waits_per_caller_max:
-                    raise limit_met("waits_per_caller_max", waits, limits.waits_per_caller_max)
+                    raise limit_reached("waits_per_caller_max", waits, limits.waits_per_caller_max)
                 if len(state.waiters) >= self._waiters_max:
                     self._check_waiters(command)
         elif type(command) is c.OpenSession:
-            used, bound = state.sessions_of(caller.identity), limits.sessions_per_caller_max
-            if used >= bound:
-                opened = self._unnamed.sessions(caller.key, state.leases)
-                _check_own("sessions_per_caller_max", used, bound, caller, opened)
+            used, limit = state.sessions_of(caller.identity), limits.sessions_per_caller_max
+            if used >= limit:
+                opened = self._anonymous.sessions(caller.key, state.leases)
+                _check_own("sessions_per_caller_max", used, limit, caller, opened)
         elif type(command) is c.CreateCredential:
             check_limit("tokens_max", len(state.credentials), limits.tokens_max)
 
-    def _check_records(self, caller: Caller, bound: int) -> None:
+    def _check_records(self, caller: Caller, limit: int) -> None:
         state = self._replica.state
         used = state.records_of(caller.identity) + state.marks_of(caller.identity)
-        if used >= bound:
-            _check_own("records_per_caller_max", used, bound, caller, self._unnamed.requests(caller.key))
+        if used >= limit:
+            _check_own("records_per_caller_max", used, limit, caller, self._anonymous.requests(caller.key))
 
     def _check_waiters(self, command: c.Acquire) -> None:
         state, limits = self._replica.state, self._limits
@@ -146,17 +144,17 @@ class Allowance:
             check_limit("waiters_per_session_max", in_session, limits.waiters_per_session_max)
 
 
-def _check_own(name: str, used: int, bound: int, caller: Caller, own: int) -> None:
+def _check_own(name: str, used: int, limit: int, caller: Caller, own: int) -> None:
     """Raises Refused if a caller has reached the limit `name`, given the amount `used` by its identity.
 
     All anonymous callers share one identity, and `own` is this connection's part of its usage. Each connection may use
     the limit, and all of them together twice the limit.
     """
     if caller.identity:
-        check_limit(name, used, bound)
+        check_limit(name, used, limit)
     else:
-        check_limit(name, own, bound)
-        check_share(name, own, used, 2 * bound)
+        check_limit(name, own, limit)
+        check_share(name, own, used, 2 * limit)
 
 
 def _drop(counts: dict[str, int], key: str, count: int) -> None:
@@ -167,7 +165,7 @@ def _drop(counts: dict[str, int], key: str, count: int) -> None:
         del counts[key]
 
 
-class Unnamed:
+class AnonymousUsage:
     """Estimates the sessions and request records of each anonymous connection, since the state knows only their total.
 
     Records that outlive the usual retention time, because their lock is still held, count only towards the total.
@@ -182,35 +180,35 @@ class Unnamed:
     def opened(self, key: str, session: int, alive: Container[int]) -> None:
         self._sessions.setdefault(key, set()).add(session)
         if len(self._sessions) > self._sweep_sessions_at:
-            self._sessions = {each: left for each in self._sessions if (left := self._left(each, alive))}
+            self._sessions = {each: left for each in self._sessions if (left := self._live_sessions(each, alive))}
             self._sweep_sessions_at = max(CONNECTIONS_MIN, 2 * len(self._sessions))
 
     def sessions(self, key: str, alive: Container[int]) -> int:
         """Returns how many of the sessions that this connection opened still exist."""
-        left = self._left(key, alive)
+        left = self._live_sessions(key, alive)
         if left:
             self._sessions[key] = left
         else:
             self._sessions.pop(key, None)
         return len(left)
 
-    def _left(self, key: str, alive: Container[int]) -> set[int]:
+    def _live_sessions(self, key: str, alive: Container[int]) -> set[int]:
         return {session for session in self._sessions.get(key, ()) if session in alive}
 
-    def asked(self, key: str, records: int = 1) -> None:
+    def add_records(self, key: str, records: int = 1) -> None:
         """Counts new request records towards a connection."""
-        span = int(monotonic() / SPAN_S)
-        spans = self._requests.get(key)
-        if spans is None:
+        bucket = int(monotonic() / BUCKET_S)
+        buckets = self._requests.get(key)
+        if buckets is None:
             if len(self._requests) >= self._sweep_requests_at:
-                self._requests = {each: old for each, old in self._requests.items() if max(old) > span - KEPT_SPANS}
+                self._requests = {each: old for each, old in self._requests.items() if max(old) > bucket - KEPT_BUCKETS}
                 self._sweep_requests_at = max(CONNECTIONS_MIN, 2 * len(self._requests))
-            spans = self._requests[key] = {}
-        spans[span] = spans.get(span, 0) + records
-        if len(spans) > KEPT_SPANS:
-            del spans[min(spans)]
+            buckets = self._requests[key] = {}
+        buckets[bucket] = buckets.get(bucket, 0) + records
+        if len(buckets) > KEPT_BUCKETS:
+            del buckets[min(buckets)]
 
     def requests(self, key: str) -> int:
         """Returns how many request records of this connection may not have expired yet."""
-        first = int(monotonic() / SPAN_S) - KEPT_SPANS
-        return sum(count for span, count in self._requests.get(key, {}).items() if span > first)
+        first = int(monotonic() / BUCKET_S) - KEPT_BUCKETS
+        return sum(count for bucket, count in self._requests.get(key, {}).items() if bucket > first)

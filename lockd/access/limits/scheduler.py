@@ -3,14 +3,14 @@
 import asyncio
 from collections import OrderedDict, deque
 
-STARTS_A_TURN = 128
+STARTS_PER_ITERATION = 128
 """At most this many operations start in one event-loop iteration, across all callers and connections."""
 
-BYTES_A_START = 4096
+BYTES_PER_START = 4096
 """Producing this many bytes of a response uses as much of an iteration's budget as starting one operation."""
 
 
-class Turns:
+class FairScheduler:
     """Starts operations round-robin by caller, so that a busy caller cannot delay the others.
 
     Starting an operation takes CPU time immediately: it is decoded, checked, and answered or submitted to the log. Each
@@ -18,22 +18,22 @@ class Turns:
     """
 
     def __init__(self) -> None:
-        self._left = STARTS_A_TURN
+        self._left = STARTS_PER_ITERATION
         self._waiting: OrderedDict[str, deque[asyncio.Future[None]]] = OrderedDict()
-        self._is_renewing = False
+        self._is_refill_scheduled = False
 
     async def take(self, key: str) -> None:
         """Waits until this caller may start an operation."""
-        if not self.take_at_once():
-            begins: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.setdefault(key, deque()).append(begins)
-            await begins
+        if not self.try_take():
+            ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting.setdefault(key, deque()).append(ready)
+            await ready
 
-    def take_at_once(self) -> bool:
+    def try_take(self) -> bool:
         """Takes one start from this iteration's budget and returns True, or returns False if the caller has to wait."""
-        if not self._is_renewing:
-            self._is_renewing = True
-            asyncio.get_running_loop().call_soon(self._renew)
+        if not self._is_refill_scheduled:
+            self._is_refill_scheduled = True
+            asyncio.get_running_loop().call_soon(self._refill)
         if self._waiting or self._left <= 0:
             return False
         self._left -= 1
@@ -50,25 +50,25 @@ class Turns:
 
     def charge(self, answered_bytes: int) -> None:
         """Deducts the cost of producing a response of this size from the budget."""
-        self._left -= answered_bytes // BYTES_A_START
+        self._left -= answered_bytes // BYTES_PER_START
 
     def use_up(self) -> None:
         """Exhausts the budget, so that nothing more starts in this iteration."""
         self._left = min(self._left, 0)
 
-    def _renew(self) -> None:
-        self._is_renewing = False
-        self._left = min(STARTS_A_TURN, self._left + STARTS_A_TURN)
+    def _refill(self) -> None:
+        self._is_refill_scheduled = False
+        self._left = min(STARTS_PER_ITERATION, self._left + STARTS_PER_ITERATION)
         while self._waiting and self._left > 0:
             key, queue = next(iter(self._waiting.items()))
-            begins = queue.popleft()
+            ready = queue.popleft()
             if queue:
                 self._waiting.move_to_end(key)
             else:
                 del self._waiting[key]
-            if not begins.done():
-                begins.set_result(None)
+            if not ready.done():
+                ready.set_result(None)
                 self._left -= 1
         if self._waiting:
-            self._is_renewing = True
-            asyncio.get_running_loop().call_soon(self._renew)
+            self._is_refill_scheduled = True
+            asyncio.get_running_loop().call_soon(self._refill)

@@ -17,11 +17,13 @@ class Unsent:
         if left := self._bytes.pop(key, 0) - size:
             self._bytes[key] = left
 
-    def has_room(self, key: str) -> bool:
+    def has_capacity(self, key: str) -> bool:
         return self._bytes.get(key, 0) <= self._bytes_max
 
     def check(self, key: str) -> None:
         """Raises Refused if the caller's unread responses exceed the limit."""
-        if not self.has_room(key):
-            what = f"unsent_bytes_max: {self._bytes[key]} bytes of responses are unread; the limit is {self._bytes_max}"
-            raise Refused(Reason.LIMIT_REACHED, what, limit="unsent_bytes_max")
+        if not self.has_capacity(key):
+            message = (
+                f"unsent_bytes_max: {self._bytes[key]} bytes of responses are unread; the limit is {self._bytes_max}"
+            )
+            raise Refused(Reason.LIMIT_REACHED, message, limit="unsent_bytes_max")

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from lockd.access.limits.scheduler import Turns
+from lockd.access.limits.scheduler import FairScheduler
 from lockd.access.limits.send_buffers import Unsent
 
 
@@ -11,4 +11,4 @@ class Room:
     """Holds the send buffer accounting and the scheduler that all front ends of a process share."""
 
     unsent: Unsent
-    turns: Turns = field(default_factory=Turns)
+    turns: FairScheduler = field(default_factory=FairScheduler)

@@ -3,11 +3,11 @@
 from lockd.machine.index.locks import NO_LOCK, Index, Lock
 from lockd.machine.tables import Hold
 
-LONE_MAX = 512
+UNINDEXED_MAX = 512
 """At most this many holds wait to be indexed."""
 
 
-class Claims:
+class LazyIndex:
     """Wraps the lock index, and postpones indexing a hold that is the only user of its single lock.
 
     Most holds are like that, and end before anything looks them up. They are kept in a plain dict by lock name, and are
@@ -17,33 +17,33 @@ class Claims:
     def __init__(self) -> None:
         self._index = Index()
         self._locks = self._index.locks.by_name
-        self._lone: dict[str, Hold] = {}
+        self._unindexed: dict[str, Hold] = {}
         """The holds that are not indexed yet, by lock name. They are newer than all indexed holds, and the index has
         none of their names.
         """
 
     def index(self) -> Index:
         """Indexes the postponed holds and returns the index, which stays complete until the next hold is added."""
-        if self._lone:
-            for hold in self._lone.values():
+        if self._unindexed:
+            for hold in self._unindexed.values():
                 self._index.add_hold(hold)
-            self._lone.clear()
+            self._unindexed.clear()
         return self._index
 
     def lock(self, name: str) -> Lock:
         """Returns the holders, waiters and delays of a lock name, or NO_LOCK if it has none."""
-        if name in self._lone:
+        if name in self._unindexed:
             self.index()
         return self._locks.get(name, NO_LOCK)
 
     def add_hold(self, hold: Hold) -> None:
-        if len(hold.wants) == 1 and len(self._lone) < LONE_MAX:
+        if len(hold.wants) == 1 and len(self._unindexed) < UNINDEXED_MAX:
             name = hold.wants[0][0]
-            if name not in self._lone and name not in self._locks:
-                self._lone[name] = hold
+            if name not in self._unindexed and name not in self._locks:
+                self._unindexed[name] = hold
                 return
         self.index().add_hold(hold)
 
     def remove_hold(self, hold: Hold) -> None:
-        if len(hold.wants) != 1 or self._lone.pop(hold.wants[0][0], None) is None:
+        if len(hold.wants) != 1 or self._unindexed.pop(hold.wants[0][0], None) is None:
             self._index.remove_hold(hold)

@@ -5,12 +5,12 @@ from typing import TypeVar
 
 from lockd.machine import sizes
 from lockd.machine.commands import Key, Mode
-from lockd.machine.index.names import Names
+from lockd.machine.index.names import SortedNames
 from lockd.machine.tables import Hold, Waiter
 
 KeyT = TypeVar("KeyT")
 
-_NOBODY: OrderedDict[Key, int] = OrderedDict()
+_EMPTY_QUEUE: OrderedDict[Key, int] = OrderedDict()
 _NO_DELAYS: dict[Mode, int] = {}
 _NO_WAITERS: dict[Key, None] = {}
 """These empty containers are shared by all objects without waiters or delays, which is most. Never modify them."""
@@ -26,9 +26,9 @@ class Lock:
         """The mode of each hold, by fencing token in grant order. There is one exclusive hold or any number of shared
         ones.
         """
-        self.queue = _NOBODY
+        self.queue = _EMPTY_QUEUE
         """The arrival number of each waiter, by request key in arrival order."""
-        self.exclusives = _NOBODY
+        self.exclusives = _EMPTY_QUEUE
         """The part of `queue` that wants the lock exclusively."""
         self.delays = _NO_DELAYS
 
@@ -47,13 +47,13 @@ class Lock:
         return max(self.delays.values(), default=0)
 
     def enqueue(self, key: Key, arrival: int, mode: Mode) -> None:
-        if self.queue is _NOBODY:
+        if self.queue is _EMPTY_QUEUE:
             self.queue, self.exclusives = OrderedDict(), OrderedDict()
         self.queue[key] = arrival
         if mode is Mode.EXCLUSIVE:
             self.exclusives[key] = arrival
 
-    def delay(self, mode: Mode, until_ms: int) -> None:
+    def set_delay(self, mode: Mode, until_ms: int) -> None:
         if self.delays is _NO_DELAYS:
             self.delays = {}
         self.delays[mode] = until_ms
@@ -68,11 +68,11 @@ class Locks:
 
     def __init__(self) -> None:
         self.by_name: dict[str, Lock] = {}
-        self.names = Names()
+        self.names = SortedNames()
         self._others: dict[str, Lock] = {}
         """The locks that have had anything other than a single hold. Every other lock has one hold and no waiters."""
 
-    def taken(self, name: str, *, by_hold: bool = False) -> Lock:
+    def get_or_create(self, name: str, *, by_hold: bool = False) -> Lock:
         """Returns the lock to which a hold, waiter or delay is about to be added, and creates it if necessary."""
         lock = self.by_name.get(name)
         if lock is None:
@@ -96,7 +96,7 @@ class Locks:
         return holds, sum(len(lock.queue) for lock in others)
 
 
-class Use:
+class Dependents:
     """Tracks the holds and waiters that belong to one session, lease or agent."""
 
     __slots__ = ("holds", "waiters")
@@ -105,7 +105,7 @@ class Use:
         self.holds: dict[int, None] = {}
         self.waiters = _NO_WAITERS
 
-    def wait(self, key: Key) -> None:
+    def add_waiter(self, key: Key) -> None:
         if self.waiters is _NO_WAITERS:
             self.waiters = {}
         self.waiters[key] = None
@@ -115,26 +115,26 @@ class Use:
         return not self.holds and not self.waiters
 
 
-def use_of(uses: dict[KeyT, Use], key: KeyT) -> Use:
+def dependents_of(index: dict[KeyT, Dependents], key: KeyT) -> Dependents:
     """Returns the holds and waiters that belong to a lease or agent, and creates an empty entry if there is none."""
-    use = uses.get(key)
-    if use is None:
-        use = uses[key] = Use()
-    return use
+    dependents = index.get(key)
+    if dependents is None:
+        dependents = index[key] = Dependents()
+    return dependents
 
 
-def take_out(uses: dict[KeyT, Use], of: KeyT, hung: int | Key) -> None:
+def remove_dependent(index: dict[KeyT, Dependents], key: KeyT, item: int | Key) -> None:
     """Removes a hold (by fencing token) or a waiter (by request key) from the entry of a lease or agent."""
-    use = uses[of]
-    if isinstance(hung, int):
-        del use.holds[hung]
+    dependents = index[key]
+    if isinstance(item, int):
+        del dependents.holds[item]
     else:
-        del use.waiters[hung]
-    if use.is_empty:
-        del uses[of]
+        del dependents.waiters[item]
+    if dependents.is_empty:
+        del index[key]
 
 
-NO_LOCK, NO_USE = Lock(), Use()
+NO_LOCK, NO_DEPENDENTS = Lock(), Dependents()
 """These shared empty values are returned for a lock name, lease or agent that has no holds or waiters."""
 
 
@@ -146,8 +146,8 @@ class Index:
 
     def __init__(self) -> None:
         self.locks = Locks()
-        self.leases: dict[int, Use] = {}
-        self.agents: dict[tuple[str, int, str], Use] = {}
+        self.leases: dict[int, Dependents] = {}
+        self.agents: dict[tuple[str, int, str], Dependents] = {}
         self.owners: dict[str, int] = {}
         """The number of holds and waiters of each owner label that has any."""
         self.names_held: defaultdict[str, int] = defaultdict(int)
@@ -160,11 +160,11 @@ class Index:
         """Indexes a new hold. Holds must be added in the order of their fencing tokens."""
         self.bytes += sizes.of_hold(hold)
         for name, mode in hold.wants:
-            self.locks.taken(name, by_hold=True).holders[hold.token] = mode
+            self.locks.get_or_create(name, by_hold=True).holders[hold.token] = mode
         if hold.lease:
-            use_of(self.leases, hold.lease).holds[hold.token] = None
+            dependents_of(self.leases, hold.lease).holds[hold.token] = None
         if hold.agent:
-            use_of(self.agents, (hold.key.caller, hold.session, hold.agent)).holds[hold.token] = None
+            dependents_of(self.agents, (hold.key.caller, hold.session, hold.agent)).holds[hold.token] = None
         self.owners[hold.owner] = self.owners.get(hold.owner, 0) + 1
         self.names_held[hold.key.caller] += len(hold.wants)
 
@@ -174,9 +174,9 @@ class Index:
             del self.locks.by_name[name].holders[hold.token]
             self.locks.forget_if_idle(name)
         if hold.lease:
-            take_out(self.leases, hold.lease, hold.token)
+            remove_dependent(self.leases, hold.lease, hold.token)
         if hold.agent:
-            take_out(self.agents, (hold.key.caller, hold.session, hold.agent), hold.token)
+            remove_dependent(self.agents, (hold.key.caller, hold.session, hold.agent), hold.token)
         self._disown(hold.owner)
         self.names_held[hold.key.caller] -= len(hold.wants)
 
@@ -184,11 +184,11 @@ class Index:
         """Indexes a new waiter, and appends it to the queue of each lock that it wants."""
         self.bytes += sizes.of_waiter(waiter)
         for name, mode in waiter.wants:
-            self.locks.taken(name).enqueue(waiter.key, waiter.arrival, mode)
+            self.locks.get_or_create(name).enqueue(waiter.key, waiter.arrival, mode)
         if waiter.session:
-            use_of(self.leases, waiter.session).wait(waiter.key)
-        if who := waiter.who:
-            use_of(self.agents, who).wait(waiter.key)
+            dependents_of(self.leases, waiter.session).add_waiter(waiter.key)
+        if agent := waiter.agent_id:
+            dependents_of(self.agents, agent).add_waiter(waiter.key)
         self.owners[waiter.owner] = self.owners.get(waiter.owner, 0) + 1
         self.names_awaited[waiter.key.caller] += len(waiter.wants)
 
@@ -200,9 +200,9 @@ class Index:
             lock.exclusives.pop(waiter.key, None)
             self.locks.forget_if_idle(name)
         if waiter.session:
-            take_out(self.leases, waiter.session, waiter.key)
-        if who := waiter.who:
-            take_out(self.agents, who, waiter.key)
+            remove_dependent(self.leases, waiter.session, waiter.key)
+        if agent := waiter.agent_id:
+            remove_dependent(self.agents, agent, waiter.key)
         self._disown(waiter.owner)
         self.names_awaited[waiter.key.caller] -= len(waiter.wants)
 

@@ -8,7 +8,7 @@ UNSORTED_MAX = 1_000
 """At most this many changes are buffered before they are applied to the sorted set."""
 
 
-class Names:
+class SortedNames:
     """Keeps lock names sorted. Changes are buffered until the next ordered read, because most locks end before anybody
     lists them.
     """
@@ -19,41 +19,41 @@ class Names:
         """The buffered changes: True for a name to add to the sorted set, and False for one to remove."""
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._sort_in())
+        return iter(self._flush())
 
     def add(self, name: str) -> None:
         """Adds a name, which must not be present yet."""
-        self._change(name, is_there=True)
+        self._change(name, is_present=True)
 
     def remove(self, name: str) -> None:
         """Removes a name, which must be present."""
-        self._change(name, is_there=False)
+        self._change(name, is_present=False)
 
-    def beginning(self, name: str, *, after: bool) -> Iterator[str]:
+    def iter_from(self, name: str, *, after: bool) -> Iterator[str]:
         """Iterates over the names in order, starting at `name`, or just after it if `after` is set."""
-        return self._sort_in().beginning(name, after=after)
+        return self._flush().iter_from(name, after=after)
 
     def count(self, prefix: str) -> int:
         """Returns how many names start with the prefix. Only the chunks at either end of that range are scanned."""
         count = 0
-        for part in self._sort_in().parts:
-            first, last = part[0][: len(prefix)], part[-1][: len(prefix)]
+        for chunk in self._flush().chunks:
+            first, last = chunk[0][: len(prefix)], chunk[-1][: len(prefix)]
             if first == prefix == last:
-                count += len(part)
+                count += len(chunk)
             elif first <= prefix <= last:
-                count += sum(name.startswith(prefix) for name in part)
+                count += sum(name.startswith(prefix) for name in chunk)
         return count
 
-    def _change(self, name: str, *, is_there: bool) -> None:
+    def _change(self, name: str, *, is_present: bool) -> None:
         if self._changed.pop(name, None) is None:  # otherwise the two changes cancel out
-            self._changed[name] = is_there
+            self._changed[name] = is_present
             if len(self._changed) > UNSORTED_MAX:
-                self._sort_in()
+                self._flush()
 
-    def _sort_in(self) -> SortedSet[str]:
+    def _flush(self) -> SortedSet[str]:
         changed, self._changed = self._changed, {}
-        for name, is_there in changed.items():
-            if is_there:
+        for name, is_present in changed.items():
+            if is_present:
                 self._sorted.add(name)
             else:
                 self._sorted.remove(name)

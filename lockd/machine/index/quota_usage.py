@@ -9,56 +9,56 @@ from dataclasses import dataclass
 from typing import Any
 
 from lockd.machine.commands import Want
-from lockd.machine.outcomes import Used
+from lockd.machine.outcomes import QuotaUsage
 from lockd.machine.tables import Hold, QuotaKey, Waiter
 
 
 @dataclass(slots=True)
-class Tally:
+class QuotaCounter:
     """Counts the locks that are held and waited for under one quota."""
 
     holds: int = 0
     waiters: int = 0
 
 
-class Tallies:
+class QuotaCounters:
     """Keeps a usage counter for each quota, and finds the quotas that apply to a request."""
 
     def __init__(self) -> None:
-        self._of: dict[QuotaKey, Tally] = {}
+        self._counters: dict[QuotaKey, QuotaCounter] = {}
         self._lengths: list[int] = []
         """The distinct lengths of the quotas' prefixes, in ascending order."""
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Tallies) and self._of == other._of
+        return isinstance(other, QuotaCounters) and self._counters == other._counters
 
     __hash__ = None  # type: ignore[assignment]  # it is mutable
 
-    def __getitem__(self, key: QuotaKey) -> Tally:
-        return self._of[key]
+    def __getitem__(self, key: QuotaKey) -> QuotaCounter:
+        return self._counters[key]
 
-    def begin(self, key: QuotaKey, tally: Tally) -> None:
+    def add_quota(self, key: QuotaKey, counter: QuotaCounter) -> None:
         """Starts to count for a new quota, beginning with the usage that exists already."""
-        self._of[key] = tally
-        self._lengths = sorted({len(prefix) for prefix, _ in self._of if prefix})
+        self._counters[key] = counter
+        self._lengths = sorted({len(prefix) for prefix, _ in self._counters if prefix})
 
-    def end(self, key: QuotaKey) -> None:
-        del self._of[key]
-        self._lengths = sorted({len(prefix) for prefix, _ in self._of if prefix})
+    def remove_quota(self, key: QuotaKey) -> None:
+        del self._counters[key]
+        self._lengths = sorted({len(prefix) for prefix, _ in self._counters if prefix})
 
     def add_hold(self, hold: Hold, times: int = 1) -> None:
         """Counts a hold towards the quotas that apply to it. Pass `times=-1` when the hold ends."""
-        for key in self.counting(hold.key.caller, hold.wants):
-            self._of[key].holds += times
+        for key in self.applicable(hold.key.caller, hold.wants):
+            self._counters[key].holds += times
 
     def add_waiter(self, waiter: Waiter, times: int = 1) -> None:
-        for key in self.counting(waiter.key.caller, waiter.wants):
-            self._of[key].waiters += times
+        for key in self.applicable(waiter.key.caller, waiter.wants):
+            self._counters[key].waiters += times
 
-    def counting(self, caller: str, wants: Iterable[Want]) -> Iterator[QuotaKey]:
+    def applicable(self, caller: str, wants: Iterable[Want]) -> Iterator[QuotaKey]:
         """Yields, for each lock of a caller's request, the key of every quota that the lock counts towards."""
         own = QuotaKey("", caller)
-        is_counted = own in self._of
+        is_counted = own in self._counters
         for name, _ in wants:
             if is_counted:
                 yield own
@@ -66,10 +66,10 @@ class Tallies:
                 if length > len(name):
                     break
                 key = QuotaKey(name[:length], "")
-                if key in self._of:
+                if key in self._counters:
                     yield key
 
 
-def all_used(state: Any, key: QuotaKey) -> tuple[Used, ...]:
+def all_used(state: Any, key: QuotaKey) -> tuple[QuotaUsage, ...]:
     """Deprecated: use State.quota_usage()."""
     return tuple(state.quota_usage(key))

@@ -4,7 +4,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from typing import Any, Generic, Protocol, TypeVar
 
-PART = 1_000
+CHUNK_SIZE = 1_000
 """The target number of items in a chunk. One insertion or removal moves at most twice as many."""
 
 
@@ -20,45 +20,45 @@ class SortedSet(Generic[ItemT]):
 
     def __init__(self, items: Iterable[ItemT] = ()) -> None:
         ordered = sorted(items)
-        self.parts = [ordered[first : first + PART] for first in range(0, len(ordered), PART)]
-        self._lasts = [part[-1] for part in self.parts]
+        self.chunks = [ordered[first : first + CHUNK_SIZE] for first in range(0, len(ordered), CHUNK_SIZE)]
+        self._lasts = [chunk[-1] for chunk in self.chunks]
 
     def __iter__(self) -> Iterator[ItemT]:
-        for part in self.parts:
-            yield from part
+        for chunk in self.chunks:
+            yield from chunk
 
-    def beginning(self, item: ItemT, *, after: bool) -> Iterator[ItemT]:
+    def iter_from(self, item: ItemT, *, after: bool) -> Iterator[ItemT]:
         """Iterates over the items in order, starting at `item`, or just after it if `after` is set."""
         find = bisect_right if after else bisect_left
         first = find(self._lasts, item)
-        for at in range(first, len(self.parts)):
-            part = self.parts[at]
-            for place in range(find(part, item) if at == first else 0, len(part)):
-                yield part[place]
+        for index in range(first, len(self.chunks)):
+            chunk = self.chunks[index]
+            for position in range(find(chunk, item) if index == first else 0, len(chunk)):
+                yield chunk[position]
 
     def add(self, item: ItemT) -> None:
         """Adds an item that is not in the set."""
-        if not self.parts:
-            self.parts, self._lasts = [[item]], [item]
+        if not self.chunks:
+            self.chunks, self._lasts = [[item]], [item]
             return
-        at = bisect_left(self._lasts, item)
-        if at == len(self.parts):
-            at -= 1
-            self.parts[at].append(item)
-            self._lasts[at] = item
+        index = bisect_left(self._lasts, item)
+        if index == len(self.chunks):
+            index -= 1
+            self.chunks[index].append(item)
+            self._lasts[index] = item
         else:
-            insort(self.parts[at], item)
-        part = self.parts[at]
-        if len(part) > 2 * PART:
-            self.parts[at : at + 1] = [part[:PART], part[PART:]]
-            self._lasts.insert(at, part[PART - 1])
+            insort(self.chunks[index], item)
+        chunk = self.chunks[index]
+        if len(chunk) > 2 * CHUNK_SIZE:
+            self.chunks[index : index + 1] = [chunk[:CHUNK_SIZE], chunk[CHUNK_SIZE:]]
+            self._lasts.insert(index, chunk[CHUNK_SIZE - 1])
 
     def remove(self, item: ItemT) -> None:
         """Removes an item that is in the set."""
-        at = bisect_left(self._lasts, item)
-        part = self.parts[at]
-        del part[bisect_left(part, item)]
-        if part:
-            self._lasts[at] = part[-1]
+        index = bisect_left(self._lasts, item)
+        chunk = self.chunks[index]
+        del chunk[bisect_left(chunk, item)]
+        if chunk:
+            self._lasts[index] = chunk[-1]
         else:
-            del self.parts[at], self._lasts[at]
+            del self.chunks[index], self._lasts[index]

@@ -27,44 +27,44 @@ T = TypeVar("T")
 
 
 class Backups:
-    def __init__(self, replica: Replica, authority: Authority, addresses: Mapping[int, str], version: str) -> None:
+    def __init__(self, replica: Replica, policy: Authority, addresses: Mapping[int, str], version: str) -> None:
         """Creates the service. `addresses` maps node IDs to client addresses, and `version` is this lockd's release."""
-        self._replica, self._authority = replica, authority
+        self._replica, self._policy = replica, policy
         self._addresses, self._version = addresses, version
-        self._places = Places("backups", BACKUPS_MAX)
+        self._slots = Places("backups", BACKUPS_MAX)
 
     async def Backup(self, _message: pb.BackupRequest, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
         """Streams a backup to an unrestricted admin, and records that in the audit log."""
-        self._authority.check_operator(caller.credential)
-        with self._places.one(caller.key):
+        self._policy.check_operator(caller.credential)
+        with self._slots.one(caller.key):
             outcome = "interrupted"
             try:
                 await self._send_all(send)
                 outcome = "done"
             finally:
-                audit.note_work("backup taken", outcome, caller)
+                audit.log_action("backup taken", outcome, caller)
 
     async def _send_all(self, send: Send) -> None:
         replica = self._replica
         is_complete = await self._catch_up()
-        whole, now = await replica.state_view(), time()
+        snapshot, now = await replica.state_view(), time()
         try:
             head = Head(
                 lockd=self._version,
                 taken=f"{datetime.fromtimestamp(now, UTC):%Y-%m-%d %H:%M:%S} UTC",
                 taken_unix_ms=int(now * 1000),
                 node=replica.me,
-                nodes={str(node): place for node, place in sorted(self._addresses.items())},
+                nodes={str(node): address for node, address in sorted(self._addresses.items())},
                 is_complete=is_complete,
-                index=whole.index,
-                **await self._in_worker(partial(measured, whole.view)),
+                index=snapshot.index,
+                **await self._in_worker(partial(measured, snapshot.view)),
             )
-            parts = written(head, whole.view)
+            parts = written(head, snapshot.view)
             while part := await self._in_worker(partial(next, parts, None)):
                 data, records = part
                 await send(pb.BackupResponse(data=data, records=records, records_all=head.records).SerializeToString())
         finally:
-            whole.view.close()
+            snapshot.view.close()
 
     async def _catch_up(self) -> bool:
         """Tries to apply everything committed so far, and returns whether that succeeded.

@@ -11,7 +11,7 @@ from lockd.access.rules import RULES, Rule
 from lockd.machine import commands as c
 from lockd.machine.outcomes import Outcome
 from lockd.server.services import registry, tokens, translate
-from lockd.server.services.translate import Asker, Fields
+from lockd.server.services.translate import Fields, RequestContext
 from lockd_client.proto import lockd_pb2 as pb
 
 
@@ -24,9 +24,9 @@ class Method:
     do not carry it.
     """
     response: type[Message]
-    asks: type[c.Command]
+    command_type: type[c.Command]
     """The class of the command that the RPC becomes."""
-    command: Callable[[Any, c.Call, Asker], c.Command]
+    command: Callable[[Any, c.Call, RequestContext], c.Command]
     """The function that builds the command from the request. It raises Refused if the request is malformed."""
     encode: Callable[[Outcome, int], Fields]
     may_be_stale: bool = False
@@ -35,35 +35,35 @@ class Method:
     """The access rule of the RPC's command."""
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "rule", RULES[self.asks])
+        object.__setattr__(self, "rule", RULES[self.command_type])
 
 
 METHODS = {
     "Lock": Method(
         field="lock",
         response=pb.LockResponse,
-        asks=c.Acquire,
+        command_type=c.Acquire,
         command=translate.acquire,
         encode=translate.lock_response,
     ),
     "Unlock": Method(
         field="unlock",
         response=pb.UnlockResponse,
-        asks=c.Release,
+        command_type=c.Release,
         command=translate.release,
         encode=translate.unlock_response,
     ),
     "Cancel": Method(
         field="cancel",
         response=pb.CancelResponse,
-        asks=c.Cancel,
+        command_type=c.Cancel,
         command=translate.cancel,
         encode=translate.cancel_response,
     ),
     "IsLocked": Method(
         field="is_locked",
         response=pb.IsLockedResponse,
-        asks=c.IsLocked,
+        command_type=c.IsLocked,
         command=translate.is_locked,
         encode=translate.is_locked_response,
         may_be_stale=True,
@@ -71,7 +71,7 @@ METHODS = {
     "Get": Method(
         field="get",
         response=pb.GetResponse,
-        asks=c.Get,
+        command_type=c.Get,
         command=translate.get,
         encode=translate.get_response,
         may_be_stale=True,
@@ -79,7 +79,7 @@ METHODS = {
     "List": Method(
         field="list",
         response=pb.ListResponse,
-        asks=c.ListHolds,
+        command_type=c.ListHolds,
         command=translate.list_holds,
         encode=translate.list_response,
         may_be_stale=True,
@@ -87,35 +87,35 @@ METHODS = {
     "Renew": Method(
         field="renew",
         response=pb.RenewResponse,
-        asks=c.Renew,
+        command_type=c.Renew,
         command=translate.renew,
         encode=translate.renew_response,
     ),
     "CheckToken": Method(
         field="check_token",
         response=pb.CheckTokenResponse,
-        asks=c.CheckToken,
+        command_type=c.CheckToken,
         command=translate.check_token,
         encode=translate.check_token_response,
     ),
     "OpenSession": Method(
         field="open_session",
         response=pb.OpenSessionResponse,
-        asks=c.OpenSession,
+        command_type=c.OpenSession,
         command=translate.open_session,
         encode=translate.open_session_response,
     ),
     "KeepAlive": Method(
         field="keep_alive",
         response=pb.KeepAliveResponse,
-        asks=c.KeepAlive,
+        command_type=c.KeepAlive,
         command=translate.keep_alive,
         encode=translate.keep_alive_response,
     ),
     "CloseSession": Method(
         field="close_session",
         response=pb.CloseSessionResponse,
-        asks=c.CloseSession,
+        command_type=c.CloseSession,
         command=translate.close_session,
         encode=translate.close_session_response,
     ),
@@ -129,21 +129,21 @@ ACCESS_METHODS = {
     "CreateToken": Method(
         field="",
         response=pb.CreateTokenResponse,
-        asks=c.CreateCredential,
+        command_type=c.CreateCredential,
         command=tokens.create_token,
         encode=tokens.create_token_response,
     ),
     "ListTokens": Method(
         field="",
         response=pb.ListTokensResponse,
-        asks=c.ListCredentials,
+        command_type=c.ListCredentials,
         command=tokens.list_tokens,
         encode=tokens.list_tokens_response,
     ),
     "RevokeToken": Method(
         field="",
         response=pb.RevokeTokenResponse,
-        asks=c.RevokeCredential,
+        command_type=c.RevokeCredential,
         command=tokens.revoke_token,
         encode=tokens.revoke_token_response,
     ),
@@ -154,21 +154,21 @@ REGISTRY_METHODS = {
     "Register": Method(
         field="",
         response=pb.RegisterResponse,
-        asks=c.Register,
+        command_type=c.Register,
         command=registry.register,
         encode=registry.register_response,
     ),
     "Unregister": Method(
         field="",
         response=pb.UnregisterResponse,
-        asks=c.Unregister,
+        command_type=c.Unregister,
         command=registry.unregister,
         encode=registry.unregister_response,
     ),
     "ListRegistered": Method(
         field="",
         response=pb.ListRegisteredResponse,
-        asks=c.ListRegistered,
+        command_type=c.ListRegistered,
         command=registry.list_registered,
         encode=registry.list_registered_response,
     ),

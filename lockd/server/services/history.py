@@ -24,25 +24,25 @@ AFTER_BYTES_MAX = 1024
 class Histories:
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
-        self._places = Places("history_readers", READERS_MAX)
+        self._slots = Places("history_readers", READERS_MAX)
 
     async def History(self, message: pb.HistoryRequest, caller: Caller) -> pb.HistoryResponse:  # noqa: N802 - gRPC's name
         """Returns one page of the history of a lock or a prefix. Raises Refused if the request is invalid or not
         allowed.
         """
-        admission, ask = self._admission, _ask(message)
-        if ask.name:
-            validation.check_name(ask.name, admission.limits)
+        admission, query = self._admission, _query(message)
+        if query.name:
+            validation.check_name(query.name, admission.limits)
         else:
-            validation.check_text("prefix", ask.prefix, admission.limits.name_bytes, "name_bytes")
+            validation.check_text("prefix", query.prefix, admission.limits.name_bytes, "name_bytes")
         validation.check_text("after", message.after, AFTER_BYTES_MAX)
-        admission.authority.check_watch(caller.credential, ask.name or ask.prefix)
+        admission.authority.check_read(caller.credential, query.name or query.prefix)
         replica = admission.replica
-        with self._places.one(caller.key):
-            page = await read(replica.history, replica.state, ask)
-        sees = admission.authority.sight(caller.credential)
+        with self._slots.one(caller.key):
+            page = await read(replica.history, replica.state, query)
+        may_see = admission.authority.sight(caller.credential)
         return pb.HistoryResponse(
-            entries=[_entry(row, sees) for row in page.rows],
+            entries=[_entry(row, may_see) for row in page.rows],
             next=f"{page.next.number:x}/{page.next.name}" if page.next else "",
             clock_ms=admission.clock_ms,
             complete_since_ms=page.complete_since_ms,
@@ -51,7 +51,7 @@ class Histories:
         )
 
 
-def _ask(message: pb.HistoryRequest) -> Ask:
+def _query(message: pb.HistoryRequest) -> Ask:
     """Converts a History request into a query. Raises Refused if its fields conflict or are out of range."""
     if message.name and message.prefix:
         raise Refused(Reason.INVALID_ARGUMENT, "name cannot be combined with prefix; give one of them")
@@ -62,35 +62,35 @@ def _ask(message: pb.HistoryRequest) -> Ask:
     return Ask(
         name=message.name,
         prefix=message.prefix,
-        after=_place(message),
+        after=_cursor(message),
         limit=message.limit or LIMIT,
         from_wall_ms=message.from_unix_ms,
         until_wall_ms=message.until_unix_ms,
     )
 
 
-def _place(message: pb.HistoryRequest) -> Place | None:
+def _cursor(message: pb.HistoryRequest) -> Place | None:
     """Parses the request's page cursor. Raises Refused if it cannot have come from a query for the same locks."""
     if not message.after:
         return None
     number, _, name = message.after.partition("/")
     is_ours = name == message.name if message.name else name.startswith(message.prefix)
     try:
-        place = Place(name, int(number, 16))
-        if is_ours and 0 <= place.number < 2**64:
-            return place
+        cursor = Place(name, int(number, 16))
+        if is_ours and 0 <= cursor.number < 2**64:
+            return cursor
     except ValueError:
         pass
     raise Refused(Reason.INVALID_ARGUMENT, "after must be the `next` value of the previous page")
 
 
-def _entry(row: Past, sees: Callable[[str], bool]) -> pb.HistoryEntry:
+def _entry(row: Past, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
     """Converts a history row into its message, leaving out the hold's other locks that the caller may not see."""
     wants = dict(row.wants)
     return pb.HistoryEntry(
         name=row.place.name,
         mode=translate.mode_number(wants.pop(row.place.name)),
-        others=[pb.Want(name=name, mode=translate.mode_number(mode)) for name, mode in wants.items() if sees(name)],
+        others=[pb.Want(name=name, mode=translate.mode_number(mode)) for name, mode in wants.items() if may_see(name)],
         token=row.token,
         owner=row.owner,
         identity=row.identity,

@@ -11,7 +11,7 @@ import structlog
 
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
-from lockd.access.idless_calls import own_request
+from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import translate
@@ -59,4 +59,4 @@ class Locking:
         return self._admission.replica.calls.new_call()
 
     def _request(self, call: c.Call, caller: Caller) -> c.Request:
-        return own_request(call, caller.identity, self._admission.clock_ms)
+        return generate_request(call, caller.identity, self._admission.clock_ms)

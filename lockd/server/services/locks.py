@@ -11,7 +11,7 @@ from lockd.access.caller import Caller
 from lockd.machine.commands import Command
 from lockd.server.services import translate
 from lockd.server.services.dispatch import METHODS, Method
-from lockd.server.services.translate import Asker, Fields
+from lockd.server.services.translate import Fields, RequestContext
 
 
 class Service:
@@ -32,8 +32,8 @@ class Service:
 
 async def answer(admission: Admission, method: Method, message: Any, caller: Caller) -> Message:
     """Runs one unary RPC and returns its response, or raises Refused. Cancelling the task counts as a disconnect."""
-    asker = Asker(caller.identity, caller.credential, admission.clock_ms)
-    command = method.command(message, admission.replica.calls.new_call(), asker)
+    context = RequestContext(caller.identity, caller.credential, admission.clock_ms)
+    command = method.command(message, admission.replica.calls.new_call(), context)
     if method.may_be_stale and translate.is_stale(message):
         return method.response(**stale(admission, method, command, caller))
     outcome = await admission.commit(command, caller)

@@ -13,12 +13,12 @@ from lockd.machine.tables import GONE, LEARNS
 from lockd.raft.membership.members import Members
 from lockd.server.services.dispatch import Method
 from lockd.server.services.locks import answer
-from lockd.server.services.translate import Asker, Fields
+from lockd.server.services.translate import Fields, RequestContext
 from lockd_client.proto import lockd_pb2 as pb
 
-TOO_OLD = "some members run an older lockd that does not support this: upgrade all nodes first"
+NOT_SUPPORTED = "some members run an older lockd that does not support this: upgrade all nodes first"
 
-_PARTS = {pb.LET_IN: LEARNS, pb.REMOVE: GONE}
+_ROLES = {pb.LET_IN: LEARNS, pb.REMOVE: GONE}
 
 
 class MemberService:
@@ -34,34 +34,34 @@ class MemberService:
             raise Refused(Reason.NO_LEADER, "this node has not joined the cluster yet")
         if not is_in_force(admission.replica.state, c.ChangeMember):
             self._check_caller(message, caller)
-            return pb.ChangeMemberResponse(refused=TOO_OLD, clock_ms=admission.clock_ms)
+            return pb.ChangeMemberResponse(refused=NOT_SUPPORTED, clock_ms=admission.clock_ms)
         if message.change == pb.REMOVE and message.node_id == admission.replica.me and admission.replica.others:
-            return await self._leave(message, caller)
+            return await self._remove_self(message, caller)
         return await answer(admission, CHANGE_MEMBER, message, caller)
 
-    async def _leave(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:
+    async def _remove_self(self, message: pb.ChangeMemberRequest, caller: Caller) -> Any:
         """Removes this node from the cluster. It learns no outcomes afterwards, so it first drains calls without
         request IDs.
         """
         self._check_caller(message, caller)
-        await self._admission.unrepeatable.turn_away()
+        await self._admission.unrepeatable.drain()
         response: Any = await answer(self._admission, CHANGE_MEMBER, message, caller)
         if response.refused and not response.passing:
-            self._admission.unrepeatable.take_again()
+            self._admission.unrepeatable.resume()
         return response
 
     def _check_caller(self, message: pb.ChangeMemberRequest, caller: Caller) -> None:
         """Raises Refused unless the caller may change the cluster's members."""
-        asked = c.ChangeMember(call=self._admission.replica.calls.new_call(), part=GONE, node=message.node_id)
-        self._admission.authority.check(caller.credential, asked)
+        command = c.ChangeMember(call=self._admission.replica.calls.new_call(), part=GONE, node=message.node_id)
+        self._admission.authority.check(caller.credential, command)
 
 
-def _command(message: pb.ChangeMemberRequest, call: c.Call, _asker: Asker) -> c.ChangeMember:
+def _command(message: pb.ChangeMemberRequest, call: c.Call, _context: RequestContext) -> c.ChangeMember:
     """Converts a ChangeMember request into its command. Raises Refused if the kind of change is unknown."""
-    part = _PARTS.get(message.change)
-    if part is None:
+    role = _ROLES.get(message.change)
+    if role is None:
         raise Refused(Reason.INVALID_ARGUMENT, f"change is {message.change}; it must be 1 (LET_IN) or 2 (REMOVE)")
-    return c.ChangeMember(call=call, part=part, node=message.node_id)
+    return c.ChangeMember(call=call, part=role, node=message.node_id)
 
 
 def _response(outcome: o.Outcome, clock_ms: int) -> Fields:
@@ -75,28 +75,28 @@ def _response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 CHANGE_MEMBER = Method(
-    field="", response=pb.ChangeMemberResponse, asks=c.ChangeMember, command=_command, encode=_response
+    field="", response=pb.ChangeMemberResponse, command_type=c.ChangeMember, command=_command, encode=_response
 )
 
 
-def listed(members: Members, connected: set[int], addresses: Mapping[int, str]) -> list[pb.Member]:
+def list_members(members: Members, connected: set[int], addresses: Mapping[int, str]) -> list[pb.Member]:
     """Returns the members and the nodes that wait to join, by node ID. The list is empty if this node has not joined
     yet.
     """
     if not members.journal.joined:
         return []
-    roster = members.roster
-    parts = {
+    configuration = members.roster
+    roles = {
         **dict.fromkeys(members.waiting, pb.WAITS),
-        **dict.fromkeys(roster.learners, pb.LEARNS),
-        **dict.fromkeys(roster.voters, pb.VOTES),
+        **dict.fromkeys(configuration.learners, pb.LEARNS),
+        **dict.fromkeys(configuration.voters, pb.VOTES),
     }
     return [
         pb.Member(
             node_id=node,
-            part=part,
+            part=role,
             address=addresses.get(node, ""),
             connected=node == members.me or node in connected,
         )
-        for node, part in sorted(parts.items())
+        for node, role in sorted(roles.items())
     ]

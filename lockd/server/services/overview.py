@@ -22,7 +22,7 @@ from lockd_client.proto import lockd_pb2 as pb
 
 LIMIT, LIMIT_MAX = 100, 1000
 
-ROWS_AT_ONCE = 5_000
+ROWS_PER_CHUNK = 5_000
 
 Row = TypeVar("Row")
 
@@ -37,17 +37,17 @@ class Overview:
         If the request has a fencing token, it returns the locks for which that hold's agent is waiting.
         """
         admission, limit = self._admission, _limit(message.limit)
-        authority, state = admission.authority, admission.replica.state
+        policy, state = admission.authority, admission.replica.state
         validation.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
         if message.token and not message.prefix:
-            authority.check_known(caller.credential)
+            policy.check_known(caller.credential)
         else:
-            authority.check_watch(caller.credential, message.prefix)
-        sees = authority.sight(caller.credential)
+            policy.check_read(caller.credential, message.prefix)
+        may_see = policy.sight(caller.credential)
         waiters = _waits_of_holder(state, message.token) if message.token else state.waiters.values()
         found: list[pb.AwaitedLock] = []
         last = next_ = 0
-        async for waiter in _in_parts(waiters):
+        async for waiter in _in_chunks(waiters):
             if waiter.arrival <= message.after:
                 continue
             if len(found) >= limit:
@@ -55,7 +55,7 @@ class Overview:
                 break
             for name, _ in waiter.wants:
                 is_first = message.token or next(iter(state.lock(name).queue), None) == waiter.key
-                if is_first and name.startswith(message.prefix) and sees(name):
+                if is_first and name.startswith(message.prefix) and may_see(name):
                     found.append(_awaited(state, name, waiter))
                     last = waiter.arrival  # the cursor must not reveal a hidden waiter
         return pb.ListAwaitedResponse(locks=found, next=next_, clock_ms=admission.clock_ms, staleness=self._staleness())
@@ -63,16 +63,16 @@ class Overview:
     async def ListSessions(self, message: pb.ListSessionsRequest, caller: Caller) -> pb.ListSessionsResponse:  # noqa: N802 - gRPC's name
         """Returns a page of sessions in ID order. A caller that is restricted to prefixes sees only its own."""
         admission, limit = self._admission, _limit(message.limit)
-        authority, state = admission.authority, admission.replica.state
-        authority.check_known(caller.credential)
-        is_bound = authority.is_bound(caller.credential)
+        policy, state = admission.authority, admission.replica.state
+        policy.check_known(caller.credential)
+        is_restricted = policy.is_bound(caller.credential)
         found = [
             lease
-            async for lease in _in_parts(state.leases.values())
+            async for lease in _in_chunks(state.leases.values())
             if lease.is_session
             and lease.id > message.after
             and message.owner in ("", lease.owner)
-            and (not is_bound or lease.caller == caller.identity)
+            and (not is_restricted or lease.caller == caller.identity)
         ]
         page = nsmallest(limit, found, key=lambda lease: lease.id)
         return pb.ListSessionsResponse(
@@ -87,31 +87,33 @@ class Overview:
         return pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
 
 
-def _limit(asked: int) -> int:
+def _limit(requested: int) -> int:
     """Returns the page size for a request's `limit`. Raises Refused if that is too large."""
-    if asked > LIMIT_MAX:
-        raise Refused(Reason.INVALID_ARGUMENT, f"limit is {asked}; it must be 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
-    return asked or LIMIT
+    if requested > LIMIT_MAX:
+        raise Refused(Reason.INVALID_ARGUMENT, f"limit is {requested}; it must be 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
+    return requested or LIMIT
 
 
-async def _in_parts(rows: Iterable[Row]) -> AsyncIterator[Row]:
+async def _in_chunks(rows: Iterable[Row]) -> AsyncIterator[Row]:
     """Iterates over a copy of the rows, yielding to the event loop between chunks. Rows deleted
     meanwhile still appear.
     """
     left = iter(list(rows))
-    while part := list(islice(left, ROWS_AT_ONCE)):
-        for row in part:
+    while chunk := list(islice(left, ROWS_PER_CHUNK)):
+        for row in chunk:
             yield row
-        if len(part) == ROWS_AT_ONCE:
+        if len(chunk) == ROWS_PER_CHUNK:
             await asyncio.sleep(0)
 
 
 def _waits_of_holder(state: State, token: int) -> list[Waiter]:
     """Returns the waiters of the agent that has the hold with this fencing token, in arrival order."""
     hold = state.holds.get(token)
-    if hold is None or hold.who is None:
+    if hold is None or hold.agent_id is None:
         return []
-    return sorted((state.waiters[key] for key in state.of_agent(hold.who).waiters), key=lambda waiter: waiter.arrival)
+    return sorted(
+        (state.waiters[key] for key in state.of_agent(hold.agent_id).waiters), key=lambda waiter: waiter.arrival
+    )
 
 
 def _awaited(state: State, name: str, first: Waiter) -> pb.AwaitedLock:
@@ -127,13 +129,13 @@ def _awaited(state: State, name: str, first: Waiter) -> pb.AwaitedLock:
 
 
 def _session(state: State, lease: Lease) -> pb.SessionEntry:
-    use = state.on_lease(lease.id)
+    dependents = state.on_lease(lease.id)
     return pb.SessionEntry(
         session_id=lease.id,
         owner=lease.owner,
         identity=lease.caller,
         ttl_ms=lease.ttl_ms,
         lease_remaining_ms=state.remaining_ms(lease.id),
-        holds=len(use.holds),
-        waiters=len(use.waiters),
+        holds=len(dependents.holds),
+        waiters=len(dependents.waiters),
     )

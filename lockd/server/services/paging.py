@@ -19,33 +19,33 @@ PAIR_BYTES = 8
 """The estimated size of one metadata pair, not counting its key and value."""
 
 T = TypeVar("T")
-EntryT = TypeVar("EntryT", o.Holder, o.Waiting)
+EntryT = TypeVar("EntryT", o.Holder, o.WaiterInfo)
 
 
-def page(found: o.Page) -> o.Page:
+def page(found: o.HoldPage) -> o.HoldPage:
     """Truncates a page of a listing to the whole locks that fit.
 
     If a single lock does not fit, only its first holds and waiters are kept.
     """
     holders, waiters = _by_name(found.holders), _by_name(found.waiters)
     shown: list[o.Holder] = []
-    waiting: list[o.Waiting] = []
+    waiting: list[o.WaiterInfo] = []
     size, last = 0, ""
     for name in sorted(holders.keys() | waiters.keys()):
         held, held_bytes = _fitting(holders.get(name, ()), _entry_bytes)
         queued, queued_bytes = _fitting(waiters.get(name, ()), _entry_bytes)
         size += held_bytes + queued_bytes
         if last and size > BYTES_MAX:
-            return o.Page(tuple(shown), tuple(waiting), next=last)
+            return o.HoldPage(tuple(shown), tuple(waiting), next=last)
         shown += held
         waiting += queued
         last = name
-    return o.Page(tuple(shown), tuple(waiting), next=found.next)
+    return o.HoldPage(tuple(shown), tuple(waiting), next=found.next)
 
 
 def credentials(found: o.Credentials) -> o.Credentials:
-    shown, _ = _fitting(found.shown, lambda each: _text_bytes((each.name, each.created_by, *each.prefixes)))
-    return found if len(shown) == len(found.shown) else o.Credentials(tuple(shown), next=shown[-1].id)
+    shown, _ = _fitting(found.entries, lambda each: _text_bytes((each.name, each.created_by, *each.prefixes)))
+    return found if len(shown) == len(found.entries) else o.Credentials(tuple(shown), next=shown[-1].id)
 
 
 def registered(found: o.Registered) -> o.Registered:
@@ -68,15 +68,15 @@ def cycle(links: Sequence[Link]) -> Sequence[Link]:
 def _fitting(entries: Sequence[T], size_of: Callable[[T], int]) -> tuple[Sequence[T], int]:
     """Returns the leading entries that fit in BYTES_MAX, and their total size."""
     total = 0
-    for place, entry in enumerate(entries):
+    for index, entry in enumerate(entries):
         size = size_of(entry)
-        if place and total + size > BYTES_MAX:
-            return entries[:place], total
+        if index and total + size > BYTES_MAX:
+            return entries[:index], total
         total += size
     return entries, total
 
 
-def _entry_bytes(entry: o.Holder | o.Waiting) -> int:
+def _entry_bytes(entry: o.Holder | o.WaiterInfo) -> int:
     size = _text_bytes((entry.name, entry.owner, entry.agent, entry.reason, entry.identity))
     return size + sum(_text_bytes(pair, PAIR_BYTES) for pair in entry.metadata)
 

@@ -16,13 +16,13 @@ from lockd.machine.apply import is_in_force
 from lockd.machine.versions import QUOTAS
 from lockd.server.services.dispatch import Method
 from lockd.server.services.locks import answer
-from lockd.server.services.translate import Asker, Fields, request
+from lockd.server.services.translate import Fields, RequestContext, request
 from lockd_client.proto import lockd_pb2 as pb
 
-IN_FORCE_S, LOOK_EVERY_S = 3.0, 0.02
+IN_FORCE_S, POLL_S = 3.0, 0.02
 """The first SetQuota waits this long for the state machine version with quotas, and polls at this interval."""
 
-NEARLY = 0.8
+WARNING_FRACTION = 0.8
 """Status reports a quota as nearly exhausted once this fraction of a limit is used."""
 
 
@@ -33,15 +33,15 @@ class QuotaService:
     async def SetQuota(self, message: pb.SetQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
         """Sets a quota, after enabling the state machine version with quotas if this is the cluster's first."""
         if message.identity and self._admission.authority.is_open:
-            what = "authentication is disabled, so no caller has that name; set a quota by prefix"
-            raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {what}")
+            problem = "authentication is disabled, so no caller has that name; set a quota by prefix"
+            raise Refused(Reason.INVALID_ARGUMENT, f"identity is {message.identity!r}: {problem}")
         await self._bring_into_force(message, caller)
         return await answer(self._admission, SET_QUOTA, message, caller)
 
     async def RemoveQuota(self, message: pb.RemoveQuotaRequest, caller: Caller) -> Any:  # noqa: N802 - gRPC's name
         """Removes a quota. Until quotas have been enabled there are none, so the node then answers without the log."""
         if not self._is_in_force:
-            self._check(_removed(message, *self._asks(caller)), caller)
+            self._check(_removed(message, *self._new_call(caller)), caller)
             return pb.RemoveQuotaResponse(clock_ms=self._admission.clock_ms)
         return await answer(self._admission, REMOVE_QUOTA, message, caller)
 
@@ -65,15 +65,15 @@ class QuotaService:
         """
         if self._is_in_force:
             return
-        self._check(_set(message, *self._asks(caller)), caller)
+        self._check(_set(message, *self._new_call(caller)), caller)
         loop = asyncio.get_running_loop()
         replica, end = self._admission.replica, loop.time() + IN_FORCE_S
         with replica.gate.wanting(QUOTAS):
             while not self._is_in_force:
                 older = replica.gate.older(QUOTAS, replica.members.followers)
                 if older or loop.time() > end:
-                    raise Refused(Reason.OLDER_NODES, _who_is_older(older))
-                await asyncio.sleep(LOOK_EVERY_S)
+                    raise Refused(Reason.OLDER_NODES, _older_nodes_message(older))
+                await asyncio.sleep(POLL_S)
 
     def _check(self, command: c.SetQuota, caller: Caller) -> None:
         """Raises Refused if the command is unauthorized or invalid, without submitting it."""
@@ -81,12 +81,14 @@ class QuotaService:
         admission.authority.check(caller.credential, command)
         rule_of(command).check(command, admission.limits)
 
-    def _asks(self, caller: Caller) -> tuple[c.Call, Asker]:
+    def _new_call(self, caller: Caller) -> tuple[c.Call, RequestContext]:
         admission = self._admission
-        return admission.replica.calls.new_call(), Asker(caller.identity, caller.credential, admission.clock_ms)
+        return admission.replica.calls.new_call(), RequestContext(
+            caller.identity, caller.credential, admission.clock_ms
+        )
 
 
-def _who_is_older(nodes: list[int]) -> str:
+def _older_nodes_message(nodes: list[int]) -> str:
     if not nodes:
         return "not every node has reported support for quotas: start the nodes that are down, and upgrade older ones"
     whom = f"node {nodes[0]} runs" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))} run"
@@ -96,23 +98,23 @@ def _who_is_older(nodes: list[int]) -> str:
 # -- messages
 
 
-def _set(message: pb.SetQuotaRequest, call: c.Call, asker: Asker) -> c.SetQuota:
+def _set(message: pb.SetQuotaRequest, call: c.Call, context: RequestContext) -> c.SetQuota:
     """Converts a SetQuota request into its command. Raises Refused if the request sets no limit."""
     bounds = [c.Bound(counts, getattr(message, field)) for counts, field in _FIELDS.items() if message.HasField(field)]
     if not bounds:
         raise Refused(Reason.INVALID_ARGUMENT, "holds, waiters and sessions are missing; a quota requires at least one")
-    return _command(message, call, asker, tuple(bounds))
+    return _command(message, call, context, tuple(bounds))
 
 
-def _removed(message: pb.RemoveQuotaRequest, call: c.Call, asker: Asker) -> c.SetQuota:
+def _removed(message: pb.RemoveQuotaRequest, call: c.Call, context: RequestContext) -> c.SetQuota:
     """Converts a RemoveQuota request into a SetQuota command without limits."""
-    return _command(message, call, asker, ())
+    return _command(message, call, context, ())
 
 
-def _command(message: Any, call: c.Call, asker: Asker, bounds: tuple[c.Bound, ...]) -> c.SetQuota:
+def _command(message: Any, call: c.Call, context: RequestContext, bounds: tuple[c.Bound, ...]) -> c.SetQuota:
     return c.SetQuota(
         call=call,
-        request=request(message, call, asker),
+        request=request(message, call, context),
         prefix=message.prefix,
         identity=message.identity,
         bounds=bounds,
@@ -147,30 +149,30 @@ def _listed(outcome: o.Outcome, clock_ms: int) -> Fields:
     return {"quotas": list(_quotas(outcome.bounds)), "clock_ms": clock_ms}
 
 
-def nearly_used(authority: Authority, credential: str) -> list[Fields]:
+def nearly_used(policy: Authority, credential: str) -> list[Fields]:
     """Returns the quotas visible to this caller, each with only those limits that are nearly exhausted.
 
     A limit of 0 is left out, because it is meant to be full.
     """
-    seen = authority.quotas(credential)
-    return list(_quotas(bound for bound in seen if bound.most and bound.used >= NEARLY * bound.most))
+    seen = policy.quotas(credential)
+    return list(_quotas(bound for bound in seen if bound.most and bound.used >= WARNING_FRACTION * bound.most))
 
 
-def _quotas(bounds: Iterable[o.Used]) -> Iterator[Fields]:
+def _quotas(bounds: Iterable[o.QuotaUsage]) -> Iterator[Fields]:
     """Groups consecutive limits that have the same prefix and identity into the fields of one Quota message."""
-    for (prefix, identity), those in groupby(bounds, lambda bound: (bound.prefix, bound.identity)):
-        found: Fields = {_FIELDS[bound.counts]: {"most": bound.most, "used": bound.used} for bound in those}
+    for (prefix, identity), limits in groupby(bounds, lambda bound: (bound.prefix, bound.identity)):
+        found: Fields = {_FIELDS[bound.counts]: {"most": bound.most, "used": bound.used} for bound in limits}
         yield {"prefix": prefix, "identity": identity, **found}
 
 
-SET_QUOTA = Method(field="", response=pb.SetQuotaResponse, asks=c.SetQuota, command=_set, encode=_set_response)
+SET_QUOTA = Method(field="", response=pb.SetQuotaResponse, command_type=c.SetQuota, command=_set, encode=_set_response)
 REMOVE_QUOTA = Method(
-    field="", response=pb.RemoveQuotaResponse, asks=c.SetQuota, command=_removed, encode=_removed_response
+    field="", response=pb.RemoveQuotaResponse, command_type=c.SetQuota, command=_removed, encode=_removed_response
 )
 LIST_QUOTAS = Method(
     field="",
     response=pb.ListQuotasResponse,
-    asks=c.ListQuotas,
-    command=lambda _message, call, _asker: c.ListQuotas(call=call),
+    command_type=c.ListQuotas,
+    command=lambda _message, call, _context: c.ListQuotas(call=call),
     encode=_listed,
 )

@@ -4,21 +4,21 @@ from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging
-from lockd.server.services.translate import LIST_PAGE, Asker, Fields
+from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext
 from lockd_client.proto import lockd_pb2 as pb
 
 _KINDS: dict[int, c.Kind] = {pb.CLIENT: c.Kind.CLIENT, pb.RESOURCE: c.Kind.RESOURCE}
 
 
-def register(message: pb.RegisterRequest, call: c.Call, _asker: Asker) -> c.Register:
+def register(message: pb.RegisterRequest, call: c.Call, _context: RequestContext) -> c.Register:
     return c.Register(call=call, kind=_kind(message.kind), name=message.name)
 
 
-def unregister(message: pb.UnregisterRequest, call: c.Call, _asker: Asker) -> c.Unregister:
+def unregister(message: pb.UnregisterRequest, call: c.Call, _context: RequestContext) -> c.Unregister:
     return c.Unregister(call=call, kind=_kind(message.kind), id=message.id)
 
 
-def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _asker: Asker) -> c.ListRegistered:
+def list_registered(message: pb.ListRegisteredRequest, call: c.Call, _context: RequestContext) -> c.ListRegistered:
     return c.ListRegistered(
         call=call,
         kind=_kind(message.kind),

@@ -13,7 +13,7 @@ from lockd.metrics.disk import Disk, Room
 from lockd.metrics.writes import Writes
 from lockd.raft.replica import Replica
 from lockd.raft.safeguards.identity import format_id
-from lockd.server.services.members import listed
+from lockd.server.services.members import list_members
 from lockd.server.services.quotas import nearly_used
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -26,7 +26,7 @@ class ClusterService:
         replica: Replica,
         addresses: Mapping[int, str],
         version: str,
-        authority: Authority,
+        policy: Authority,
         refusals: Refusals,
         *,
         state_bytes_max: int = 0,
@@ -43,7 +43,7 @@ class ClusterService:
         self._web, self._writes, self._disk = {} if web is None else web, writes, disk
         self._state_bytes_max, self._expires = state_bytes_max, expires
         self._replica, self.addresses, self._version = replica, addresses, version
-        self._authority, self._refusals = authority, refusals
+        self._policy, self._refusals = policy, refusals
 
     @property
     def leader_address(self) -> str:
@@ -55,9 +55,9 @@ class ClusterService:
 
     def status(self, caller: Caller) -> pb.StatusResponse:
         """Builds the status response for a caller. Raises Refused if the caller's credential is not valid."""
-        self._authority.check_known(caller.credential)
-        grant = self._authority.grant(caller.credential)
-        totals = {} if self._authority.is_bound(caller.credential) else self._totals()
+        self._policy.check_known(caller.credential)
+        grant = self._policy.grant(caller.credential)
+        totals = {} if self._policy.is_bound(caller.credential) else self._totals()
         replica, expires = self._replica, self._expires()
         engine, journal, scalars = replica.engine, replica.journal, replica.state.scalars
         return pb.StatusResponse(
@@ -93,8 +93,8 @@ class ClusterService:
                 for peer in sorted(replica.others)
             ],
             unix_ms=int(time() * 1000),
-            **self._of_disk(),
-            members=listed(replica.members, replica.connected, self.addresses),
+            **self._disk_fields(),
+            members=list_members(replica.members, replica.connected, self.addresses),
             members_settled=not replica.members.is_due,
             members_complaint=replica.members.complaint,
             cluster_id=replica.cluster_id,
@@ -102,11 +102,11 @@ class ClusterService:
             problems=[
                 pb.Problem(kind=kind, node_id=node, message=message) for kind, node, message in replica.monitor.problems
             ],
-            quotas=nearly_used(self._authority, caller.credential),
+            quotas=nearly_used(self._policy, caller.credential),
             **totals,
         )
 
-    def _of_disk(self) -> dict[str, Any]:
+    def _disk_fields(self) -> dict[str, Any]:
         room = self._disk.room() if self._disk else Room()
         self._replica.news.hand_on()
         median_s, longest_s = self._writes.latest if self._writes else (0.0, 0.0)

@@ -25,7 +25,7 @@ from lockd.server.rpc import Receive, Send
 from lockd.server.services import locks, translate
 from lockd.server.services.dispatch import BY_FIELD, METHODS, NAMES, Method
 from lockd.server.services.status import ClusterService
-from lockd.server.services.translate import Asker, Fields
+from lockd.server.services.translate import Fields, RequestContext
 from lockd.server.status_codes import CODES, number
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -42,10 +42,10 @@ Pace = Callable[[], Awaitable[None]]
 """Await this function after telling each client to reconnect, so that they do not all reconnect at once."""
 LIST = METHODS["List"]
 
-ROOM_S = 0.02
+CAPACITY_POLL_S = 0.02
 """A stream whose caller has reached its limit of calls in flight polls for capacity at this interval."""
 
-REFUSED_A_PAUSE, REFUSED_PAUSE_S = 16, 0.05
+REFUSALS_PER_PAUSE, REFUSED_PAUSE_S = 16, 0.05
 """Each time this many operations have hit a limit, the node stops reading from the stream for this many seconds."""
 
 
@@ -64,14 +64,14 @@ class Streams:
         admission: Admission,
         cluster: ClusterService,
         refusals: Refusals,
-        room: Room,
+        shared: Room,
         calls: Calls | None = None,
     ) -> None:
         """Creates the service. Operations are counted for the metrics in `calls`."""
-        self._admission, self._cluster, self._refusals, self._room = admission, cluster, refusals, room
+        self._admission, self._cluster, self._refusals, self._shared = admission, cluster, refusals, shared
         self._calls = calls or Calls()
         self._open: set[_Stream] = set()
-        self._places = Places("streams_max", admission.limits.streams_max)
+        self._slots = Places("streams_max", admission.limits.streams_max)
         self._is_ending = False
 
     async def Stream(self, receive: Receive, caller: Caller, send: Send) -> None:  # noqa: N802 - gRPC's name
@@ -79,8 +79,10 @@ class Streams:
         if self._is_ending:
             raise Refused(Reason.STOPPING)
         self._admission.authority.check_known(caller.credential)
-        stream = _Stream(self._admission, self._cluster, self._refusals, self._room, self._calls, caller, receive, send)
-        with self._places.one(caller.key):
+        stream = _Stream(
+            self._admission, self._cluster, self._refusals, self._shared, self._calls, caller, receive, send
+        )
+        with self._slots.one(caller.key):
             self._open.add(stream)
             try:
                 await stream.run()
@@ -101,8 +103,8 @@ class Streams:
         connections had broken.
         """
         for stream in self._open:
-            if not self._admission.authority.knows(stream.caller.credential):
-                stream.break_off(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
+            if not self._admission.authority.is_valid(stream.caller.credential):
+                stream.abort(Refused(Reason.UNAUTHENTICATED, "the access token was revoked"))
         self._admission.end_unknown()
 
     async def move(self, pace: Pace) -> None:
@@ -122,14 +124,14 @@ class _Stream:
         admission: Admission,
         cluster: ClusterService,
         refusals: Refusals,
-        room: Room,
+        shared: Room,
         calls: Calls,
         caller: Caller,
         receive: Receive,
         send: Send,
     ) -> None:
         self._admission, self._cluster, self.caller = admission, cluster, caller
-        self._refusals, self._shared, self._calls = refusals, room, calls
+        self._refusals, self._shared, self._calls = refusals, shared, calls
         self._receive, self._send = receive, send
         self._in_flight: dict[int, _Operation] = {}
         """The operations that have no final result yet, by ID."""
@@ -141,8 +143,8 @@ class _Stream:
         """
         self._unsent = 0
         """The total size in bytes of the results that wait to be sent."""
-        self._alarm: asyncio.Future[None] | None = None
-        self._room: asyncio.Future[None] | None = None
+        self._wakeup: asyncio.Future[None] | None = None
+        self._drained: asyncio.Future[None] | None = None
         self._failure: BaseException | None = None
         self._is_read_to_end = False
         self._refused = 0
@@ -157,21 +159,21 @@ class _Stream:
             await writer
         finally:
             reader.cancel()
-            self._leave_all()
+            self._abandon_all()
 
-    def end(self, why: Refused) -> None:
+    def end(self, error: Refused) -> None:
         """Stops reading operations, and ends the stream with this error."""
-        self._fail(why)
+        self._fail(error)
 
-    def break_off(self, why: Refused) -> None:
+    def abort(self, error: Refused) -> None:
         """Ends the stream with this error, and abandons its operations.
 
         A client that does not read what was already sent can delay the end.
         """
-        self._fail(why)
-        self._leave_all()
+        self._fail(error)
+        self._abandon_all()
 
-    def _leave_all(self) -> None:
+    def _abandon_all(self) -> None:
         """Abandons the operations in flight, and those whose results have not been sent."""
         now = time.monotonic()
         in_flight = list(self._in_flight.values())
@@ -182,14 +184,14 @@ class _Stream:
         self._unsent = 0
         for pending in in_flight:
             self._calls.count(NAMES[pending.method.field], LEFT, now - pending.begun)
-            self._admission.leave(pending)
+            self._admission.abandon(pending)
         for pending in unsent:
-            self._admission.leave(pending)
+            self._admission.abandon(pending)
 
     def _fail(self, failure: BaseException) -> None:
         self._failure = self._failure or failure
         self._is_read_to_end = True
-        _ring(self._alarm)
+        _wake(self._wakeup)
 
     # -- reading operations
 
@@ -202,41 +204,39 @@ class _Stream:
         except Exception as error:  # noqa: BLE001  # run() raises it
             self._fail(error)
         self._is_read_to_end = True
-        _ring(self._alarm)
+        _wake(self._wakeup)
 
     async def _begin_all(self, operations: Sequence[pb.Operation]) -> None:
         """Starts the operations of one request message, in batches as large as the limits and the scheduler allow."""
-        turns, place = self._shared.turns, 0
-        while place < len(operations):
-            if not (self._has_room(frees=False) and turns.take_at_once()):
-                method = BY_FIELD.get(operations[place].WhichOneof("what"))
-                await self._find_room(frees=method is not None and method.rule.frees)
-                await turns.take(self.caller.key)
-            begun = self._begin(operations[place : place + 1 + turns.left])
-            turns.spend(begun - 1)
-            place += begun
+        scheduler, index = self._shared.turns, 0
+        while index < len(operations):
+            if not (self._has_capacity(has_priority=False) and scheduler.try_take()):
+                method = BY_FIELD.get(operations[index].WhichOneof("what"))
+                await self._wait_for_capacity(has_priority=method is not None and method.rule.has_priority)
+                await scheduler.take(self.caller.key)
+            begun = self._begin(operations[index : index + 1 + scheduler.left])
+            scheduler.spend(begun - 1)
+            index += begun
 
-    def _has_room(self, *, frees: bool) -> bool:
-        """Returns whether the send buffers and the caller's limits allow another operation. Releases (`frees`) get
-        more.
-        """
+    def _has_capacity(self, *, has_priority: bool) -> bool:
+        """Returns whether the send buffers and the caller's limits allow another operation."""
         return (
             self._unsent <= UNSENT_BYTES_MAX
-            and self._refused < REFUSED_A_PAUSE
-            and self._admission.allowance.room(self.caller.key, frees=frees) > 0
-            and self._shared.unsent.has_room(self.caller.key)
+            and self._refused < REFUSALS_PER_PAUSE
+            and self._admission.caller_limits.capacity(self.caller.key, has_priority=has_priority) > 0
+            and self._shared.unsent.has_capacity(self.caller.key)
         )
 
-    async def _find_room(self, *, frees: bool) -> None:
+    async def _wait_for_capacity(self, *, has_priority: bool) -> None:
         while self._unsent > UNSENT_BYTES_MAX:
-            self._room = asyncio.get_running_loop().create_future()
-            await self._room
-        if self._refused >= REFUSED_A_PAUSE:
-            pauses, self._refused = divmod(self._refused, REFUSED_A_PAUSE)
+            self._drained = asyncio.get_running_loop().create_future()
+            await self._drained
+        if self._refused >= REFUSALS_PER_PAUSE:
+            pauses, self._refused = divmod(self._refused, REFUSALS_PER_PAUSE)
             await asyncio.sleep(pauses * REFUSED_PAUSE_S)
         # The end of any call may free capacity, and signalling each of them would cost more than polling.
-        while not self._is_read_to_end and not self._has_room(frees=frees):  # noqa: ASYNC110  # see above
-            await asyncio.sleep(ROOM_S)
+        while not self._is_read_to_end and not self._has_capacity(has_priority=has_priority):  # noqa: ASYNC110  # see above
+            await asyncio.sleep(CAPACITY_POLL_S)
 
     def _begin(self, operations: Sequence[pb.Operation]) -> int:
         """Submits the first operation, with as many of the following ones as can share its batch, and returns how many.
@@ -244,35 +244,39 @@ class _Stream:
         An operation that is answered locally, or that may hit a limit, starts a new batch.
         """
         admission, caller, in_flight = self._admission, self.caller, self._in_flight
-        asker = Asker(caller.identity, caller.credential, admission.clock_ms)
+        context = RequestContext(caller.identity, caller.credential, admission.clock_ms)
         new_call = admission.replica.calls.new_call
-        room = min(admission.allowance.room(caller.key), admission.limits.stream_operations_max - len(in_flight))
+        capacity = min(
+            admission.caller_limits.capacity(caller.key), admission.limits.stream_operations_max - len(in_flight)
+        )
         timeout_ms, now = operations[0].timeout_ms, time.monotonic()
-        asked: list[_Operation] = []
+        batch: list[_Operation] = []
         for operation in operations:
-            id, what = operation.id, operation.WhichOneof("what")
-            method = BY_FIELD.get(what)
+            id, field = operation.id, operation.WhichOneof("what")
+            method = BY_FIELD.get(field)
             message = getattr(operation, method.field) if method else None
-            is_usual = room > 0 and id not in in_flight and _goes_to_the_log(method, message)
-            if asked and not (is_usual and operation.timeout_ms == timeout_ms):
+            is_usual = capacity > 0 and id not in in_flight and _goes_to_the_log(method, message)
+            if batch and not (is_usual and operation.timeout_ms == timeout_ms):
                 break
             try:
-                if not is_usual and self._is_answered_here(operation, what, method, asker):
+                if not is_usual and self._answer_locally(operation, field, method, context):
                     return 1
                 assert method is not None
-                command = method.command(message, new_call(), asker)
+                command = method.command(message, new_call(), context)
             except Exception as error:  # noqa: BLE001  # only this operation fails
-                if asked:
+                if batch:
                     break
-                self._put([self._error(id, error, what)])
+                self._put([self._error(id, error, field)])
                 return 1
             pending = in_flight[id] = _Operation(command, weight(command), caller, now, id=id, method=method)
-            asked.append(pending)
-            room -= pending.weight
-        admission.submit(asked, admission.patience(timeout_ms), self._hear)
-        return len(asked)
+            batch.append(pending)
+            capacity -= pending.weight
+        admission.submit(batch, admission.timeout(timeout_ms), self._on_answers)
+        return len(batch)
 
-    def _is_answered_here(self, operation: pb.Operation, what: str | None, method: Method | None, asker: Asker) -> bool:
+    def _answer_locally(
+        self, operation: pb.Operation, field: str | None, method: Method | None, context: RequestContext
+    ) -> bool:
         """Answers a status request or a stale read locally, and returns whether it did.
 
         Raises Refused if the operation is invalid, or if the stream has too many operations in flight.
@@ -281,24 +285,24 @@ class _Stream:
         if id in self._in_flight:
             raise Refused(Reason.INVALID_ARGUMENT, f"operations.id: {id} is already in flight")
         if method is None:
-            if what != "status":
+            if field != "status":
                 raise Refused(Reason.INVALID_ARGUMENT, f"operations: {id} is of a kind that this node does not support")
-            self._put_at_once(id, what, self._cluster.status(self.caller))
+            self._put_local(id, field, self._cluster.status(self.caller))
             return True
         message = getattr(operation, method.field)
         if method.may_be_stale and translate.is_stale(message):
-            command = method.command(message, admission.replica.calls.new_call(), asker)
-            self._put_at_once(id, method.field, locks.stale(admission, method, command, self.caller))
+            command = method.command(message, admission.replica.calls.new_call(), context)
+            self._put_local(id, method.field, locks.stale(admission, method, command, self.caller))
             if method is LIST:
                 self._shared.turns.use_up()  # it may have scanned thousands of names
             return True
-        bound = admission.limits.stream_operations_max * (2 if method.rule.frees else 1)
-        check_limit("stream_operations_max", len(self._in_flight), bound)
+        limit = admission.limits.stream_operations_max * (2 if method.rule.has_priority else 1)
+        check_limit("stream_operations_max", len(self._in_flight), limit)
         return False
 
     # -- writing results
 
-    def _hear(self, told: Sequence[tuple[_Operation, Answer]]) -> None:
+    def _on_answers(self, answers: Sequence[tuple[_Operation, Answer]]) -> None:
         """Encodes the outcomes and errors that admission reports for this stream's operations, and queues them for
         sending.
         """
@@ -306,7 +310,7 @@ class _Stream:
         ended: list[_Operation | None] = []
         answered: list[Answered] = []
         clock_ms = self._admission.clock_ms
-        for pending, answer in told:
+        for pending, answer in answers:
             method, is_over = pending.method, type(answer) is not Queued
             if is_over:
                 del self._in_flight[pending.id]
@@ -348,7 +352,7 @@ class _Stream:
         except Exception as error:  # noqa: BLE001  # only this operation fails
             self._put([self._error(result["id"], error, list(result)[-1])])
 
-    def _put_at_once(self, id: int, field: str, answer: Any) -> None:
+    def _put_local(self, id: int, field: str, answer: Any) -> None:
         """Queues the result of an operation that was answered locally, without going through the log."""
         before = self._unsent
         self._put([{"id": id, field: answer}])
@@ -366,7 +370,7 @@ class _Stream:
             self._put(results[half:], ended[half:])
             return
         if not self._results:
-            _ring(self._alarm)
+            _wake(self._wakeup)
         self._results.append((data, ended))
         self._unsent += len(data)
         self._shared.unsent.add(self.caller.key, len(data))
@@ -376,16 +380,16 @@ class _Stream:
         while True:
             if self._results:
                 message = self._take()
-                if self._room is not None:
-                    _ring(self._room)
+                if self._drained is not None:
+                    _wake(self._drained)
                 await self._send(message)
             elif self._is_read_to_end and (not self._in_flight or self._is_broken):
                 if self._failure:
                     raise self._failure
                 return
             else:
-                self._alarm = loop.create_future()
-                await self._alarm
+                self._wakeup = loop.create_future()
+                await self._wakeup
 
     @property
     def _is_broken(self) -> bool:
@@ -423,9 +427,9 @@ def _goes_to_the_log(method: Method | None, message: Any) -> bool:
     return method is not None and not (method.may_be_stale and message.consistency)
 
 
-def _ring(alarm: "asyncio.Future[None] | None") -> None:
-    if alarm is not None and not alarm.done():
-        alarm.set_result(None)
+def _wake(wakeup: "asyncio.Future[None] | None") -> None:
+    if wakeup is not None and not wakeup.done():
+        wakeup.set_result(None)
 
 
 def _name(field: str | None) -> str:

@@ -4,20 +4,20 @@ from lockd.access.errors import Reason, Refused
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.server.services import paging
-from lockd.server.services.translate import LIST_PAGE, Asker, Fields, request
+from lockd.server.services.translate import LIST_PAGE, Fields, RequestContext, request
 from lockd_client.proto import lockd_pb2 as pb
 
 _ROLES = {pb.READ: c.Role.READ, pb.LOCK: c.Role.LOCK, pb.ADMIN: c.Role.ADMIN}
 
 
-def create_token(message: pb.CreateTokenRequest, call: c.Call, asker: Asker) -> c.CreateCredential:
+def create_token(message: pb.CreateTokenRequest, call: c.Call, context: RequestContext) -> c.CreateCredential:
     """Converts a CreateToken request into its command. Raises Refused if the role is unknown."""
     role = _ROLES.get(message.role)
     if role is None:
         raise Refused(Reason.INVALID_ARGUMENT, f"role is {message.role}; it must be 1 (READ), 2 (LOCK) or 3 (ADMIN)")
     return c.CreateCredential(
         call=call,
-        request=request(message, call, asker),
+        request=request(message, call, context),
         name=message.name,
         role=role,
         prefixes=tuple(message.prefixes),
@@ -25,11 +25,11 @@ def create_token(message: pb.CreateTokenRequest, call: c.Call, asker: Asker) -> 
     )
 
 
-def list_tokens(message: pb.ListTokensRequest, call: c.Call, _asker: Asker) -> c.ListCredentials:
+def list_tokens(message: pb.ListTokensRequest, call: c.Call, _context: RequestContext) -> c.ListCredentials:
     return c.ListCredentials(call=call, after=message.after, limit=message.limit or LIST_PAGE)
 
 
-def revoke_token(message: pb.RevokeTokenRequest, call: c.Call, _asker: Asker) -> c.RevokeCredential:
+def revoke_token(message: pb.RevokeTokenRequest, call: c.Call, _context: RequestContext) -> c.RevokeCredential:
     return c.RevokeCredential(call=call, id=message.token_id)
 
 
@@ -55,7 +55,7 @@ def list_tokens_response(outcome: o.Outcome, clock_ms: int) -> Fields:
             "created_ms": each.created_ms,
             "created_by": each.created_by,
         }
-        for each in page.shown
+        for each in page.entries
     ]
     return {"tokens": tokens, "next": page.next, "clock_ms": clock_ms}
 

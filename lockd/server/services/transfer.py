@@ -15,15 +15,15 @@ CATCH_UP_S, TAKE_OVER_S = 5.0, 1.0
 second period, the leader appends nothing while the transferee has the whole log.
 """
 
-NEARLY = 256
+LAG_MAX = 256
 """The transfer starts once the transferee is fewer than this many log entries behind."""
 
-LOOK_S = 0.005
+POLL_S = 0.005
 
 
 class Leading:
-    def __init__(self, replica: Replica, authority: Authority) -> None:
-        self._replica, self._authority = replica, authority
+    def __init__(self, replica: Replica, policy: Authority) -> None:
+        self._replica, self._policy = replica, policy
 
     async def Transfer(self, message: pb.TransferRequest, caller: Caller) -> pb.TransferResponse:  # noqa: N802 - gRPC's name
         """Transfers leadership to the requested voter, or to any other one.
@@ -31,7 +31,7 @@ class Leading:
         Raises Refused if the caller is not an unrestricted admin, this node is not the leader, or no voter takes over
         in time.
         """
-        self._authority.check_operator(caller.credential)
+        self._policy.check_operator(caller.credential)
         replica, to = self._replica, message.to_node
         members = sorted(replica.others | {replica.me})
         if to and to not in members:
@@ -45,38 +45,40 @@ class Leading:
             return pb.TransferResponse(leader_id=to)
         outcome = "not done"
         try:
-            await self._hand_over(frozenset({to}) if to else replica.others)
+            await self._transfer(frozenset({to}) if to else replica.others)
             outcome = "done"
         finally:
-            audit.note_work("leadership transferred", outcome, caller, to=to or "any", leader=replica.leader)
+            audit.log_action("leadership transferred", outcome, caller, to=to or "any", leader=replica.leader)
         return pb.TransferResponse(leader_id=replica.leader or 0)
 
-    async def _hand_over(self, heirs: frozenset[int]) -> None:
+    async def _transfer(self, transferees: frozenset[int]) -> None:
         replica = self._replica
-        if not heirs:
+        if not transferees:
             raise Refused(Reason.BUSY, f"node {replica.me} is the only voter, and remains the leader")
-        who = " or ".join(map(str, sorted(heirs)))
+        who = " or ".join(map(str, sorted(transferees)))
 
         def is_ready() -> bool:
-            return any(replica.lag(heir) < NEARLY for heir in heirs & replica.connected)
+            return any(replica.lag(node) < LAG_MAX for node in transferees & replica.connected)
 
-        if not heirs & replica.connected or not await _comes(lambda: not replica.is_leader or is_ready(), CATCH_UP_S):
+        if not transferees & replica.connected or not await _wait_until(
+            lambda: not replica.is_leader or is_ready(), CATCH_UP_S
+        ):
             raise Refused(Reason.BUSY, f"node {who} is down or lags behind; node {replica.me} remains the leader")
-        replica.hand_over(heirs)
+        replica.hand_over(transferees)
         try:
-            is_done = await _comes(lambda: not replica.is_leader and replica.reaches_leader, TAKE_OVER_S)
+            is_done = await _wait_until(lambda: not replica.is_leader and replica.reaches_leader, TAKE_OVER_S)
         finally:
             replica.hand_over(frozenset())
         if not is_done:
             raise Refused(Reason.BUSY, f"node {who} did not take over in time; see `lockd status` for the leader")
 
 
-async def _comes(condition: Callable[[], bool], within_s: float) -> bool:
+async def _wait_until(condition: Callable[[], bool], within_s: float) -> bool:
     """Polls the condition until it holds or the time is up, and returns whether it held."""
     loop = asyncio.get_running_loop()
     end = loop.time() + within_s
     while not condition():
         if loop.time() >= end:
             return False
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return True

@@ -14,10 +14,10 @@ from msgspec import Struct
 
 from lockd.access import validation
 from lockd.access.errors import Reason, Refused
-from lockd.access.idless_calls import own_request
+from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.commands import NOTHING
+from lockd.machine.commands import NONE_ANSWERED
 from lockd.machine.tables import Link
 from lockd.machine.validation import SEQUENCE_MAX
 from lockd.server.services import paging
@@ -43,7 +43,7 @@ EVENT_KINDS = {
 }
 
 
-class Asker(Struct, frozen=True):
+class RequestContext(Struct, frozen=True):
     """Holds the caller's identity and the current time, which are needed to turn a request into a command."""
 
     identity: str
@@ -58,32 +58,32 @@ def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refus
     The error is returned rather than raised, because gRPC answers an exception in a deserializer with UNKNOWN.
     """
     if len(data) > bytes_max:
-        what = f"message_bytes: the request has {len(data)} bytes; the limit is {bytes_max}"
-        return Refused(Reason.INVALID_ARGUMENT, what, limit="message_bytes")
+        problem = f"message_bytes: the request has {len(data)} bytes; the limit is {bytes_max}"
+        return Refused(Reason.INVALID_ARGUMENT, problem, limit="message_bytes")
     try:
         return kind.FromString(data)
     except (DecodeError, UnicodeDecodeError):
-        what = "does not decode: it is malformed, or a string field is not valid UTF-8"
-        return Refused(Reason.INVALID_ARGUMENT, f"{kind.DESCRIPTOR.name} {what}")
+        problem = "does not decode: it is malformed, or a string field is not valid UTF-8"
+        return Refused(Reason.INVALID_ARGUMENT, f"{kind.DESCRIPTOR.name} {problem}")
 
 
 # -- request ids
 
 
-def request(message: Any, call: c.Call, asker: Asker) -> c.Request:
+def request(message: Any, call: c.Call, context: RequestContext) -> c.Request:
     """Builds a command's Request from the message's `request` field, or generates a request ID if that is not set."""
     id = message.request
     not_after_ms = id.not_after_ms
     if not not_after_ms and not message.HasField("request"):
-        return own_request(call, asker.identity, asker.clock_ms)
+        return generate_request(call, context.identity, context.clock_ms)
     client, sequence = id.client, id.sequence
     if len(client) != validation.CLIENT_BYTES or not 0 < sequence <= SEQUENCE_MAX or id.id:
-        return c.Request(key(id, asker.identity), asked(message), not_after_ms)
-    below, spans, answered = id.answered_below, id.answered, NOTHING
+        return c.Request(key(id, context.identity), digest(message), not_after_ms)
+    below, spans, answered = id.answered_below, id.answered, NONE_ANSWERED
     if below or spans:
         answered = c.Answered(below, tuple([(span.first, span.last) for span in spans[:]]) if spans else ())
-    its_key = c.Key(asker.identity, c.CLIENT_ID + client + sequence.to_bytes(8))
-    return c.Request(its_key, asked(message), not_after_ms, answered)
+    request_key = c.Key(context.identity, c.CLIENT_ID + client + sequence.to_bytes(8))
+    return c.Request(request_key, digest(message), not_after_ms, answered)
 
 
 def key(id: pb.RequestId, caller: str) -> c.Key:
@@ -93,7 +93,7 @@ def key(id: pb.RequestId, caller: str) -> c.Key:
     return c.Key(caller, c.CLIENT_ID + client + sequence.to_bytes(8) if client else c.FREE_ID + free)
 
 
-def asked(message: Message) -> bytes:
+def digest(message: Message) -> bytes:
     """Returns a digest of the request without its ID and attempt number, which shows whether a retry is the same
     request.
     """
@@ -110,10 +110,10 @@ def asked(message: Message) -> bytes:
 # -- commands
 
 
-def acquire(message: pb.LockRequest, call: c.Call, asker: Asker) -> c.Acquire:
+def acquire(message: pb.LockRequest, call: c.Call, context: RequestContext) -> c.Acquire:
     return c.Acquire(
         call=call,
-        request=request(message, call, asker),
+        request=request(message, call, context),
         wants=_wants(message),
         attempt=message.attempt,
         session=message.session_id,
@@ -144,10 +144,10 @@ def _one_of(values: Sequence[Value], field: str, number: int) -> Value:
     return values[number]
 
 
-def release(message: pb.UnlockRequest, call: c.Call, asker: Asker) -> c.Release:
+def release(message: pb.UnlockRequest, call: c.Call, context: RequestContext) -> c.Release:
     return c.Release(
         call=call,
-        request=request(message, call, asker),
+        request=request(message, call, context),
         token=message.token,
         name=message.name,
         session=message.session_id,
@@ -155,39 +155,39 @@ def release(message: pb.UnlockRequest, call: c.Call, asker: Asker) -> c.Release:
         force=message.force,
         reason=message.reason,
         owner=message.owner,
-        credential=asker.credential if message.force else "",
+        credential=context.credential if message.force else "",
     )
 
 
-def open_session(message: pb.OpenSessionRequest, call: c.Call, asker: Asker) -> c.OpenSession:
-    return c.OpenSession(call=call, request=request(message, call, asker), ttl_ms=message.ttl_ms, owner=message.owner)
+def open_session(message: pb.OpenSessionRequest, call: c.Call, context: RequestContext) -> c.OpenSession:
+    return c.OpenSession(call=call, request=request(message, call, context), ttl_ms=message.ttl_ms, owner=message.owner)
 
 
-def cancel(message: pb.CancelRequest, call: c.Call, asker: Asker) -> c.Cancel:
-    return c.Cancel(call=call, key=key(message.request, asker.identity))
+def cancel(message: pb.CancelRequest, call: c.Call, context: RequestContext) -> c.Cancel:
+    return c.Cancel(call=call, key=key(message.request, context.identity))
 
 
-def keep_alive(message: pb.KeepAliveRequest, call: c.Call, asker: Asker) -> c.KeepAlive:
-    return c.KeepAlive(call=call, caller=asker.identity, session=message.session_id)
+def keep_alive(message: pb.KeepAliveRequest, call: c.Call, context: RequestContext) -> c.KeepAlive:
+    return c.KeepAlive(call=call, caller=context.identity, session=message.session_id)
 
 
-def close_session(message: pb.CloseSessionRequest, call: c.Call, asker: Asker) -> c.CloseSession:
-    return c.CloseSession(call=call, caller=asker.identity, session=message.session_id)
+def close_session(message: pb.CloseSessionRequest, call: c.Call, context: RequestContext) -> c.CloseSession:
+    return c.CloseSession(call=call, caller=context.identity, session=message.session_id)
 
 
-def renew(message: pb.RenewRequest, call: c.Call, asker: Asker) -> c.Renew:
-    return c.Renew(call=call, caller=asker.identity, token=message.token, ttl_ms=message.ttl_ms)
+def renew(message: pb.RenewRequest, call: c.Call, context: RequestContext) -> c.Renew:
+    return c.Renew(call=call, caller=context.identity, token=message.token, ttl_ms=message.ttl_ms)
 
 
-def is_locked(message: pb.IsLockedRequest, call: c.Call, _asker: Asker) -> c.IsLocked:
+def is_locked(message: pb.IsLockedRequest, call: c.Call, _context: RequestContext) -> c.IsLocked:
     return c.IsLocked(call=call, name=message.name)
 
 
-def get(message: pb.GetRequest, call: c.Call, _asker: Asker) -> c.Get:
+def get(message: pb.GetRequest, call: c.Call, _context: RequestContext) -> c.Get:
     return c.Get(call=call, name=message.name, limit=message.limit or LIST_PAGE)
 
 
-def list_holds(message: pb.ListRequest, call: c.Call, _asker: Asker) -> c.ListHolds:
+def list_holds(message: pb.ListRequest, call: c.Call, _context: RequestContext) -> c.ListHolds:
     return c.ListHolds(
         call=call,
         prefix=message.prefix,
@@ -200,7 +200,7 @@ def list_holds(message: pb.ListRequest, call: c.Call, _asker: Asker) -> c.ListHo
     )
 
 
-def check_token(message: pb.CheckTokenRequest, call: c.Call, _asker: Asker) -> c.CheckToken:
+def check_token(message: pb.CheckTokenRequest, call: c.Call, _context: RequestContext) -> c.CheckToken:
     return c.CheckToken(call=call, name=message.name, token=message.token)
 
 
@@ -321,7 +321,7 @@ def get_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def list_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    assert isinstance(outcome, o.Page)
+    assert isinstance(outcome, o.HoldPage)
     page = paging.page(outcome)
     return {
         "holders": [_holder(holder) for holder in page.holders],
@@ -344,7 +344,7 @@ def holders(found: Iterable[o.Holder]) -> list[Fields]:
     return [_holder(holder) for holder in paging.of_one_lock(found)]
 
 
-def waiters(found: Iterable[o.Waiting]) -> list[Fields]:
+def waiters(found: Iterable[o.WaiterInfo]) -> list[Fields]:
     """Converts the waiters of one lock into message fields, keeping as many as fit in a response."""
     return [_waiter(waiter) for waiter in paging.of_one_lock(found)]
 
@@ -368,7 +368,7 @@ def _holder(holder: o.Holder) -> Fields:
     }
 
 
-def _waiter(waiter: o.Waiting) -> Fields:
+def _waiter(waiter: o.WaiterInfo) -> Fields:
     return {
         "name": waiter.name,
         "mode": mode_number(waiter.mode),
@@ -384,12 +384,12 @@ def _waiter(waiter: o.Waiting) -> Fields:
     }
 
 
-def event(found: o.Event, sees: Callable[[str], bool]) -> Fields:
+def event(found: o.Event, may_see: Callable[[str], bool]) -> Fields:
     """Converts a lock event into message fields, leaving out the lock names that the watcher may not see."""
     return {
         "revision": found.revision,
         "kind": EVENT_KINDS[found.what],
-        "wants": [{"name": name, "mode": mode_number(mode)} for name, mode in found.wants if sees(name)],
+        "wants": [{"name": name, "mode": mode_number(mode)} for name, mode in found.wants if may_see(name)],
         "clock_ms": found.clock_ms,
         "token": found.token,
         "owner": found.owner,

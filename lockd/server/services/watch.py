@@ -12,7 +12,7 @@ from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
 from lockd.access.errors import Reason, Refused
-from lockd.access.limits.scheduler import BYTES_A_START, Turns
+from lockd.access.limits.scheduler import BYTES_PER_START, FairScheduler
 from lockd.access.limits.slots import Places
 from lockd.access.watch_hub import Feed, Watcher
 from lockd.machine.outcomes import Event
@@ -24,8 +24,8 @@ from lockd_client.proto import lockd_pb2 as pb
 MESSAGE_BYTES_MAX = 1024 * 1024
 """Events are combined into messages of up to this size."""
 
-EVENTS_A_PART = 64
-EVENTS_A_START = 4
+EVENTS_PER_CHUNK = 64
+EVENTS_PER_START = 4
 """Encoding this many events uses as much of the scheduler's budget as starting one call."""
 
 QUIET_S = 2.0
@@ -38,12 +38,12 @@ STALLED_S = 2.0
 class Watches:
     """Serves LockService.Watch, and tracks the watches that are open on this node."""
 
-    def __init__(self, feed: Feed, admission: Admission) -> None:
-        self._feed, self._admission = feed, admission
+    def __init__(self, hub: Feed, admission: Admission) -> None:
+        self._hub, self._admission = hub, admission
         self._open: dict[Watcher, str] = {}
         """The open watchers, each with its caller's credential."""
-        self._places = Places("watchers_max", admission.limits.watchers_max)
-        self._turns = Turns()
+        self._slots = Places("watchers_max", admission.limits.watchers_max)
+        self._scheduler = FairScheduler()
         """Watches have their own scheduler, so they do not use up the budget of other calls."""
         self._encoded: dict[int, bytes] = {}
         """A cache of encoded events by revision, for watchers that may see all of an event's lock names."""
@@ -53,22 +53,22 @@ class Watches:
 
         The first message is sent immediately, even if it has no events. It confirms that no later event will be missed.
         """
-        authority, credential = self._admission.authority, caller.credential
+        policy, credential = self._admission.authority, caller.credential
         validation.check_text("prefix", message.prefix, self._admission.limits.name_bytes, "name_bytes")
-        authority.check_watch(credential, message.prefix)
-        with self._places.one(caller.key), self._admission.replica.news.watched():
+        policy.check_read(credential, message.prefix)
+        with self._slots.one(caller.key), self._admission.replica.news.watched():
             await self._watch(message, caller, send)
 
     async def _watch(self, message: pb.WatchRequest, caller: Caller, send: Send) -> None:
-        await self._turns.take(caller.key)
-        watcher = self._feed.watch(message.prefix, message.from_revision)
+        await self._scheduler.take(caller.key)
+        watcher = self._hub.watch(message.prefix, message.from_revision)
         if message.from_revision:
-            self._turns.use_up()  # every retained event was scanned
+            self._scheduler.use_up()  # every retained event was scanned
         self._open[watcher] = caller.credential
         try:
             events, revision = watcher.take()
             while True:
-                await self._tell(watcher, caller, send, events, revision, progress=message.progress)
+                await self._send_events(watcher, caller, send, events, revision, progress=message.progress)
                 events, revision = await self._next(watcher, send, progress=message.progress)
         finally:
             del self._open[watcher]
@@ -111,7 +111,7 @@ class Watches:
         """Ends the watches whose access token was revoked, or no longer covers their prefix."""
         for watcher, credential in self._open.items():
             try:
-                self._admission.authority.check_watch(credential, watcher.prefix)
+                self._admission.authority.check_read(credential, watcher.prefix)
             except Refused as refused:
                 watcher.fail(refused)
 
@@ -121,24 +121,24 @@ class Watches:
             watcher.fail(Refused(Reason.RECONNECT))
             await pace()
 
-    async def _tell(
+    async def _send_events(
         self, watcher: Watcher, caller: Caller, send: Send, events: Sequence[Event], revision: int, *, progress: bool
     ) -> None:
         """Sends events in as many messages as they need. Raises Refused if the watch fails meanwhile.
 
         Every message but the last carries the revision of its own last event, so a client can resume after any of them.
         """
-        authority = self._admission.authority
-        sees = authority.sight(caller.credential)
+        policy = self._admission.authority
+        may_see = policy.sight(caller.credential)
         parts: list[bytes] = []
         size = last = 0
-        for place, event in enumerate(events):
-            if place % EVENTS_A_PART == 0:
+        for index, event in enumerate(events):
+            if index % EVENTS_PER_CHUNK == 0:
                 watcher.check()
-                await self._turns.take(caller.key)
-                sees = authority.sight(caller.credential)
-                self._turns.charge(min(EVENTS_A_PART, len(events) - place) // EVENTS_A_START * BYTES_A_START)
-            part = self._part(event, sees)
+                await self._scheduler.take(caller.key)
+                may_see = policy.sight(caller.credential)
+                self._scheduler.charge(min(EVENTS_PER_CHUNK, len(events) - index) // EVENTS_PER_START * BYTES_PER_START)
+            part = self._encode(event, may_see)
             if parts and size + len(part) > MESSAGE_BYTES_MAX:
                 await send(self._message(parts, last, progress=progress))
                 parts, size = [], 0
@@ -146,17 +146,17 @@ class Watches:
             size, last = size + len(part), event.revision
         await send(self._message(parts, revision, progress=progress))
 
-    def _part(self, event: Event, sees: Callable[[str], bool]) -> bytes:
+    def _encode(self, event: Event, may_see: Callable[[str], bool]) -> bytes:
         """Encodes one event as a WatchResponse. Concatenating such messages gives one response with all
         their events.
         """
-        if not all(sees(name) for name, _ in event.wants):
-            return pb.WatchResponse(events=[translate.event(event, sees)]).SerializeToString()
+        if not all(may_see(name) for name, _ in event.wants):
+            return pb.WatchResponse(events=[translate.event(event, may_see)]).SerializeToString()
         part = self._encoded.get(event.revision)
         if part is None:
-            part = pb.WatchResponse(events=[translate.event(event, sees)]).SerializeToString()
+            part = pb.WatchResponse(events=[translate.event(event, may_see)]).SerializeToString()
             self._encoded[event.revision] = part
-            if len(self._encoded) > self._feed.kept_max:
+            if len(self._encoded) > self._hub.retained_max:
                 del self._encoded[next(iter(self._encoded))]
         return part
 

@@ -117,7 +117,7 @@ def test_an_expired_certificate_is_refused_and_its_connection_ends() -> None:
         async with serving(OLD.cert) as server, server.guest(make_client(OLD, "ann")) as ann:
             assert await ann.watch.read() == b"begun"
             guests = server.tls.guests
-            guests._judge, guests._standings = lambda _ca, _certificate: Standing(time.time() - 60, True), {}
+            guests._verify, guests._statuses = lambda _ca, _certificate: Standing(time.time() - 60, True), {}
             with pytest.raises(Refused, match="has expired: reconnect") as refused:
                 guests.check(ann.place.decode(), b"")
             assert refused.value.reason is Reason.RECONNECT
@@ -166,4 +166,4 @@ def test_those_that_have_gone_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> 
         guests.check(f"ipv4:127.0.0.1:{port}", certificate)
     guests.look()
     assert not guests._certificates
-    assert not guests._standings
+    assert not guests._statuses

@@ -5,15 +5,15 @@ import random
 import pytest
 
 from lockd.machine.index import sorted_set
-from lockd.machine.index.deadlines import NEVER, Bounds
+from lockd.machine.index.deadlines import NEVER, DeadlineIndex
 
 
 @pytest.mark.parametrize("looks_every", [1, 97])
 def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: pytest.MonkeyPatch, looks_every: int):
     """To look at the first one sorts all in. Who seldom looks has keys of both kinds."""
-    monkeypatch.setattr(sorted_set, "PART", 2)
+    monkeypatch.setattr(sorted_set, "CHUNK_SIZE", 2)
     monkeypatch.setattr("lockd.machine.index.deadlines.UNSORTED_MAX", 5)
-    chance, bounds, plain = random.Random(1), Bounds[int](), dict[int, int]()
+    chance, bounds, plain = random.Random(1), DeadlineIndex[int](), dict[int, int]()
     for clock in range(3_000):
         key = chance.randrange(60)
         if chance.random() < 0.7:

@@ -2,19 +2,19 @@
 
 import asyncio
 
-from lockd.access.limits.scheduler import BYTES_A_START, STARTS_A_TURN, Turns
+from lockd.access.limits.scheduler import BYTES_PER_START, STARTS_PER_ITERATION, FairScheduler
 
 
 def test_no_more_is_begun_in_a_turn_however_many_ask():
     async def run() -> list[int]:
-        turns, begun = Turns(), 0
+        turns, begun = FairScheduler(), 0
 
         async def begin() -> None:
             nonlocal begun
             await turns.take("greedy")
             begun += 1
 
-        tasks = [asyncio.ensure_future(begin()) for _ in range(4 * STARTS_A_TURN)]
+        tasks = [asyncio.ensure_future(begin()) for _ in range(4 * STARTS_PER_ITERATION)]
         counts = []
         for _ in range(20):
             await asyncio.sleep(0)
@@ -24,33 +24,33 @@ def test_no_more_is_begun_in_a_turn_however_many_ask():
 
     counts = asyncio.run(run())
     steps = [later - before for before, later in zip([0, *counts], counts, strict=False)]
-    assert max(steps) <= STARTS_A_TURN
-    assert counts[-1] == 4 * STARTS_A_TURN
+    assert max(steps) <= STARTS_PER_ITERATION
+    assert counts[-1] == 4 * STARTS_PER_ITERATION
 
 
 def test_a_caller_with_much_to_begin_does_not_stand_before_another():
     async def run() -> list[str]:
-        turns = Turns()
+        turns = FairScheduler()
         order: list[str] = []
 
         async def begin(key: str) -> None:
             await turns.take(key)
             order.append(key)
 
-        tasks = [asyncio.ensure_future(begin("greedy")) for _ in range(9 * STARTS_A_TURN)]
+        tasks = [asyncio.ensure_future(begin("greedy")) for _ in range(9 * STARTS_PER_ITERATION)]
         await asyncio.sleep(0)
         tasks.append(asyncio.ensure_future(begin("modest")))
         await asyncio.gather(*tasks)
         return order
 
-    assert asyncio.run(run()).index("modest") <= 2 * STARTS_A_TURN + 2
+    assert asyncio.run(run()).index("modest") <= 2 * STARTS_PER_ITERATION + 2
 
 
 def test_an_answer_made_at_once_takes_turns_by_its_size():
     async def run() -> int:
-        turns, waited = Turns(), 0
+        turns, waited = FairScheduler(), 0
         await turns.take("a")
-        turns.charge(3 * STARTS_A_TURN * BYTES_A_START)
+        turns.charge(3 * STARTS_PER_ITERATION * BYTES_PER_START)
         task = asyncio.ensure_future(turns.take("a"))
         while not task.done():
             waited += 1
@@ -62,12 +62,12 @@ def test_an_answer_made_at_once_takes_turns_by_its_size():
 
 def test_who_left_takes_no_turn():
     async def run() -> None:
-        turns = Turns()
-        turns.charge(2 * STARTS_A_TURN * BYTES_A_START)
+        turns = FairScheduler()
+        turns.charge(2 * STARTS_PER_ITERATION * BYTES_PER_START)
         gone = asyncio.ensure_future(turns.take("a"))
         await asyncio.sleep(0)
         gone.cancel()
-        for _ in range(STARTS_A_TURN):
+        for _ in range(STARTS_PER_ITERATION):
             await turns.take("a")
 
     asyncio.run(run())

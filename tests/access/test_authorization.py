@@ -49,9 +49,9 @@ def test_a_token_of_the_log_gives_its_name_until_it_is_revoked():
     id = created(machine, SECRET)
     authority = authority_of(machine=machine)
     assert authority.of_secret(SECRET) == Identity("ci", f"token:{id}")
-    assert authority.knows(f"token:{id}")
+    assert authority.is_valid(f"token:{id}")
     machine.run(c.RevokeCredential(call=call(), id=id))
-    assert not authority.knows(f"token:{id}")
+    assert not authority.is_valid(f"token:{id}")
     with pytest.raises(Refused, match="revoked") as refused:
         authority.of_secret(SECRET)
     assert refused.value.reason is Reason.UNAUTHENTICATED
@@ -71,8 +71,8 @@ def test_a_token_that_was_made_then_is_void():
     machine = Machine()
     id = created(machine, SECRET, by="")
     authority = authority_of(machine=machine)
-    assert not authority.knows(f"token:{id}")
-    assert authority.names() == frozenset()
+    assert not authority.is_valid(f"token:{id}")
+    assert authority.identities() == frozenset()
     with pytest.raises(Refused, match=f"access token {id} is invalid: .* Ask an admin for a new one") as refused:
         authority.of_secret(SECRET)
     assert refused.value.reason is Reason.UNAUTHENTICATED
@@ -90,7 +90,7 @@ def test_a_declared_token_that_is_taken_out_is_not_known_any_more():
     authority = authority_of(declared())
     credential = authority.of_secret(SECRET).credential
     authority.declare(Auth(tokens=(declared(secret="n" * 40),)))
-    assert not authority.knows(credential)
+    assert not authority.is_valid(credential)
     assert authority.of_secret("n" * 40).name == "ann"
 
 
@@ -277,7 +277,7 @@ def test_a_resource_that_is_still_to_be_registered_is_not_taken_out_by_whoever_i
 
 
 def shown(authority, machine, command):
-    return authority.shown(authority.of_secret(SECRET).credential, command, machine.run(command))
+    return authority.redact_outcome(authority.of_secret(SECRET).credential, command, machine.run(command))
 
 
 @pytest.mark.parametrize(("prefixes", "seen"), [(("ci/",), ["ci/a"]), ((), ["ci/a", "db/a"]), (("x",), [])])
@@ -332,9 +332,9 @@ def test_where_a_page_of_resources_ends_tells_nothing_of_those_of_others(monkeyp
 def answered(authority, machine, command):
     """As admission has it done."""
     credential = authority.of_secret(SECRET).credential
-    veiled = authority.veiled(credential, command)
+    veiled = authority.mask_command(credential, command)
     authority.check(credential, veiled)
-    return authority.shown(credential, veiled, machine.run(veiled))
+    return authority.redact_outcome(credential, veiled, machine.run(veiled))
 
 
 def breaks(token, **fields):
@@ -377,9 +377,9 @@ def test_who_may_not_break_is_told_so_whatever_the_hold():
 def test_watching_takes_the_role_and_the_prefix():
     authority = authority_of(declared(role="read", prefixes=("ci/",)))
     credential = authority.of_secret(SECRET).credential
-    authority.check_watch(credential, "ci/a")
+    authority.check_read(credential, "ci/a")
     with pytest.raises(Refused, match="outside the prefixes"):
-        authority.check_watch(credential, "")
+        authority.check_read(credential, "")
     assert authority.sees(credential, "ci/a")
     assert not authority.sees(credential, "db/a")
 
@@ -411,5 +411,5 @@ def test_where_nobody_is_asked_everybody_may_do_everything():
         if not isinstance(command, c.CreateCredential):
             authority.check("", command)
         assert authority.judge("", command) is None
-    authority.check_watch("", "")
-    assert authority.sees("", "anything")
+    authority.check_read("", "")
+    assert authority.may_see("", "anything")

@@ -6,7 +6,7 @@ import pytest
 
 from lockd.machine import commands as c
 from lockd.machine.apply import apply
-from lockd.machine.index import lazy as indices
+from lockd.machine.index import lazy as lazy_module
 from lockd.machine.state import State
 
 NAMES, SESSIONS = 40, 3
@@ -45,7 +45,7 @@ def command(chance: random.Random, number: int, state: State) -> c.Command:
     return chance.choice(rare)
 
 
-@pytest.mark.parametrize("lone_max", [2, indices.LONE_MAX])
+@pytest.mark.parametrize("lone_max", [2, indices.UNINDEXED_MAX])
 @pytest.mark.parametrize("seed", range(3))
 def test_it_makes_no_difference_when_holds_are_indexed(seed: int, lone_max: int, monkeypatch: pytest.MonkeyPatch):
     chance, eager, lazy = random.Random(seed), State(), State()
@@ -55,11 +55,11 @@ def test_it_makes_no_difference_when_holds_are_indexed(seed: int, lone_max: int,
     for number in range(1, 3_000):
         commands = c.OpenNode(call=c.Call(1, 1, 0)), command(chance, number, eager)
         entry = c.Batch(epoch=1, stamp_ms=number, commands=commands)
-        monkeypatch.setattr(indices, "LONE_MAX", 0)
+        monkeypatch.setattr(lazy_module, "UNINDEXED_MAX", 0)
         expected = apply(eager, entry, 1)
-        monkeypatch.setattr(indices, "LONE_MAX", lone_max)
+        monkeypatch.setattr(lazy_module, "UNINDEXED_MAX", lone_max)
         assert apply(lazy, entry, 1) == expected
-        waited += len(lazy._claims._lone) > 1
+        waited += len(lazy._lazy_index._unindexed) > 1
     assert waited > 100
     assert (list(lazy.all_records()), lazy.bytes) == (list(eager.all_records()), eager.bytes)
     assert list(lazy.invariants()) == []

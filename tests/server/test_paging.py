@@ -92,7 +92,7 @@ def test_a_hold_of_many_names_comes_in_pages_too():
 def test_tokens_and_entries_of_the_registry_come_in_more_pages():
     prefixes = tuple(f"{number:0512}" for number in range(64))
     same: Any = {"name": "ci", "role": Role.LOCK, "prefixes": prefixes, "created_ms": 0, "created_by": "ops"}
-    shown = tuple(o.CredentialShown(id=id, **same) for id in range(1, 101))
+    shown = tuple(o.CredentialInfo(id=id, **same) for id in range(1, 101))
     answer = tokens.list_tokens_response(o.Credentials(shown, next=100), 1)
     assert (answer["next"], len(answer["tokens"])) == (31, 31)
     entries = tuple((id, "é" * 256) for id in range(1, 10_001))

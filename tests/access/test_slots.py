@@ -6,7 +6,7 @@ import pytest
 
 from lockd.access.errors import Reason, Refused
 from lockd.access.limits import per_caller
-from lockd.access.limits.per_caller import KEPT_SPANS, SPAN_S, Unnamed
+from lockd.access.limits.per_caller import BUCKET_S, KEPT_BUCKETS, AnonymousUsage
 from lockd.access.limits.slots import Places
 
 
@@ -43,7 +43,7 @@ def test_a_single_place_is_had_by_whoever_comes_first():
 
 
 def test_sessions_of_connections_are_counted_while_they_live_and_forgotten_after():
-    counts, alive = Unnamed(), set(range(3 * per_caller.CONNECTIONS_MIN))
+    counts, alive = AnonymousUsage(), set(range(3 * per_caller.CONNECTIONS_MIN))
     for session in range(3):
         counts.opened("a", session, alive)
     alive.remove(1)
@@ -58,14 +58,14 @@ def test_sessions_of_connections_are_counted_while_they_live_and_forgotten_after
 def test_requests_of_connections_are_counted_as_long_as_their_records_are_kept(monkeypatch: pytest.MonkeyPatch):
     now = 1000.0
     monkeypatch.setattr(per_caller, "monotonic", lambda: now)
-    counts = Unnamed()
-    for _ in range(KEPT_SPANS):
-        counts.asked("a")
-        counts.asked("a")
-        now += SPAN_S
-    assert 2 * KEPT_SPANS - 2 <= counts.requests("a") <= 2 * KEPT_SPANS
-    now += KEPT_SPANS * SPAN_S
+    counts = AnonymousUsage()
+    for _ in range(KEPT_BUCKETS):
+        counts.add_records("a")
+        counts.add_records("a")
+        now += BUCKET_S
+    assert 2 * KEPT_BUCKETS - 2 <= counts.requests("a") <= 2 * KEPT_BUCKETS
+    now += KEPT_BUCKETS * BUCKET_S
     assert counts.requests("a") == 0
     for number in range(per_caller.CONNECTIONS_MIN + 1):
-        counts.asked(f"connection {number}")
+        counts.add_records(f"connection {number}")
     assert "a" not in counts._requests
