@@ -1,7 +1,4 @@
-"""The table of roles in docs/security.md, made from the one by which the code judges.
-
-`python -m tests.access.roles` writes it.
-"""
+"""Generates the table of roles in docs/security.md from the access rules. Run `python -m tests.access.roles`."""
 
 import re
 from collections.abc import Iterator
@@ -23,19 +20,21 @@ NAMES: dict[type, str] = {
     c.RevokeCredential: "RevokeToken",
     c.SetQuota: "SetQuota, RemoveQuota",
 }
-"""Of calls, where they are not those of the commands."""
+"""These commands have RPCs with a different name."""
 
 ANSWERED_BY_A_NODE = ["ListAwaited", "ListSessions", "History", "Watch", "Status"]
-"""Whoever is known may call them."""
+"""Every authenticated caller may make these calls, which do not go through the log."""
 
 OF_OPERATORS = ["Transfer", "Backup"]
-"""Without prefixes. They are no commands of the log."""
+"""These calls require an unrestricted admin, and do not go through the log."""
 
 BREAKS = "Unlock with `force`, which breaks the holds of others"
 
 
 def calls(role: Role, *, everywhere: bool = False) -> list[str]:
-    """Those that take this role, and no less. everywhere: that also take a caller without prefixes."""
+    """Returns the calls that require exactly this role. `everywhere` selects those that also require an unrestricted
+    caller.
+    """
     found = [
         NAMES.get(command, command.__name__)
         for command, rule in RULES.items()
@@ -56,7 +55,7 @@ def table() -> str:
 
 
 def written(page: str) -> str:
-    """The page with the table as it has to be."""
+    """Returns the page with its table of roles regenerated."""
     return re.sub(re.escape(HEAD) + r"(\|.*\n)*", lambda _: table(), page)
 
 

@@ -1,4 +1,4 @@
-"""Admission: limits, audit, and answers that do not guess."""
+"""Tests admission: its limits, the audit log, and that an answer never guesses the outcome."""
 
 import time
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ def release(token: int, id: bytes = b"id", **fields: Any) -> c.Release:
 
 
 class Asker:
-    """Asks a node of a simulated cluster, within the limits."""
+    """Sends commands through the admission of a simulated cluster's leader, with the given limits."""
 
     def __init__(self, size: int = 1, **limits: int) -> None:
         self.cluster = Cluster(size)
@@ -47,13 +47,13 @@ class Asker:
         self.admission = Admission(self.leader.replica, Limits(**limits), EVERYBODY)
 
     def ask(self, command: c.Command, timeout_s: float | None = 1.0) -> object:
-        """The outcome, or what was raised."""
+        """Runs a command to its end, and returns its outcome or the Refused error."""
         ended = self.start(command, timeout_s)
         self.cluster.until(lambda: ended)
         return ended[0]
 
     def start(self, command: c.Command, timeout_s: float | None = None) -> list[object]:
-        """Is given the outcome when there is one."""
+        """Starts a command, and returns a list that will receive its outcome."""
         ended: list[object] = []
 
         async def commit() -> None:
@@ -67,11 +67,11 @@ class Asker:
         return ended
 
     def under_a_call(self, command: c.Command) -> c.Command:
-        """Of its own."""
+        """Returns the command with a fresh call ID."""
         return replace(command, call=self.leader.replica.calls.new_call())
 
     def with_old_id(self, name: str) -> c.Command:
-        """With an id of the node's own, made from the clock that it had at its beginning."""
+        """Builds an Acquire whose request ID the node generated from the clock that it had at startup."""
         call = self.leader.replica.calls.new_call()
         return replace(acquire(name), call=call, request=generate_request(call, "", clock_ms=0))
 
@@ -97,7 +97,7 @@ def test_full_records_refuse_new_locks_and_let_go_of_old_ones():
 
 
 def test_cancelled_ids_and_marks_take_places_too():
-    """Both are kept for minutes, and cost whoever sends them nothing."""
+    """Both are kept for minutes, and cost the sender nothing."""
     asker = Asker(records_per_caller_max=2)
     for id in (b"first", b"second", b"third", b"fourth"):
         asker.ask(c.Cancel(call=CALL, key=request(id).key))
@@ -200,7 +200,7 @@ def test_force_is_audited():
 
 
 def test_a_fault_in_an_answer_is_its_callers_alone(monkeypatch: pytest.MonkeyPatch):
-    """The log of what admins do cannot be written, for example: the node goes on."""
+    """For example, the node keeps running if the audit log cannot be written."""
 
     def fails(*_: object) -> None:
         raise OSError("no space left on device")
@@ -268,10 +268,10 @@ def test_a_change_that_is_not_answered_is_unknown_and_a_read_is_not(command, rea
 
 
 def test_an_id_of_the_nodes_own_survives_a_clock_that_lies_behind():
-    """A node that has just come back makes ids from the clock that it had."""
+    """A node that has just restarted generates request IDs from its stale clock."""
     asker = Asker()
     asker.cluster.run(400.0)
-    asker.cluster.do(range(1))  # the clock moves on, past the first id's time
+    asker.cluster.do(range(1))  # advance the clock past the first ID's expiry
     ended: dict[str, object] = {}
     admission = asker.admission
 
@@ -291,7 +291,7 @@ def test_an_id_of_the_nodes_own_survives_a_clock_that_lies_behind():
 
 
 def test_an_id_of_the_nodes_own_that_has_grown_old_is_in_doubt(monkeypatch: pytest.MonkeyPatch):
-    """TOO_OLD proves nothing then: the command may have been carried out, and its record gone since."""
+    """TOO_OLD then proves nothing: the command may have taken effect, and its record may have expired since."""
     monkeypatch.setattr("lockd.access.admission.GENERATED_ID_RECENT_S", -1.0)
     asker = Asker()
     asker.cluster.run(400.0)

@@ -1,4 +1,4 @@
-"""Who a caller is, and what they may do."""
+"""Tests how credentials map to identities, and what each role and prefix allows."""
 
 import hashlib
 from typing import get_args
@@ -12,7 +12,7 @@ from lockd.machine import commands as c
 from lockd.machine.outcomes import Refusal, Registered, Released
 from tests.machine.driver import Machine, call, free_key, lock, request
 
-SECRET = "lockd_" + "s" * 43  # gitleaks would call it one; it opens nothing
+SECRET = "lockd_" + "s" * 43  # it looks like a secret, but opens nothing
 X = c.Mode.EXCLUSIVE
 
 
@@ -35,7 +35,7 @@ def created(machine, secret, *, name="ci", role=c.Role.LOCK, prefixes=("ci/",), 
     return machine.run(ask).id
 
 
-# -- who
+# -- identities
 
 
 def test_a_declared_token_gives_its_name():
@@ -107,7 +107,7 @@ def test_a_certificate_whose_name_is_no_identity_is_refused(name):
         Authority(None, lambda: Machine().state).of_certificate(name)
 
 
-# -- what
+# -- permissions
 
 READING: list[c.Command] = [
     c.IsLocked(call=call(), name="ci/a"),
@@ -190,7 +190,7 @@ OF_OTHERS: list[c.Command] = [
 
 @pytest.mark.parametrize("command", OF_OTHERS, ids=lambda each: type(each).__name__)
 def test_a_command_in_another_name_is_denied(command):
-    """As no node makes it."""
+    """A correct node never builds such a command."""
     assert denied(authority_of(declared()), command) is Reason.PERMISSION_DENIED
 
 
@@ -224,7 +224,7 @@ def test_an_admin_with_prefixes_breaks_no_hold_that_spans_other_names():
 
 
 def test_an_admin_with_prefixes_breaks_no_hold_that_is_still_to_be_granted():
-    """Tokens are numbers in a row: the next one may be that of any lock by the time the command is applied."""
+    """Fencing tokens are sequential, so the next one may belong to any lock by the time the command is applied."""
     machine = Machine()
     ended = machine.hold("db/a")
     machine.run(c.Release(call=call(), request=request(), token=ended, force=True))
@@ -246,7 +246,7 @@ def test_a_refusal_to_break_a_hold_tells_no_name_that_the_caller_did_not_give():
 
 
 def registered(machine, *names, kind=c.Kind.RESOURCE):
-    """Their ids."""
+    """Registers the names and returns their IDs."""
     return [machine.run(c.Register(call=call(), kind=kind, name=name)).entries[0][0] for name in names]
 
 
@@ -267,7 +267,7 @@ def test_prefixes_bound_the_resources_that_may_be_taken_out():
 
 
 def test_a_resource_that_is_still_to_be_registered_is_not_taken_out_by_whoever_is_bound_to_prefixes():
-    """As with tokens: the next id may be that of any name by the time the command is applied."""
+    """As with fencing tokens, the next ID may belong to any name by the time the command is applied."""
     machine = Machine()
     (last,) = registered(machine, "ann", kind=c.Kind.CLIENT)
     authority = authority_of(declared(role="lock", prefixes=("ci/",)), machine=machine)
@@ -305,7 +305,7 @@ def test_of_a_list_of_resources_those_within_the_prefixes_are_shown_and_of_clien
 
 
 def test_where_a_page_of_resources_ends_tells_nothing_of_those_of_others(monkeypatch):
-    """It is the same whichever ids others have."""
+    """The page ends at the same ID, whichever IDs the hidden resources have."""
     monkeypatch.setattr("lockd.access.authorization.IDS_PER_PAGE", 4)
     machine = Machine()
     registered(machine, "ci/a", "db/a", "db/b", "ci/b", "db/c", "db/d", "db/e", "db/f", "ci/c")
@@ -330,7 +330,7 @@ def test_where_a_page_of_resources_ends_tells_nothing_of_those_of_others(monkeyp
 
 
 def answered(authority, machine, command):
-    """As admission has it done."""
+    """Masks, runs and redacts a command in the same way as admission."""
     credential = authority.of_secret(SECRET).credential
     veiled = authority.mask_command(credential, command)
     authority.check(credential, veiled)

@@ -1,4 +1,4 @@
-"""docs/security.md: the table of roles is that of the code, and what a node does in each of its cells."""
+"""Checks that the table of roles in docs/security.md matches the access rules and the behaviour of a real node."""
 
 import asyncio
 import re
@@ -49,14 +49,14 @@ CALLS: dict[str, dict[str, Any]] = {
     "Unregister": {"kind": pb.RESOURCE, "id": 1},
     "ListRegistered": {"kind": pb.RESOURCE},
 }
-"""Each call, with what it takes to be answered."""
+"""This gives the fields of a valid request for each call."""
 
 OF_OTHERS = {"Stream"}
-"""It carries the others."""
+"""These RPCs only carry other calls."""
 
 
 def documented(*, prefixes: bool) -> dict[tuple[str, str], bool]:
-    """By role and call: whether the page says that it is allowed."""
+    """Returns, for each role and call, whether the page says that it is allowed."""
     rows = dict(re.findall(r"^\| `(read|lock|admin)` \| (.*) \|$", DOCS.read_text(), re.MULTILINE))
     found: dict[tuple[str, str], bool] = {}
     allowed: set[str] = set()

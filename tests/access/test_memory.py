@@ -1,4 +1,4 @@
-"""The bound of the state in memory: what is new is refused, and what frees is not."""
+"""Tests the memory limit of the state: new locks are refused, and releases are still accepted."""
 
 import pytest
 from structlog.testing import capture_logs
@@ -11,7 +11,7 @@ from tests.machine.driver import Machine, break_lock, call, cancel, free_key, lo
 
 @pytest.fixture
 def machine() -> Machine:
-    """Token 1 is ann's, 2 was taken by its name alone, and somebody waits."""
+    """Returns a machine in which ann holds token 1, token 2 was acquired by name alone, and one request waits."""
     machine = Machine()
     machine.hold("a")
     machine.hold("b", by_name=True)
@@ -45,7 +45,7 @@ def test_what_frees_is_taken_in_however_much_there_is(machine: Machine) -> None:
 
 
 def test_what_frees_nothing_has_a_reserve(machine: Machine) -> None:
-    """This node may lag, and the hold may be there. Whoever asks for ever comes to an end."""
+    """This node may lag, so the hold may exist. A caller that keeps sending such releases is eventually refused."""
     others = (unlock(99), unlock(1, caller="eve"), unlock_by_name("c"), cancel(free_key()))
     at_the_bound, far_beyond = MemoryLimit(machine.state.bytes), MemoryLimit(machine.state.bytes // 2)
     for command in others:

@@ -1,4 +1,4 @@
-"""A barrier counts for those who asked before it was begun, and for nobody else."""
+"""Tests that a barrier serves only the callers who asked before it began."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ from lockd.raft.errors import NoLeader
 
 
 class Log:
-    """Barriers pass when the test says so."""
+    """Fakes a Raft log whose barriers complete when the test says so."""
 
     def __init__(self) -> None:
         self.begun: list[asyncio.Future[object]] = []

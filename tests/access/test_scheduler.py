@@ -1,4 +1,4 @@
-"""How much is begun in one turn of the loop, and by whom."""
+"""Tests how many operations start in one event-loop iteration, and whose they are."""
 
 import asyncio
 

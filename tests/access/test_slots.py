@@ -1,4 +1,4 @@
-"""What one caller may have of what all share."""
+"""Tests how much of a shared resource one caller may use."""
 
 from contextlib import ExitStack
 
@@ -11,7 +11,7 @@ from lockd.access.limits.slots import Places
 
 
 def fill(stack: ExitStack, places: Places, key: str) -> int:
-    """How many it gets."""
+    """Takes slots for one caller until it is refused, and returns how many it got."""
     for count in range(10_001):
         try:
             stack.enter_context(places.one(key))

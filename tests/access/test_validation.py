@@ -1,4 +1,4 @@
-"""Every field that a caller fills in has a bound, and a refusal names both."""
+"""Tests that every field that a caller sets has a limit, and that the error names both the field and the limit."""
 
 from typing import Any
 

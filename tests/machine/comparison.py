@@ -1,6 +1,6 @@
-"""The machine and the plain model side by side: whatever they are given, they answer alike and keep the same.
+"""Runs the state machine and a naive model side by side, and checks that their answers and their state agree.
 
-What they are given is made of what they keep, so that commands meet: `pick` chooses among few values of each kind.
+Commands are generated from the current state so that they interact: `pick` chooses among a few values of each kind.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -23,7 +23,7 @@ from tests.machine.model_state import Limits
 LIMITS = Limits(leases=2, names=3, waiters=1, records=3, holders_shown=2, names_per_page=3, mark_ranges=2, quotas=3)
 KEEP_MS, GRACE_MS = Model.record_keep_ms, Model.wait_grace_ms
 
-# Some of the values go together, and some come often: each choice that hypothesis makes takes its time.
+# Related values are grouped, and common ones repeated, because every choice that Hypothesis makes takes time.
 X, S = EXCLUSIVE, SHARED
 WANTS = [
     tuple(c.Want(name, mode) for name, mode in wants)
@@ -41,7 +41,7 @@ WANTS = [
     )
 ]
 WAITS = [(-1, 0), (-1, 0), (-1, 5), (0, 0), (0, 9), (5, 0), (1_000, 0), (GRACE_MS, 0)]
-"""(wait_ms, lock_delay_ms)"""
+"""Each pair is (wait_ms, lock_delay_ms)."""
 TTLS_MS = [0, 0, 5, 10, 1_000, KEEP_MS + 5]
 WORDS = [
     {},
@@ -59,13 +59,13 @@ ANSWERED = [
 OFTEN = ["lock"] * 6 + ["retry"] * 3 + ["reenter", "unlock", "unlock", "cancel", "withdraw"]
 KINDS = [*OFTEN, "open", "open", "keep", "close", "renew", "node", "registry", "credential", "read"]
 QUOTAS = ["", "", "quota", "quota"]
-"""In half of the runs: they keep much else from happening."""
+"""Only half of the runs use quotas, because quotas prevent many other things from happening."""
 CROWD = ["lock", "lock", "lock", "lock", "retry", "unlock"]
 
 
 @contextmanager
 def small_bounds() -> Iterator[None]:
-    """The machine's constants are those of LIMITS."""
+    """Replaces the state machine's constants with the small values of LIMITS."""
     with ExitStack() as patches:
         for module, name, value in PATCHED:
             patches.enter_context(patch.object(module, name, value))
@@ -86,7 +86,7 @@ PATCHED = [
 ]
 
 Pick = Callable[[Sequence[Any]], Any]
-"""One of these values, of which there is always one."""
+"""This function chooses one value from a non-empty sequence."""
 
 
 class Comparison:
@@ -97,11 +97,11 @@ class Comparison:
         self.lives = {1: 1, 2: 1}
         self.calls = 0
         self.locks: dict[c.Key, c.Acquire] = {}
-        """The last attempts,"""
+        """The latest attempt at each lock request."""
         self.attempts: list[tuple[c.Key, c.Call]] = []
-        """and all that there were."""
+        """Every attempt at a lock request so far."""
         self.seen: set[str] = set()
-        """What was ever answered."""
+        """The outcomes that have occurred so far."""
         self.kinds = [*KINDS, *filter(None, pick([QUOTAS[:2], QUOTAS]))]
 
     # -- entries
@@ -123,7 +123,9 @@ class Comparison:
         return applied
 
     def look_at_cycles(self, answers: tuple[o.Answer, ...]) -> None:
-        """Each link that the machine names is one that the model knows, and the last leads back to the first."""
+        """Checks that the model knows each link of a reported deadlock, and that the last link leads
+        back to the first.
+        """
         for answer in answers:
             key = answer.key
             if key is None or not isinstance(answer.outcome, o.Deadlock):
@@ -139,7 +141,7 @@ class Comparison:
         return self.apply(c.Batch(epoch=epoch, stamp_ms=stamp_ms, commands=tuple(commands)), epoch)
 
     def begin(self) -> None:
-        """Two nodes, and a session that lasts and holds two names, so that there are queues from the start."""
+        """Starts with two nodes and a long session that holds two locks, so that queues form from the start."""
         self.apply(c.BeginEpoch(epoch=1, version=1), 1)
         long = c.OpenSession(call=self.call(1), request=c.Request(free_key(b"long"), b"open", 0), ttl_ms=10**9)
         self.batch(0, [*self.renewals(), long, self.first_lock("a", "t1"), self.first_lock("b", "t2")])
@@ -151,7 +153,7 @@ class Comparison:
         return self.locks.setdefault(key, ask)
 
     def renewals(self) -> list[c.Command]:
-        """As nodes do in time; where more time has passed at once, their leases have ended."""
+        """Renews the nodes' leases as real nodes do. After a longer jump of the clock, those leases have expired."""
         return [c.OpenNode(call=self.call(node)) for node in self.lives]
 
     def entry(self) -> None:
@@ -177,13 +179,13 @@ class Comparison:
         assert whole(self.state) == before
 
     def at_the_next_bound(self) -> None:
-        """Or just past it."""
+        """Advances the clock to the next deadline, or just past it."""
         bound = self.state.next_bound_ms()
         if bound is not None:
             self.batch(bound + self.pick([0, 1]) - self.model.now, [])
 
     def restart(self) -> None:
-        """The machine goes on from its records."""
+        """Restores the state machine from its stored rows and continues with that state."""
         self.state = State.restored(iter(whole(self.state)))
 
     # -- commands
@@ -193,7 +195,7 @@ class Comparison:
         return c.Call(node, self.lives[node], self.calls)
 
     def command(self, kinds: list[str]) -> c.Command:
-        """Of one of these kinds, which new_* make."""
+        """Generates a command of one of these kinds, using the matching new_* method."""
         kind = self.pick(kinds)
         call = self.call(self.pick([1, 1, 2]))
         make: Callable[[c.Call], c.Command] = getattr(self, f"new_{kind}")
@@ -203,7 +205,7 @@ class Comparison:
         return command
 
     def request(self, kind: bytes) -> c.Request:
-        """Most ids are new, some are on record, some reused for something else."""
+        """Generates a request ID. Most are new, some have a record, and some are reused for a different request."""
         name, where = self.pick(["free", "free", "client", "client", "old"]), self.pick(range(16))
         caller = self.pick(["ann"] * 7 + ["bo"])
         key = free_key(b"%d" % self.calls, caller=caller) if name == "free" else client_key(where, caller=caller)
@@ -251,7 +253,7 @@ class Comparison:
         return ask
 
     def new_retry(self, call: c.Call) -> c.Command:
-        """Another attempt of what was asked before, or the very same call proposed again."""
+        """Generates another attempt at an earlier request, or proposes the very same call again."""
         if not self.locks:
             return c.Barrier(call=call)
         ask: c.Acquire = self.pick([*self.locks.values()])
@@ -300,7 +302,7 @@ class Comparison:
         return c.CloseSession(call=call, caller=caller, session=session)
 
     def new_node(self, call: c.Call) -> c.Command:
-        """Its next life, or a late command of the life before."""
+        """Generates an OpenNode from a node's next incarnation, or a late one from its previous incarnation."""
         late = self.pick([False, True])
         self.lives[call.node] += not late
         return c.OpenNode(call=call._replace(life=self.lives[call.node] - late))

@@ -1,6 +1,8 @@
-"""HYPOTHESIS_PROFILE=deep asks for twenty times as many examples, long runs included: minutes instead of seconds.
+"""Provides the fixtures and Hypothesis profiles for the state machine's tests.
 
-HYPOTHESIS_PROFILE=deep make test ARGS='tests/machine/test_model.py -o faulthandler_timeout=0'
+HYPOTHESIS_PROFILE=deep runs twenty times as many examples, including long runs, and takes minutes instead of seconds:
+
+    HYPOTHESIS_PROFILE=deep make test ARGS='tests/machine/test_model.py -o faulthandler_timeout=0'
 """
 
 import os
@@ -17,5 +19,5 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "machine"))
 
 @pytest.fixture
 def machine() -> Machine:
-    """Epoch 1 has begun; the clock is at 0; nothing is held."""
+    """Returns a state machine in epoch 1, with the clock at 0 and no locks held."""
     return Machine()

@@ -1,7 +1,7 @@
-"""A machine to drive in tests: a state, and the entries that are applied to it one after the other.
+"""Drives a state machine in tests, one log entry at a time.
 
-The commands made here have calls of their own, from a node whose lease never ends, and request ids of their own
-unless one is given. So a test names only what it is about.
+Each command built here gets a fresh call from a node whose lease never ends, and a fresh request ID unless one is
+given. A test therefore states only the fields that it is about.
 """
 
 from collections import defaultdict
@@ -20,14 +20,14 @@ from lockd.machine.tables import Change, NodeLease, Value
 FOREVER = 2**60
 EXCLUSIVE, SHARED = c.Mode.EXCLUSIVE, c.Mode.SHARED
 LIFE = 7
-"""Of the nodes whose lease never ends: 1, 2 and 3."""
+"""The incarnation of nodes 1, 2 and 3, whose leases never end."""
 
 AskedT = TypeVar("AskedT", c.Acquire, c.Release, c.OpenSession)
 _fresh = count(1)
 
 
 def call(node: int = 1, life: int = LIFE) -> c.Call:
-    """One that was never used."""
+    """Returns a call ID that has not been used before."""
     return c.Call(node, life, next(_fresh))
 
 
@@ -36,7 +36,7 @@ def free_key(id: bytes = b"", *, caller: str = "ann") -> c.Key:
 
 
 def client_key(sequence: int, *, client: int = 1, caller: str = "ann") -> c.Key:
-    """Of a client library: the id is its own and the request's place in its sequence."""
+    """Returns a request key as a client library builds it, from a client ID and a sequence number."""
     return c.Key(caller, c.CLIENT_ID + client.to_bytes(16, "big") + sequence.to_bytes(8, "big"))
 
 
@@ -51,7 +51,7 @@ def request(
 
 
 def lock(*names: str | c.Want, mode: c.Mode = EXCLUSIVE, req: c.Request | None = None, **how: Any) -> c.Acquire:
-    """One request for these names, in this mode, but for those that are given as wants. how: fields of Acquire."""
+    """Builds an Acquire for these locks. Plain names get `mode`, and further keywords are fields of the command."""
     wants = tuple(c.Want(name, mode) if isinstance(name, str) else name for name in names)
     return c.Acquire(**{"call": call(), **how}, request=req or request(), wants=wants)
 
@@ -94,7 +94,7 @@ def cancel(ask: c.Acquire | c.Key) -> c.Cancel:
 
 
 def withdraw(ask: c.Acquire, *, ended: c.Call | None = None) -> c.Withdraw:
-    """What a node proposes when the call of this attempt has ended."""
+    """Builds the Withdraw that a node proposes when the call of this attempt has ended."""
     return c.Withdraw(call=call(), key=ask.request.key, ended=ended or ask.call)
 
 
@@ -127,7 +127,7 @@ def barrier() -> c.Barrier:
 
 
 def again(command: AskedT, *, node: int = 2, life: int = LIFE, attempt: int | None = None) -> AskedT:
-    """The same request by another call. Without attempt, the number is as it was: the client gave none, or lagged."""
+    """Returns the same request under a new call. The attempt number stays the same unless `attempt` is given."""
     other = replace(command, call=call(node, life))
     if attempt is not None:
         assert isinstance(other, c.Acquire)
@@ -140,10 +140,9 @@ def whole(state: State) -> list[Change]:
 
 
 class Machine:
-    """Epoch 1 has begun; the clock is at 0; nothing is held. Nodes 1, 2 and 3 have leases that never end.
+    """Wraps a state in epoch 1, with the clock at 0, no locks held, and endless leases for nodes 1, 2 and 3.
 
-    After each entry it checks that nothing is broken, and that a store which follows the changes could restore
-    the state.
+    After each entry, it checks the invariants, and that a store which follows the changes could restore the state.
     """
 
     def __init__(self, *, epoch: int = 1) -> None:
@@ -152,11 +151,11 @@ class Machine:
             self.state.put_node(NodeLease(node, LIFE, FOREVER))
         self.stored: dict[tuple[str, object], Value | None] = {("scalars", None): self.state.scalars}
         self.changed: list[Change] = []
-        """By the last entry."""
+        """The rows that the last entry changed."""
         self.answers: defaultdict[c.Call, list[Outcome]] = defaultdict(list)
-        """All that each call was ever answered, in order."""
+        """Every answer that each call has received, in order."""
         self.events: list[Event] = []
-        """All that ever happened."""
+        """Every event so far."""
         self._follow()
         self.begin(epoch)
 
@@ -181,7 +180,7 @@ class Machine:
         assert self.stored == {(table, key): value for table, key, value in self.state.all_records()}
 
     def restart(self) -> None:
-        """Goes on with what a store holds."""
+        """Replaces the state with one restored from the stored rows."""
         records, size = whole(self.state), self.state.bytes
         self.state, self.changed = State.restored(iter(records)), []
         assert whole(self.state) == records
@@ -194,27 +193,27 @@ class Machine:
     def entry(
         self, *commands: c.Command, at: int | None = None, epoch: int | None = None, append_term: int | None = None
     ) -> Applied:
-        """One batch. at: its stamp, the present clock if none is given."""
+        """Applies one batch of commands. Its timestamp is `at`, or else the current clock."""
         epoch = self.epoch if epoch is None else epoch
         stamp_ms = self.clock_ms if at is None else at
         batch = c.Batch(epoch=epoch, stamp_ms=stamp_ms, commands=commands)
         return self.apply(batch, epoch if append_term is None else append_term)
 
     def run(self, *commands: c.Command, at: int | None = None) -> Outcome:
-        """What the last command of one batch was answered in it."""
+        """Applies one batch and returns the answer that its last command got in that entry."""
         answers = self.entry(*commands, at=at).answers
         return next(answer.outcome for answer in answers if answer.call == commands[-1].call)
 
-    # -- what tests ask for again and again
+    # -- shortcuts for tests
 
     def hold(self, *names: str | c.Want, mode: c.Mode = EXCLUSIVE, **how: Any) -> int:
-        """Takes a lock; the token."""
+        """Acquires a lock and returns its fencing token."""
         outcome = self.run(lock(*names, mode=mode, **how))
         assert isinstance(outcome, Granted), outcome
         return outcome.token
 
     def wait(self, *names: str | c.Want, mode: c.Mode = EXCLUSIVE, **how: Any) -> c.Acquire:
-        """A request that waits, for as long as may be unless wait_ms is given."""
+        """Queues a request for a lock. It waits forever unless `wait_ms` is given."""
         ask = lock(*names, mode=mode, **{"wait_ms": -1, **how})
         outcome = self.run(ask)
         assert isinstance(outcome, Queued), outcome
@@ -226,7 +225,7 @@ class Machine:
         return outcome.session
 
     def last_answer(self, ask: c.Command) -> Outcome | None:
-        """The last that this very call was answered; None: nothing yet."""
+        """Returns the latest answer to this command's call, or None if there is none yet."""
         return self.answers[ask.call][-1] if self.answers[ask.call] else None
 
     def waits(self, ask: c.Acquire) -> bool:
@@ -239,7 +238,7 @@ class Machine:
         return self.lock_state(name).holders
 
     def lock_state(self, name: str) -> LockState:
-        """As Get tells it, in an entry of its own. It changes nothing."""
+        """Returns the state of a lock, by running a Get in an entry of its own."""
         outcome = self.run(get(name))
         assert isinstance(outcome, LockState)
         return outcome
@@ -257,17 +256,17 @@ class Machine:
 
 
 def outcomes(applied: Applied) -> list[Any]:
-    """In the order of the answers. Any: a test knows which outcome it looks into."""
+    """Returns the outcomes of an entry in order. They are typed Any, because each test knows what to expect."""
     return [answer.outcome for answer in applied.answers]
 
 
 def given(answers: tuple[Answer, ...], ask: c.Command) -> list[Outcome]:
-    """What one entry answered this call."""
+    """Returns the outcomes that one entry sent to this command's call."""
     return [answer.outcome for answer in answers if answer.call == ask.call]
 
 
 def ended(applied: Applied) -> list[int]:
-    """The tokens of the holds that time ended in this entry, in order."""
+    """Returns the fencing tokens of the holds that expired in this entry, in order."""
     return [event.token for event in applied.events if event.what is What.EXPIRED]
 
 

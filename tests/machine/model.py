@@ -1,7 +1,7 @@
-"""The machine once more, as plainly as can be: lists searched from end to end, and no index.
+"""Reimplements the state machine as naively as possible, with linear searches and no indexes.
 
-Written from the rules in semantics.md. It answers with the machine's outcomes and keeps the machine's records, so that
-the two are compared value by value. Of a deadlock it knows all edges rather than one cycle: see `edges`.
+The model follows the rules in lockd/machine/apply.py. It uses the real outcome and row classes, so the two can be
+compared value by value. For a deadlock it records the whole wait-for graph (`edges`) rather than one cycle.
 """
 
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ class Model(ModelQuotas):
         super().__init__(limits)
         self.names_left = self.waiters_left = 0
         self.edges: dict[c.Key, set[tuple[Link, tuple[int, str]]]] = {}
-        """Of a request that was refused as a deadlock: who waited for whom by then, the request's own wait included."""
+        """The wait-for edges at the time each request was refused as a deadlock, including the request's own."""
 
     # -- entries
 
@@ -40,7 +40,7 @@ class Model(ModelQuotas):
             self.serve()
         return o.Applied(tuple(self.answers), tuple(self.events))
 
-    # -- what time ends
+    # -- expiry
 
     def end_due(self) -> None:
         for node in sorted(key for key in self.nodes if self.nodes[key].ending):
@@ -119,7 +119,7 @@ class Model(ModelQuotas):
         return held + [c.Want(delay.name, delay.mode) for delay in self.delays.values()]
 
     def serve(self) -> None:
-        """Every waiter, in arrival order, is granted unless a hold, a delay or a waiter ahead is in its way."""
+        """Grants each waiter, in arrival order, unless a hold, a lock delay or an earlier waiter blocks it."""
         ahead: list[c.Want] = []
         for waiter in list(self.waiters):
             is_alive = not waiter.session or not self.leases[waiter.session].ending
@@ -270,7 +270,7 @@ class Model(ModelQuotas):
     # -- deadlocks
 
     def closes_a_cycle(self, asking: t.Waiter) -> bool:
-        """Whether whoever is in its way, or in the way of those, waits for a hold of the agent that asks."""
+        """Returns whether the request's blockers wait, directly or indirectly, for a hold of the requesting agent."""
         if not any(hold.agent_id == asking.agent_id for hold in self.holds.values()):
             return False
         edges: set[tuple[Link, tuple[int, str]]] = set()
@@ -286,7 +286,9 @@ class Model(ModelQuotas):
         return closes
 
     def in_the_way_of(self, waiter: t.Waiter) -> list[tuple[str, t.Hold | t.Waiter]]:
-        """By name, those with an agent: incompatible holds, and waiters ahead as far as the nearest EXCLUSIVE one."""
+        """Returns the blockers that have an agent, by lock: incompatible holds, and waiters up to the nearest exclusive
+        one.
+        """
         found: list[tuple[str, t.Hold | t.Waiter]] = []
         for want in waiter.wants:
             found += [(want.name, hold) for hold in self.holds.values() if not compatible((want,), list(hold.wants))]
@@ -297,7 +299,7 @@ class Model(ModelQuotas):
                     break
         return [(name, blocker) for name, blocker in found if blocker.agent]
 
-    # -- the other commands, by their names
+    # -- the other commands, in methods named after them
 
     def session(self, id: int, caller: str) -> t.Lease | None:
         lease = self.leases.get(id)

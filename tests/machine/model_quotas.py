@@ -1,4 +1,4 @@
-"""Quotas of the plain model."""
+"""Adds quotas to the naive model of the state machine."""
 
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
@@ -8,7 +8,9 @@ from tests.machine.model_state import ModelState
 
 class ModelQuotas(ModelState):
     def over(self, request: c.Request, counts: c.Counted, *names: str) -> o.Outcome | None:
-        """The refusal, on record; None: there is room. Without names: for a session."""
+        """Records and returns the refusal if a quota would be exceeded, or returns None. Without names, it checks
+        sessions.
+        """
         own = t.QuotaKey("", request.key.caller)
         asked = [own] if not names else []
         for name in names:

@@ -1,4 +1,4 @@
-"""What the plain model keeps, and what can be asked of it: lists searched from end to end, and no index."""
+"""Holds the state of the naive model and answers its reads, with linear searches and no indexes."""
 
 from dataclasses import dataclass
 
@@ -13,7 +13,7 @@ X = c.Mode.EXCLUSIVE
 
 @dataclass(frozen=True)
 class Limits:
-    """The bounds of one entry and of its answers, small enough to be reached."""
+    """Holds the per-entry and per-answer limits, set low enough for tests to reach them."""
 
     leases: int
     names: int
@@ -59,7 +59,7 @@ class ModelState:
         self.leases: dict[int, t.Lease] = {}
         self.holds: dict[int, t.Hold] = {}
         self.waiters: list[t.Waiter] = []
-        """In the order of their arrival."""
+        """The waiters, in arrival order."""
         self.delays: dict[t.DelayKey, t.Delay] = {}
         self.records: dict[c.Key, t.Record] = {}
         self.marks: dict[t.MarkKey, t.Mark] = {}
@@ -104,7 +104,7 @@ class ModelState:
     # -- request ids
 
     def note(self, key: c.Key, outcome: str, **fields: object) -> None:
-        """In the request's record; a new one if there is none."""
+        """Updates the request's record, and creates it if there is none."""
         until_ms = 0 if outcome in ("Granted", "Queued") else self.now + self.record_keep_ms
         record = self.records.get(key) or t.Record(key=key, asked=b"", outcome=outcome)
         self.records[key] = replace(record, outcome=outcome, until_ms=until_ms, **fields)
@@ -138,7 +138,7 @@ class ModelState:
         return o.Refusal.ID_REUSED if record.asked not in (b"", request.asked) else record
 
     def once(self, request: c.Request) -> o.Outcome | None:
-        """The answer, unless the request is new: then it is put on record."""
+        """Returns the answer to a repeated request. A new request is given a record instead."""
         known = self.known(request)
         if known is None:
             self.records[request.key] = t.Record(key=request.key, asked=request.asked, outcome="")
@@ -181,7 +181,7 @@ class ModelState:
         return plain[record.outcome]  # type: ignore[return-value]
 
     def used(self, key: t.QuotaKey, bound: c.Bound) -> o.QuotaUsage:
-        """Counted anew each time, over all holds and waiters."""
+        """Counts a quota's usage from scratch, over all holds and waiters."""
         if bound.counts is c.Counted.SESSIONS:
             count = len([lease for lease in self.leases.values() if lease.is_session and lease.caller == key.identity])
         else:
@@ -193,7 +193,7 @@ class ModelState:
     def all_used(self, key: t.QuotaKey) -> tuple[o.QuotaUsage, ...]:
         return tuple(self.used(key, bound) for bound in self.quotas[key].bounds) if key in self.quotas else ()
 
-    # -- who is there
+    # -- holders and waiters
 
     def remaining(self, lease: int) -> int:
         return max(0, self.leases[lease].deadline_ms - self.now) if lease in self.leases else 0

@@ -1,12 +1,12 @@
-"""Random schedules of leaders over one log, in real time: do leases end early?
+"""Simulates random sequences of leaders over one log, to check that no lease ends early in real time.
 
-The log is what Raft makes of it: entries are appended by the leader of the day, its term never falls, and a
-new leader's log begins with those of its predecessor's uncommitted entries that survived. All else is as bad
-as can be: deposed leaders stamp on, and what they closed or proposed, beginnings included, is appended late by
-a later leader, in any order and more than once; beginnings get lost, are proposed again and applied late. The
-machine and the leaders' readings are the real ones.
+The log behaves as Raft guarantees: the current leader appends entries, terms never decrease, and a new leader's log
+starts with the surviving uncommitted entries of its predecessor. Everything else is adversarial. Deposed leaders keep
+stamping batches. A later leader appends their batches and BeginEpoch entries late, in any order and more than once.
+BeginEpoch entries also get lost, are proposed again, and are applied late.
 
-Real time is a float of milliseconds. All monotonic clocks run at its rate: the rest is the client's margin.
+The state machine and the leaders' clocks are the real ones. Real time is a float in milliseconds, and all monotonic
+clocks run at its rate, because the client's safety margin covers clock drift.
 """
 
 import math
@@ -30,13 +30,13 @@ Apply = Callable[[State, Entry, int], Applied]
 @dataclass
 class Tally:
     early: int = 0
-    """Leases that ended before their ttl had passed since an entry that granted or renewed them was closed."""
+    """The leases that ended less than their TTL after the entry that granted or renewed them was stamped."""
     expired: int = 0
     renewed: int = 0
     epochs: int = 0
     stale: int = 0
     outran_ms: float = -math.inf
-    """The most by which the clock went on further than real time did between the readings of two stamps."""
+    """The largest amount by which the cluster clock advanced more than real time between two timestamps."""
 
 
 @dataclass
@@ -44,9 +44,9 @@ class Leader:
     reign: Reign
     elected_at: float
     begins_at: float = math.inf
-    """When it applies its own beginning, which may have been committed a while ago."""
+    """The time at which the leader applies its own BeginEpoch, which may have been committed a while earlier."""
     log: list[tuple[Entry, float]] = field(default_factory=list)
-    """Appended and not committed, each with the time at which it was closed."""
+    """The entries that are appended but not committed, each with the time at which it was stamped."""
 
     @property
     def term(self) -> int:
@@ -65,9 +65,9 @@ class Schedule:
         self.leaders: list[Leader] = []
         self.late: list[tuple[Entry, float]] = []
         self.promised: dict[int, float] = {}
-        """No hold with a lease of its own ends before this time,"""
+        """The earliest time at which each hold with its own lease may end."""
         self.sessions: dict[int, float] = {}
-        """and none in a session before this one."""
+        """The earliest time at which each session may end."""
         self.least_lead_ms = math.inf
 
     def run(self) -> Tally:
@@ -90,7 +90,9 @@ class Schedule:
     # -- leaders
 
     def elect(self) -> None:
-        """Some of the last leader's uncommitted entries survive, in order; the others come late or never."""
+        """Elects a new leader. Some of the last leader's uncommitted entries survive, and the others arrive late or
+        never.
+        """
         if self.leaders:
             last = self.leaders[-1]
             survivors = self.random.randint(0, len(last.log))
@@ -101,7 +103,10 @@ class Schedule:
         self.leaders.append(Leader(Reign(term, cap_s=math.inf), elected_at=self.now))
 
     def close(self, leader: Leader) -> None:
-        """An entry, into its own log while it leads, or on its way to whoever does. A beginning may get lost."""
+        """Lets a leader build an entry, which goes into its own log or, if it is deposed, towards the current leader.
+
+        A BeginEpoch may get lost.
+        """
         entry: Entry = BeginEpoch(epoch=leader.term, version=1)
         if self.now >= leader.begins_at and self.random.random() < 0.7:
             stamp_ms = leader.reign.read(self.now / 1000)
@@ -132,7 +137,9 @@ class Schedule:
     # -- the log
 
     def append_something_late(self) -> None:
-        """By the leader of the day, in its term. It may come again."""
+        """Lets the current leader append a delayed entry in its own term. The same entry may be appended
+        again later.
+        """
         if self.late:
             index = max(0, len(self.late) - self.random.randint(1, 6))
             self.leaders[-1].log.append(self.late[index])
@@ -173,11 +180,11 @@ class Schedule:
                 self.promise(answer.outcome, renewals.get(answer.call), closed_at)
 
     def end_of(self, token: int, session: int) -> float:
-        """Not before this time does the hold end."""
+        """Returns the earliest time at which the hold may end."""
         return self.sessions[session] if session else self.promised.pop(token)
 
     def promise(self, outcome: object, renewal: Command | None, closed_at: float) -> None:
-        """What remains counts from when the entry was closed: not before that was the clock read that it counts on."""
+        """Records how long a lease must last, counting its remaining time from when the entry was stamped."""
         match outcome, renewal:
             case Granted(token, remaining_ms), _ if not self.state.holds[token].session:
                 self.promised[token] = max(self.promised.get(token, 0), closed_at + remaining_ms)

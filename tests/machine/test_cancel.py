@@ -1,4 +1,4 @@
-"""Rule 9: Cancel undoes a request, whatever has become of it; and whoever sent it believes no later grant."""
+"""Tests that Cancel undoes a request in any state, and that no later grant is valid after it."""
 
 from typing import Any
 
@@ -71,7 +71,7 @@ def test_a_hold_is_freed_without_lock_delay(machine):
 
 
 def test_it_is_freed_also_where_the_grant_was_delivered_by_another_attempt(machine):
-    """Cancel names the request, not the call."""
+    """Cancel refers to the request, not to one of its calls."""
     ask = lock("jobs")
     machine.run(ask)
     machine.run(again(ask))
@@ -129,7 +129,7 @@ def test_what_has_ended_is_left_as_it_is(machine):
 
 @pytest.mark.parametrize("make", [lambda: unlock(1), lambda: open_session(), lambda: lock("jobs")])
 def test_cancelling_what_ended_otherwise_changes_nothing(machine, make):
-    """A release that was made stays made, a session stays open, a refusal stays one."""
+    """A release stays in effect, a session stays open, and a refused request stays refused."""
     machine.hold("jobs")
     machine.hold("mail")
     ask = make()

@@ -1,4 +1,4 @@
-"""No lease ends early: the claim in apply's docstring, on random schedules, and what breaks it."""
+"""Tests on random schedules that no lease ends early, as apply.py proves, and shows which changes would break that."""
 
 from collections import Counter
 
@@ -21,13 +21,13 @@ def test_no_lease_ends_early():
     for seed in range(SCHEDULES):
         tally = Schedule(seed).run()
         assert tally.early == 0, f"Schedule({seed})"
-        assert tally.outran_ms < 1, f"Schedule({seed})"  # c(k) - c(j) <= w(k) - w(j), but for the floor
+        assert tally.outran_ms < 1, f"Schedule({seed})"  # c(k) - c(j) <= w(k) - w(j), apart from rounding down
         seen.update(expired=tally.expired, renewed=tally.renewed, epochs=tally.epochs, stale=tally.stale)
     assert min(seen[what] for what in ("expired", "renewed", "epochs", "stale")) > 3 * SCHEDULES
 
 
 def test_a_lease_ends_past_its_deadline_because_readings_are_floored():
-    """Granted at 0.9 ms, read as 0; at 10.0 ms the clock is at the deadline, and 9.1 of 10 ms have passed."""
+    """A grant at 0.9 ms is stamped 0. At 10.0 ms the clock is at the deadline, but only 9.1 of 10 ms have passed."""
     machine, reign = Machine(), Reign(term=1, cap_s=1)
     reign.begin(clock_ms=0, now=0.0)
     machine.entry(lock("jobs", ttl_ms=10), at=reign.read(0.0009))
@@ -35,7 +35,7 @@ def test_a_lease_ends_past_its_deadline_because_readings_are_floored():
     assert machine.clock_ms == 10
 
 
-# -- mutants: each was a way to build it
+# -- mutants: each is a plausible but wrong design
 
 
 def a_stale_entry_moves_the_clock(state: State, entry: Entry, append_term: int) -> Applied:
@@ -45,7 +45,9 @@ def a_stale_entry_moves_the_clock(state: State, entry: Entry, append_term: int) 
 
 
 def without_terms(state: State, entry: Entry, append_term: int) -> Applied:
-    """Batches are judged by their epoch alone. By itself harmless to leases: the next two need it."""
+    """Makes batches count by their epoch alone. That does not harm leases by itself, but the next two
+    mutants need it.
+    """
     return apply(state, entry, entry.epoch)
 
 

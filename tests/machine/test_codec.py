@@ -1,4 +1,4 @@
-"""Values to bytes and back; and bytes from anywhere, which are values or a CodecError."""
+"""Tests that values survive encoding, and that arbitrary bytes either decode or raise CodecError."""
 
 from contextlib import suppress
 from enum import Enum
@@ -33,7 +33,7 @@ texts = st.text(max_size=20)
 blobs = st.binary(max_size=40)
 
 
-# -- values of every type, made after the types of their fields
+# -- values of every type, generated from the types of their fields
 
 NARROWER = {
     "node": uint32s,
@@ -50,7 +50,7 @@ def has_fields(hint: object) -> bool:
 
 
 def fields_of(value_type: Any) -> dict[str, Any]:
-    """The types of a Struct's or a named tuple's fields."""
+    """Returns the types of the fields of a Struct or a named tuple."""
     hints = get_type_hints(value_type)
     names = value_type._fields if hasattr(value_type, "_fields") else value_type.__struct_fields__
     return {name: hints[name] for name in names}
@@ -58,7 +58,7 @@ def fields_of(value_type: Any) -> dict[str, Any]:
 
 @cache
 def values(hint: Any, name: str = "") -> st.SearchStrategy[Any]:
-    """Any value of this type, in a field of this name."""
+    """Returns a Hypothesis strategy for values of this type in a field of this name."""
     if name in NARROWER:
         return NARROWER[name]
     if name == "outcome":
@@ -110,7 +110,7 @@ changes = st.one_of(*map(values, VALUES)).map(change_to)
 
 
 def filled(hint: Any, name: str = "", numbers: Any = None) -> Any:
-    """A value in which no field has its default, and no two numbers or texts are the same."""
+    """Builds a value in which no field has its default, and all numbers and strings differ."""
     numbers = numbers or count(1)
     if name == "outcome":
         return t.RECORDED[-1]
@@ -130,7 +130,7 @@ def filled(hint: Any, name: str = "", numbers: Any = None) -> Any:
     return list(hint)[-1]
 
 
-# -- there and back
+# -- round trips
 
 
 @given(commands)
@@ -238,7 +238,7 @@ def test_what_is_numbered_is_stored_in_the_order_of_its_numbers(table, numbers):
 
 
 def test_text_is_kept_as_it_is():
-    """No normalisation: what looks the same is not the same."""
+    """Strings are not normalized, so two that only look the same stay different."""
     for name in ("é", "e\u0301", "a\x00b", "\ud7ff", "\U0010ffff", " a ", "mysql://u@host:3306/db"):
         command = c.IsLocked(call=CALL, name=name)
         assert codec.decode_command(codec.encode_command(command)) == command
@@ -249,11 +249,11 @@ def test_calls_are_not_mixed_up():
     assert codec.decode_command(codec.encode_command(c.Barrier(call=call))).call == call
 
 
-# -- bytes from anywhere
+# -- arbitrary bytes
 
 
 def read(decode, data):
-    """Any other exception than CodecError fails the test."""
+    """Decodes the bytes. Any exception other than CodecError fails the test."""
     with suppress(CodecError):
         decode(data)
 
@@ -279,7 +279,7 @@ def test_a_garbled_record_is_a_value_or_a_codec_error(prefix, key, value):
 
 @st.composite
 def damaged(draw, data):
-    """Cut short, with bytes changed, or with something put in."""
+    """Generates an encoding that is truncated, or has bytes changed or inserted."""
     data = bytearray(data)
     for _ in range(draw(st.integers(1, 3))):
         at = draw(st.integers(0, len(data)))
@@ -422,7 +422,7 @@ def test_a_command_without_content_is_a_codec_error(data):
 
 
 def test_a_field_of_a_later_version_is_passed_over():
-    """Reads may grow by fields: docs/adr/0022."""
+    """Read commands may gain fields in later versions (docs/adr/0022)."""
     data = codec.encode_command(c.ListHolds(call=CALL, prefix="a"))
     later = pb.Command.FromString(data)
     later.list_holds.MergeFromString(b"\xf8\x07\x01")

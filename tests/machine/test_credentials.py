@@ -1,4 +1,4 @@
-"""Bearer tokens in the machine, and what belongs to whom."""
+"""Tests access tokens in the state machine, and that callers cannot touch each other's holds and sessions."""
 
 from msgspec.structs import replace
 
@@ -98,7 +98,7 @@ def test_what_a_leader_denies_changes_nothing(machine):
     assert whole(machine.state) == before
 
 
-# -- what is another's
+# -- other callers' holds and sessions
 
 
 def test_a_hold_is_released_by_nobody_but_whom_it_belongs_to(machine):

@@ -1,4 +1,4 @@
-"""Bounds on the clock, beside a plain dict."""
+"""Compares the deadline index with a plain dict."""
 
 import random
 
@@ -10,7 +10,7 @@ from lockd.machine.index.deadlines import NEVER, DeadlineIndex
 
 @pytest.mark.parametrize("looks_every", [1, 97])
 def test_the_earliest_comes_first_and_of_equal_ones_the_least_key(monkeypatch: pytest.MonkeyPatch, looks_every: int):
-    """To look at the first one sorts all in. Who seldom looks has keys of both kinds."""
+    """Reading the first deadline sorts all keys, so rare reads leave a mix of sorted and buffered keys."""
     monkeypatch.setattr(sorted_set, "CHUNK_SIZE", 2)
     monkeypatch.setattr("lockd.machine.index.deadlines.UNSORTED_MAX", 5)
     chance, bounds, plain = random.Random(1), DeadlineIndex[int](), dict[int, int]()

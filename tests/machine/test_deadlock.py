@@ -1,4 +1,4 @@
-"""Rule 5: a wait that would close a cycle of agents is refused at once, with the cycle in the answer."""
+"""Tests that a wait that would close a cycle of agents is refused at once, with the cycle in the answer."""
 
 import pytest
 
@@ -16,7 +16,7 @@ from tests.machine.driver import (
 
 
 class Agents(Machine):
-    """Agents of one session each have a name of one letter; what they ask for, they wait for."""
+    """Runs requests for agents that have one-letter names and a session each. All their requests may wait."""
 
     def __init__(self):
         super().__init__()
@@ -41,7 +41,9 @@ def agents():
 
 
 def ring(outcome):
-    """The cycle as text: a-jobs b-mail: a waits for jobs, and so for b, who waits for mail, and so for a."""
+    """Formats a cycle. "a-jobs b-mail" means that a waits for jobs, which b blocks, and b waits for mail, which a
+    blocks.
+    """
     assert isinstance(outcome, Deadlock), outcome
     return " ".join(f"{link.agent}-{link.name}" for link in outcome.cycle)
 
@@ -100,7 +102,7 @@ def test_without_a_wait_there_is_no_deadlock(agents):
 
 
 def test_through_a_set_that_waits(agents):
-    """b waits for both names because of mail, and stands before whoever wants jobs."""
+    """Agent b waits for both locks because mail is held, and so is ahead of anyone who wants jobs."""
     agents.holds("a", "mail")
     agents.holds("b", "post")
     agents.waits_for("b", "jobs", "mail")
@@ -118,7 +120,7 @@ def test_a_set_closes_a_ring_by_any_of_its_names(agents):
 
 
 def test_through_the_queue_to_those_ahead(agents):
-    """c wants to read what a waits to write, and a waits for what c holds."""
+    """Agent c wants to read a lock that a is waiting to write, while a waits for a lock that c holds."""
     agents.holds("x", "jobs", mode=SHARED)
     agents.holds("c", "mail")
     agents.waits_for("a", "jobs", "mail")
@@ -126,7 +128,7 @@ def test_through_the_queue_to_those_ahead(agents):
 
 
 def test_readers_ahead_are_in_a_writers_way_back_to_the_nearest_writer(agents):
-    """r1 waits for what z holds. Between it and z are a reader and nobody who wants to write."""
+    """Agent r1 waits for a lock that z holds. In the queue between r1 and z there is a reader, but no writer."""
     agents.holds("x", "jobs")
     agents.holds("z", "mail")
     agents.waits_for("r1", shared("jobs"), "mail")
@@ -170,7 +172,7 @@ def test_through_readers_that_hold_together(agents):
 
 @pytest.mark.parametrize("mode", [EXCLUSIVE, SHARED], ids=str)
 def test_sixteen_agents_of_one_session_on_one_name_never_see_it(agents, mode):
-    """Threads, or tasks, of one client: they take the name in turn, again and again."""
+    """The threads or tasks of one client take the same lock in turn, again and again."""
     threads = [f"thread {number}" for number in range(16)]
     for _ in range(3):
         for thread in threads:
@@ -203,7 +205,7 @@ def test_who_waits_for_nobody_in_the_ring_is_let_in(agents):
 
 
 def test_an_agent_that_holds_nothing_closes_no_ring(agents):
-    """Here its wait before is being cancelled: the Cancel is still on its way."""
+    """The agent's previous wait is being cancelled, but the Cancel is still in flight."""
     agents.holds("x", "jobs")
     old = agents.waits_for("a", "jobs")
     assert agents.asks("a", "jobs") == Queued(1)
@@ -212,7 +214,7 @@ def test_an_agent_that_holds_nothing_closes_no_ring(agents):
 
 
 def test_another_wait_of_the_same_agent_closes_no_ring(agents):
-    """Only what it holds does. Here it holds something else."""
+    """Only an agent's holds can close a cycle, and here it holds an unrelated lock."""
     agents.holds("x", "jobs")
     agents.holds("a", "mail")
     agents.waits_for("a", "jobs")
@@ -220,7 +222,7 @@ def test_another_wait_of_the_same_agent_closes_no_ring(agents):
 
 
 def test_a_ring_that_time_will_open_is_one_all_the_same(agents):
-    """A wait with a bound, and a lease: whoever is refused need not wait for them."""
+    """The cycle includes a wait with a timeout and a lease, but the request is refused without waiting for either."""
     agents.hold("jobs", ttl_ms=0, **agents.who("a"))
     agents.holds("b", "mail")
     agents.wait("mail", **{**agents.who("a"), "wait_ms": 100})
@@ -237,7 +239,7 @@ def test_a_lock_delay_is_nobody_to_wait_for(agents):
     assert agents.asks("b", "jobs") == Queued(0)
 
 
-# -- the bound of the search
+# -- the search limit
 
 
 def test_a_search_that_takes_too_long_admits_the_wait_and_says_so(agents, monkeypatch):

@@ -1,4 +1,4 @@
-"""Whose entries count: epochs, their terms and their stamps."""
+"""Tests which entries take effect, depending on their epoch, term and timestamp."""
 
 import pytest
 from msgspec.structs import replace
@@ -88,7 +88,7 @@ def test_an_entry_of_another_epoch_or_term_changes_nothing_not_even_the_clock(ep
 
 
 def test_a_stale_command_can_be_sent_again_under_its_id(machine):
-    """STALE_EPOCH is not recorded: the node that took the command asks the next leader."""
+    """STALE_EPOCH is not recorded, so the node that received the command can retry it with the next leader."""
     machine.begin(2)
     ask = lock("jobs")
     machine.entry(ask, epoch=1)
@@ -109,7 +109,7 @@ def test_an_entry_that_moves_nothing_writes_nothing(machine):
 
 
 def test_a_lease_goes_on_over_a_change_of_leader(machine):
-    """Time without a leader is not counted: the new one goes on from the clock that it found."""
+    """Time without a leader is not counted: the new leader continues from the clock that it finds."""
     token = machine.hold("jobs", ttl_ms=1_000)
     machine.entry(at=600)
     machine.begin(2)
@@ -134,7 +134,7 @@ def test_so_do_a_wait_a_delay_and_a_session(machine):
 
 
 def test_a_beginning_serves_nobody_and_the_next_entry_does(machine):
-    """Nothing is due before the new leader's clock goes on."""
+    """Nothing expires until the new leader advances the clock."""
     machine.hold("jobs", ttl_ms=500)
     waiting = machine.wait("jobs")
     machine.entry(at=500)

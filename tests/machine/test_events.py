@@ -1,4 +1,4 @@
-"""What happened, for those who watch: in order, each under one number that rises by one."""
+"""Tests the events that watchers receive: their content, their order and their consecutive revisions."""
 
 import pytest
 
@@ -22,7 +22,7 @@ from tests.machine.driver import (
 
 
 def told(applied):
-    """As (what, names) for each event."""
+    """Returns each event as a (kind, lock names) pair."""
     return [(event.what.name, "".join(want.name for want in event.wants)) for event in applied.events]
 
 

@@ -1,4 +1,4 @@
-"""Rules 1, 2 and 4: who gets a lock, and in which order."""
+"""Tests which requests are granted a lock, and in which order."""
 
 import pytest
 
@@ -144,7 +144,9 @@ def test_whoever_tries_does_not_pass_those_who_wait(machine):
 
 
 def test_a_writer_is_not_starved_by_readers(machine):
-    """Readers that come after a waiting writer wait behind it, though they could share with those who read now."""
+    """Readers that arrive after a waiting writer queue behind it, although they could share with the
+    current readers.
+    """
     reader = machine.hold("jobs", mode=S)
     writer = machine.wait("jobs", mode=X)
     later = machine.wait("jobs", mode=S)
@@ -174,7 +176,7 @@ def test_a_writer_who_gives_up_lets_the_readers_behind_it_in(machine):
 
 
 def test_each_command_serves_the_queues_before_the_next_one_runs(machine):
-    """Else whoever tries in the same entry would take what one who waits has a right to."""
+    """Otherwise a later command in the same entry could take a lock to which a waiter is entitled."""
     token = machine.hold("jobs")
     waiting = machine.wait("jobs")
     refused = machine.run(unlock(token), lock("jobs"))
@@ -183,7 +185,7 @@ def test_each_command_serves_the_queues_before_the_next_one_runs(machine):
 
 
 def test_what_time_ends_is_served_in_arrival_order_before_the_commands_run(machine):
-    """Two leases end in one entry, the later one on the name for which the first waiter waits."""
+    """Two leases expire in one entry, and the later one holds the lock that the first waiter wants."""
     machine.hold("jobs", ttl_ms=2_000)
     machine.hold("mail", ttl_ms=1_000)
     first, second = machine.wait("jobs"), machine.wait("mail")
@@ -224,7 +226,7 @@ def test_a_set_that_waits_holds_nothing_and_has_its_place_on_every_name(machine)
 
 
 def test_a_set_is_not_starved_by_those_who_want_one_of_its_names(machine):
-    """Its place stops whoever comes later, even on the name that is free."""
+    """Its queue positions block later requests, even on the lock that is free."""
     token = machine.hold("mail")
     both = machine.wait("jobs", "mail")
     single = machine.wait("jobs")
@@ -250,7 +252,7 @@ def test_a_set_waits_until_the_last_of_its_names_is_free(machine):
 
 
 def test_a_set_does_not_pass_whoever_is_ahead_of_it_on_another_of_its_names(machine):
-    """Not even one that only reads there, and that is held up elsewhere."""
+    """This holds even if the earlier waiter only wants to read that lock and is blocked elsewhere."""
     machine.hold("jobs")
     machine.hold("post")
     ahead = machine.wait(shared("mail"), "post")

@@ -1,4 +1,4 @@
-"""Holds that wait to be indexed. Other tests look at the whole state after each entry, which indexes them."""
+"""Tests holds that are not indexed yet. Other tests check the whole state after each entry, which indexes them."""
 
 import random
 
@@ -13,7 +13,7 @@ NAMES, SESSIONS = 40, 3
 
 
 def command(chance: random.Random, number: int, state: State) -> c.Command:
-    """Mostly a lock that nobody else wants, or the release of a young one."""
+    """Generates a command, which is usually a request for an uncontended lock or the release of a recent hold."""
     call, request = c.Call(1, 1, number), c.Request(c.Key("ann", c.FREE_ID + b"%d" % number), b"x", 10**9)
     names = [f"n{name}" for name in chance.sample(range(NAMES), chance.choice([1] * 9 + [2]))]
     session = chance.choice([0, *[id for id, lease in state.leases.items() if lease.is_session]])

@@ -1,4 +1,4 @@
-"""Leases of one hold each: they end when the clock has passed their deadline, and their hold with them."""
+"""Tests leases that belong to one hold. Such a lease ends, with its hold, once the clock has passed its deadline."""
 
 import pytest
 
@@ -107,7 +107,7 @@ def test_a_lease_that_ended_cannot_be_renewed_back(machine):
 
 
 def test_a_lease_renewed_twice_in_one_entry_to_the_same_deadline_ends_once(machine):
-    """Found by the simulator: the second renewal queued the deadline again, and its turn came as a KeyError."""
+    """The simulator found that the second renewal queued the deadline again, which later raised a KeyError."""
     token = machine.hold("jobs", ttl_ms=1_000)
     assert ended(machine.entry(renew(token, 1_000), renew(token, 1_000), at=500)) == []
     assert ended(machine.entry(at=1_501)) == [token]
@@ -134,7 +134,7 @@ def test_a_lease_that_is_renewed_for_long_takes_no_room_for_its_old_deadlines(ma
     assert len(list(machine.state.lease_deadlines._sorted)) == 1
 
 
-# -- what comes next
+# -- the next deadline
 
 
 def test_the_next_bound_is_the_nearest_deadline_of_a_living_lease(machine):
@@ -158,11 +158,11 @@ def test_looking_for_the_next_bound_changes_nothing(machine):
     assert machine.state.take_changes() == []
 
 
-# -- the bound of an entry
+# -- the per-entry limits
 
 
 def test_one_entry_ends_a_bounded_number_of_leases_and_more_is_due(machine):
-    """2,500 leases with deadlines from 1,000 on, in rising order."""
+    """The test uses 2,500 leases whose deadlines rise from 1,000."""
     machine.entry(*(lock(f"{index:04}", ttl_ms=1_000 + index) for index in range(2_500)))
     tokens = []
     for expected, more in ((LEASES_PER_ENTRY, True), (LEASES_PER_ENTRY, True), (500, False), (0, False)):
@@ -176,14 +176,14 @@ def test_one_entry_ends_a_bounded_number_of_leases_and_more_is_due(machine):
 
 @pytest.fixture
 def crowded(machine, monkeypatch):
-    """Names 0 to 4 with deadlines in that order, two of which end in one entry."""
+    """Holds locks 0 to 4 with deadlines in that order, and lets one entry expire at most two leases."""
     monkeypatch.setattr("lockd.machine.expiry.LEASES_PER_ENTRY", 2)
     machine.entry(*(lock(f"{index}", ttl_ms=1_000 + index) for index in range(5)))
     return machine
 
 
 def test_what_the_bound_left_over_is_alive_until_its_turn(crowded):
-    """A lease is alive for every purpose until it begins to end: others do not get it, its holder can renew it."""
+    """A lease is fully valid until it begins to end: others cannot get the lock, and the holder can renew it."""
     refused, granted, renewed = outcomes(crowded.entry(lock("3"), lock("0"), renew(4, 5_000), at=4_000))
     assert isinstance(refused, HeldByOther)
     assert [holder.lease_remaining_ms for holder in refused.conflict.holders] == [0]
@@ -194,7 +194,7 @@ def test_what_the_bound_left_over_is_alive_until_its_turn(crowded):
 
 
 def test_names_of_sets_are_bounded_too(machine, monkeypatch):
-    """A set ends whole, so one that does not fit any more waits for the next entry, and so does all that is after."""
+    """A hold on several locks ends at once. If it exceeds the budget, it and all later ones wait for the next entry."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 4)
     tokens = [machine.hold(*names, ttl_ms=100 + at) for at, names in enumerate(("ab", "cde", "f"))]
     assert ended(machine.entry(at=1_000)) == tokens[:1]

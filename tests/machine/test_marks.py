@@ -1,4 +1,4 @@
-"""Rule 7: what a client says about the answers that it has, and what is kept of it."""
+"""Tests how a client's acknowledgements are stored in its mark, and which request records they delete."""
 
 import pytest
 
@@ -20,7 +20,7 @@ from tests.machine.driver import (
 
 
 def asked(sequence, *, below=None, ranges=(), client=1):
-    """A request of a client, which says what it has the answers of; below=None: it says nothing."""
+    """Builds a client's request with its acknowledgements. With `below=None` it acknowledges nothing."""
     answered = None if below is None else Answered(below, ranges)
     return request(client_key(sequence, client=client), answered=answered)
 
@@ -31,7 +31,7 @@ def on_record(machine, client=1):
 
 @pytest.fixture
 def five(machine):
-    """Sequences 0 to 4 have been answered."""
+    """Returns a machine that has answered sequence numbers 0 to 4."""
     for sequence in range(5):
         machine.run(lock(f"{sequence}", req=asked(sequence)))
     return machine
@@ -92,7 +92,7 @@ def test_marks_join(machine):
 
 
 def test_ranges_are_bounded_and_what_is_beyond_is_said_again_later(five, monkeypatch):
-    """Only the mark itself rises; those records stay."""
+    """Only the mark's lower bound advances, and the records in the extra ranges stay."""
     monkeypatch.setattr("lockd.machine.dedup.MARK_RANGES_MAX", 1)
     five.run(lock("jobs", req=asked(9, below=1, ranges=((2, 2), (4, 4)))))
     assert mark(five) == Answered(1)
@@ -121,7 +121,9 @@ def test_ids_of_free_form_have_no_mark(five):
 
 
 def test_whoever_waits_keeps_its_record_and_its_place(machine):
-    """Such a client is wrong, or lies: its request waits on, and its later attempts are refused."""
+    """A client that acknowledges a waiting request is faulty. The request keeps waiting, and later attempts are
+    refused.
+    """
     token = machine.hold("jobs")
     ask = lock("jobs", wait_ms=-1, req=asked(1))
     machine.run(ask)
@@ -158,7 +160,7 @@ def test_a_mark_goes_a_while_after_the_last_message_that_carried_one(machine):
 
 
 def test_a_mark_is_heeded_whatever_becomes_of_its_request(five):
-    """Here the request is repeated, refused as too old, and waits."""
+    """The acknowledgements count whether the request is a retry, is refused as too old, or waits."""
     five.run(lock("3", req=asked(3, below=1)))
     assert on_record(five) == [1, 2, 3, 4]
     five.entry(at=1_000)

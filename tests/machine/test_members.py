@@ -1,4 +1,4 @@
-"""The table of members: one voter a change, and disks that never come back."""
+"""Tests the table of members: each change affects one voter, and a removed storage ID never returns."""
 
 import pytest
 
@@ -20,7 +20,7 @@ def changed(machine, part, node, disk, *, after, founders=()):
 
 @pytest.fixture
 def listed(machine):
-    """Three voters; node 4 learns."""
+    """Returns a machine with three voters, and node 4 as a learner."""
     changed(machine, LEARNS, 4, NEW, after=0, founders=FOUNDERS)
     return machine
 
@@ -54,10 +54,10 @@ def test_a_new_disk_takes_over_and_learns(listed):
 @pytest.mark.parametrize(
     ("part", "node", "disk"),
     [
-        (LEARNS, 4, NEW),  # it was there
-        (LEARNS, 5, NEW),  # under another number
-        (VOTES, 5, OTHER),  # it has not learned
-        (GONE, 5, OTHER),  # it is no member
+        (LEARNS, 4, NEW),  # a storage ID that is already known
+        (LEARNS, 5, NEW),  # under another node ID
+        (VOTES, 5, OTHER),  # it was never a learner
+        (GONE, 5, OTHER),  # it is not a member
     ],
 )
 def test_what_is_no_next_step_changes_nothing(listed, part, node, disk):

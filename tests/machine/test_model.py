@@ -1,4 +1,4 @@
-"""The machine against a plain model of it. conftest.py says how to do that for longer."""
+"""Compares the state machine with a naive model on random histories. conftest.py explains how to run it for longer."""
 
 import random
 
@@ -11,7 +11,7 @@ from tests.machine.comparison import Comparison, small_bounds
 
 LONG_RUNS, STEPS_EACH = settings().max_examples // 2, 100
 STEPS = ["entry"] * 10 + ["crowd"] * 6 + ["at_the_next_bound"] * 2 + ["restart", "stale_entry", "begin_epoch"]
-"""As often as they come in a long run."""
+"""Each step appears here in proportion to how often a long run takes it."""
 
 
 @pytest.fixture(autouse=True)
@@ -22,7 +22,7 @@ def bounds():
 
 @pytest.mark.parametrize("seed", range(LONG_RUNS))
 def test_long_runs(seed):
-    """For what takes many steps to come about."""
+    """Long runs reach the states that take many steps to arise."""
     chance = random.Random(seed)
     comparison = Comparison(chance.choice)
     comparison.begin()
@@ -32,7 +32,7 @@ def test_long_runs(seed):
 
 
 class MachineAndModel(RuleBasedStateMachine):
-    """Whatever hypothesis thinks of, made as small as can be where it finds a difference."""
+    """Lets Hypothesis choose the steps, and shrink any history on which the state machine and the model differ."""
 
     @initialize(data=st.data())
     def begin(self, data):

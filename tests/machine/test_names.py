@@ -1,4 +1,4 @@
-"""Names in parts, beside a plain sorted list."""
+"""Compares the chunked set of lock names with a plain sorted list."""
 
 import random
 from itertools import islice

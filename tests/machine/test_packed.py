@@ -1,4 +1,4 @@
-"""Commands as the log has them. Logs of earlier versions have to be read for ever, so the form is fixed."""
+"""Tests the log's encoding of commands, which must never change, because old logs have to stay readable."""
 
 from pathlib import Path
 
@@ -15,7 +15,9 @@ from lockd.raft.pending_calls import Proposal
 from tests.machine.test_codec import COMMANDS, commands, damaged, filled, read
 
 SAVED = Path(__file__).with_name("packed.txt")
-"""A line for each kind of command: its name, and a command without defaults, packed."""
+"""The file has one line for each kind of command: its name, and an encoded command in which no field has
+its default.
+"""
 
 
 def packed_entry(epoch: int, stamp_ms: int, packed: list[bytes], wall_ms: int) -> bytes:
@@ -47,7 +49,7 @@ def test_an_unknown_command_is_a_codec_error():
 
 @pytest.mark.parametrize("kind", COMMANDS)
 def test_the_form_stays(kind: type[c.Command]):
-    """A field that is put elsewhere, or another tag, would give the commands of older logs another meaning."""
+    """Moving a field or changing a tag would change the meaning of the commands in older logs."""
     saved = dict(line.split() for line in SAVED.read_text().splitlines())
     assert kind.__name__ in saved, f"add to {SAVED.name}: {kind.__name__} {codec.pack(filled(kind)).hex()}"
     then, now = codec.unpack(bytes.fromhex(saved[kind.__name__])), filled(kind)

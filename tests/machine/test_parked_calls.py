@@ -1,4 +1,4 @@
-"""Rule 9: calls that wait are parked by a node, in one life of its process, which alone delivers their grant."""
+"""Tests waiting calls. One incarnation of one node parks each call, and only that process delivers its grant."""
 
 import pytest
 
@@ -23,7 +23,7 @@ from tests.machine.driver import (
 
 @pytest.fixture
 def parked(machine):
-    """jobs is held under token 1; a call waits for it. (machine, the request of attempt 1)"""
+    """Returns a machine in which `jobs` is held under token 1, and the first attempt at a request that waits for it."""
     machine.hold("jobs")
     return machine, machine.wait("jobs", attempt=1)
 
@@ -54,7 +54,7 @@ def test_it_keeps_the_place_in_the_queue(parked):
 
 @pytest.mark.parametrize("attempt", [1, 2])
 def test_a_lower_or_equal_attempt_of_another_call_is_superseded_itself(parked, attempt):
-    """It was overtaken on its way, and nobody waits for its answer any more."""
+    """A later attempt overtook it in flight, so nobody waits for its answer any more."""
     machine, first = parked
     second = again(first, attempt=2)
     machine.run(second)
@@ -110,7 +110,7 @@ def test_the_grant_is_delivered_to_the_last_attempt_alone(parked):
     assert [granted(machine.last_answer(ask)) for ask in attempts] == [False, False, False, True]
 
 
-# -- withdrawals: a call without a session has ended, and its node takes back what it asked for
+# -- withdrawals: a call without a session has ended, and its node withdraws the request
 
 
 def test_a_withdrawn_waiter_leaves(parked):
@@ -139,7 +139,7 @@ def test_so_is_one_that_was_granted_at_once(machine):
 
 
 def test_a_withdrawal_counts_only_while_its_call_stands(parked):
-    """The client came back through another node, whose attempt has taken over."""
+    """The client has retried through another node, and that attempt has taken over."""
     machine, first = parked
     second = again(first, attempt=2)
     machine.run(second)
@@ -153,7 +153,7 @@ def test_a_withdrawal_counts_only_while_its_call_stands(parked):
 
 
 def test_an_attempt_that_is_answered_with_the_grant_ends_every_right_to_take_it_back(parked):
-    """Its client may have the lock by that answer, though the call that waited never heard."""
+    """The client may have received the lock through that answer, although the original call never did."""
     machine, first = parked
     machine.run(unlock(1))
     told = again(first, attempt=2)
@@ -164,7 +164,7 @@ def test_an_attempt_that_is_answered_with_the_grant_ends_every_right_to_take_it_
 
 
 def test_the_same_call_proposed_again_ends_no_right(parked):
-    """It is still the one call, and whether its client hears is for its node to know."""
+    """It is still the same call, and only its node knows whether the client received the answer."""
     machine, ask = parked
     machine.run(unlock(1))
     assert granted(machine.run(ask))
@@ -183,7 +183,7 @@ def test_a_call_in_a_session_is_never_withdrawn(machine):
 
 
 def test_a_withdrawal_before_its_request_changes_nothing(machine):
-    """Its node sees the request parked later, and withdraws it again."""
+    """The node later sees that the request is waiting, and withdraws it again."""
     machine.hold("jobs")
     ask = lock("jobs", wait_ms=-1)
     assert outcomes(machine.entry(withdraw(ask), ask)) == [Passed(), Queued(0)]
@@ -201,7 +201,7 @@ def test_a_withdrawal_after_the_hold_has_ended_changes_nothing(machine):
     assert machine.run(again(ask)) == Lost(1)
 
 
-# -- nodes: each life of one has a lease, under which it parks calls
+# -- nodes: each incarnation has a lease, under which it parks calls
 
 
 def test_an_attempt_from_a_node_without_a_lease_changes_nothing(machine):
@@ -220,7 +220,9 @@ def test_it_does_not_take_the_place_of_one_that_waits_either(parked):
 
 @pytest.fixture
 def node_4(machine):
-    """Its life 40 has a lease from 0 on, and has parked a call without a session and one in a session that lasts."""
+    """Gives incarnation 40 of node 4 a lease from time 0, and parks one call without a session and one in a long
+    session.
+    """
     machine.run(open_node(4, 40))
     machine.hold("jobs")
     session = machine.session(FOREVER)
@@ -270,7 +272,7 @@ def test_a_hold_outlives_the_node_that_delivered_it(machine):
 
 
 def test_a_grant_made_before_the_node_was_gone_can_be_found_by_its_request_id(node_4):
-    """Rule 14: its caller may have died with the node; whoever repeats the request learns the token."""
+    """The caller may have died with the node. Anyone who repeats the request learns the fencing token."""
     machine, ask, _ = node_4
     machine.run(unlock(1))
     machine.run(open_node(4, 41))

@@ -1,6 +1,6 @@
-"""Quotas: what they count, whom they refuse, and that every count is given back.
+"""Tests what quotas count, which requests they refuse, and that usage is always given back.
 
-test_model.py compares the counts with a recount after random histories.
+test_model.py also compares the counters with a recount after random histories.
 """
 
 import pytest
@@ -44,7 +44,7 @@ def quota(prefix="", identity="", *, req=None, **bounds):
 
 
 def used(machine, counts=HOLDS):
-    """Of the one quota that there is."""
+    """Returns the usage of the only quota."""
     (found,) = [bound for bound in listed(machine) if bound.counts is counts]
     return found.used
 
@@ -139,7 +139,7 @@ def test_so_many_wait(machine):
 
 
 def test_a_waiter_gets_its_turn_though_the_holds_are_used_up(machine):
-    """It was let in: nobody waits for a quota, and no queue stands still for one."""
+    """The waiter was already accepted, and a quota never blocks a queue."""
     machine.run(quota("ci/", holds=1, waiters=9))
     token = machine.hold("ci/a")
     readers = [machine.wait("ci/a", mode=SHARED) for _ in range(3)]
@@ -216,7 +216,7 @@ def test_a_late_copy_of_an_earlier_change_changes_nothing(machine):
 
 
 def test_a_late_copy_of_a_refused_request_is_refused_again(machine):
-    """Nobody waits for it any more, so nobody would free what it took."""
+    """Nobody waits for the answer any more, so nobody would release the lock if it were granted."""
     machine.run(quota("ci/", holds=0))
     ask = lock("ci/a")
     refusal = machine.run(ask)

@@ -1,4 +1,4 @@
-"""IsLocked, Get, List and CheckToken: what there is, in pages and with counts."""
+"""Tests the read-only commands IsLocked, Get, ListHolds and CheckToken, with their pages and counts."""
 
 import pytest
 
@@ -122,7 +122,7 @@ def listed(full):
 
 
 def test_names_come_in_the_order_of_their_code_points(listed):
-    """Which is that of their bytes in UTF-8."""
+    """That is also the order of their bytes in UTF-8."""
     assert listed() == (NAMES, "")
     assert sorted(NAMES, key=str.encode) == NAMES
 
@@ -195,7 +195,7 @@ def test_a_mode_filters_too(full, listed):
 
 
 def test_a_page_looks_at_so_many_names_and_says_where_to_go_on(listed, monkeypatch):
-    """Else a list of an owner who holds nothing would look at every name in one entry, on every node."""
+    """Otherwise a listing for an owner without holds would scan every lock in one entry, on every node."""
     monkeypatch.setattr("lockd.machine.queries.NAMES_PER_PAGE", 3)
     assert listed(owner="nobody") == ([], NAMES[2])
     assert listed(owner="nobody", after=NAMES[2]) == ([], NAMES[5])

@@ -1,4 +1,6 @@
-"""Rule 6: an agent may take again, on request, what it holds in its session; the last release frees it."""
+"""Tests re-entrancy: an agent may ask to acquire again a lock that it holds in its session, and the last release frees
+it.
+"""
 
 import pytest
 
@@ -87,7 +89,7 @@ def test_it_goes_past_those_who_wait(machine, worker):
 
 
 def test_it_goes_past_a_lock_delay(machine, worker):
-    """Left by another reader, whose lease has ended."""
+    """The lock delay comes from another reader, whose lease has expired."""
     machine.run(read_lock("jobs", **worker))
     machine.hold("jobs", mode=S, ttl_ms=100, lock_delay_ms=60_000)
     machine.entry(at=101)
@@ -108,7 +110,7 @@ def test_one_of_another_caller_is_not_either(machine, worker):
 
 
 def test_without_a_session_nothing_is_anybodys_own(machine):
-    """Two clients of one caller may call their threads alike."""
+    """Two clients of the same caller may use the same names for their threads."""
     machine.run(lock("jobs", agent="worker", reentrant=True))
     assert isinstance(machine.run(lock("jobs", agent="worker", reentrant=True)), HeldByOther)
 

@@ -1,4 +1,4 @@
-"""What is refused, or only read, changes nothing but the record of its own request, where there is to be one."""
+"""Tests that a refused command or a read changes nothing, except for its own request record if it needs one."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -35,7 +35,7 @@ from tests.machine.driver import (
 )
 
 LEASED, UNTIL_RELEASED, IN_SESSION, READ = 1, 2, 3, 4
-"""Tokens of the holds below."""
+"""These are the fencing tokens of the holds that the `busy` fixture creates."""
 SESSION = 2
 WORKER: dict[str, Any] = {"session": SESSION, "agent": "worker"}
 WAITS = lock("leased", wait_ms=-1, attempt=5, req=request(free_key(b"waits")))
@@ -47,7 +47,7 @@ TOO_OLD = request(not_after_ms=99)
 
 @pytest.fixture
 def busy(machine):
-    """At 100: holds with and without a lease, one in a session, one that is read; a waiter, a delay, marks, entries."""
+    """Returns a machine at time 100 with holds of every kind, a waiter, a lock delay, marks and registry entries."""
     machine.entry(lock("leased", ttl_ms=5_000, owner="ann", req=request(free_key(b"used"))), GRANTED)
     machine.session(9_000)
     machine.hold("in session", **WORKER)
@@ -68,7 +68,7 @@ def busy(machine):
 class Case:
     ask: c.Command
     outcome: object
-    """A class of outcomes, or the outcome."""
+    """The expected outcome, or its class."""
     is_recorded: bool = False
 
 
@@ -197,7 +197,7 @@ STALE = {
 
 @pytest.mark.parametrize("ask", STALE.values(), ids=list(STALE))
 def test_a_stale_entry_does_nothing_of_what_would_count(busy, ask):
-    """At a stamp beyond every bound, too: it moves no clock."""
+    """The entry does not advance the clock either, even with a timestamp beyond every deadline."""
     before = whole(busy.state)
     applied = busy.entry(ask, at=10**9, epoch=busy.epoch, append_term=busy.epoch + 1)
     assert applied == o.Applied((o.Answer(ask.call, o.Refusal.STALE_EPOCH),))

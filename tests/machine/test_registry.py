@@ -1,4 +1,4 @@
-"""Clients and resources that were registered by name."""
+"""Tests the registry of client and resource names."""
 
 import pytest
 
@@ -124,6 +124,6 @@ def test_what_is_removed_is_listed_no_more(machine):
 
 
 def test_a_page_of_none_is_empty_also_where_there_are_entries(machine):
-    """No edge asks for one; a member that does must not end whoever applies it."""
+    """No front end asks for an empty page, but a member that does must not crash the nodes that apply the command."""
     machine.run(register(CLIENT, "ann"))
     assert machine.run(registered(CLIENT, limit=0)) == Registered(CLIENT, ())

@@ -1,4 +1,4 @@
-"""Rules 10, 11 and 13: who frees a lock and by what, and how long it rests when nobody did."""
+"""Tests who may release a lock and how, and the lock delay that follows an expiry or a forced release."""
 
 import pytest
 from msgspec.structs import replace
@@ -72,7 +72,7 @@ def test_a_released_token_is_no_longer_held(machine):
 
 @pytest.fixture
 def worker(machine):
-    """Session 1, in which agents a and b read jobs, under tokens 1 and 2."""
+    """Opens session 1, in which agents a and b hold `jobs` shared, under tokens 1 and 2."""
     machine.session()
     for agent in "ab":
         machine.hold("jobs", mode=S, session=1, agent=agent)
@@ -153,7 +153,7 @@ def test_force_frees_nothing_that_is_not_held(machine):
     assert machine.run(break_lock(99)) == NotHeld()
 
 
-# -- lock delay: after an expiry or a forced unlock, what a former holder may still be doing has time to end
+# -- lock delay: after an expiry or a forced unlock, the former holder gets time to stop
 
 
 def expiry(machine, ask):
@@ -211,7 +211,7 @@ def test_a_session_that_is_closed_leaves_no_delay_and_one_that_expires_does(mach
 
 
 def test_a_session_that_began_to_expire_is_not_closed_any_more(machine, monkeypatch):
-    """Closing it then changes nothing of how its holds end: whoever closes it may not know what it lost."""
+    """Its holds still end as expired, because the client that closes it may not know that it lost them."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     session = machine.session(1_000)
     for name in ("a", "b", "c"):

@@ -1,4 +1,4 @@
-"""Rules 7 and 8: a request id acts once, and its answer is repeated for as long as a retry may come."""
+"""Tests that a request ID takes effect once, and that its answer is repeated for as long as a retry may arrive."""
 
 import pytest
 
@@ -35,7 +35,7 @@ from tests.machine.driver import (
     withdraw,
 )
 
-NOT_AFTER_MS = 240_000  # beyond the last clock that the client has seen: its library's rule
+NOT_AFTER_MS = 240_000  # clients add this to the last clock that they saw
 
 
 def test_a_repeated_lock_takes_nothing_more(machine):
@@ -64,7 +64,7 @@ def test_a_repeated_lock_whose_hold_has_ended_is_lost(machine, end):
 
 
 def test_a_repeated_lock_that_waited_is_told_the_grant_once_it_was_made(machine):
-    """What it waited counts from the entry that took this attempt in: there it is granted at once."""
+    """The waiting time counts from the entry that accepted this attempt, and in that entry it is granted at once."""
     token = machine.hold("jobs")
     ask = machine.wait("jobs", ttl_ms=10_000)
     machine.run(unlock(token), at=1_000)
@@ -82,7 +82,7 @@ def test_a_repeated_release_is_answered_as_the_first_and_frees_no_later_hold(mac
 
 
 def test_a_refused_lock_stays_refused_when_the_name_is_free_by_now(machine):
-    """It names the present holders, of which there may be none."""
+    """The repeated answer lists the current holders, and there may be none."""
     token, ask = machine.hold("jobs"), lock("jobs")
     assert isinstance(machine.run(ask), HeldByOther)
     machine.run(unlock(token))
@@ -173,7 +173,7 @@ def test_its_record_is_kept_for_a_while(machine, end):
     assert ask.request.key not in machine.state.records
 
 
-# -- whose id, and what was asked
+# -- an ID's caller and content
 
 
 def test_another_request_under_the_same_id_is_refused(machine):
@@ -203,7 +203,7 @@ def test_caller_and_id_are_not_run_together(machine):
     assert len(machine.state.records) == 2
 
 
-# -- how long
+# -- how long records are kept
 
 
 def test_an_id_that_is_not_on_record_is_refused_after_its_time_and_not_at_it(machine):
@@ -264,7 +264,9 @@ def test_a_repetition_does_not_prolong_its_record(machine):
 
 
 def test_no_retry_acts_twice_whenever_it_comes(machine):
-    """The record outlives not_after_ms: whoever keeps the client's rule is never granted anew by an old id."""
+    """The record outlives not_after_ms, so a client that sets that field correctly never gets a second grant for one
+    ID.
+    """
     ask = lock("jobs", req=request(not_after_ms=machine.clock_ms + NOT_AFTER_MS))
     machine.run(ask)
     machine.run(unlock(1))

@@ -1,4 +1,4 @@
-"""Scenarios as transcripts. After a change that is meant: REWRITE_SCENARIOS=1, and read the diff."""
+"""Replays the scenario transcripts. After an intended change, run with REWRITE_SCENARIOS=1 and review the diff."""
 
 import difflib
 import os
@@ -27,6 +27,6 @@ def test_there_are_scenarios():
 
 
 def test_playing_is_settled():
-    """What was rewritten once stays as it is."""
+    """Rewriting a transcript a second time changes nothing."""
     for path in SCENARIOS:
         assert played(played(path.read_text())) == played(path.read_text())

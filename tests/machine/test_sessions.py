@@ -1,4 +1,4 @@
-"""Sessions: leases that many holds and waiters share."""
+"""Tests sessions, which are leases that many holds and waiters share."""
 
 import pytest
 
@@ -96,7 +96,7 @@ def test_all_of_a_session_ends_with_it(machine):
 
 
 def test_its_waiters_leave_before_its_holds_are_freed(machine):
-    """Else the session's end would grant to itself."""
+    """Otherwise the ending session's own waiters would be granted the locks that it releases."""
     session = machine.session(1_000)
     machine.hold("jobs", session=session)
     own, other = machine.wait("jobs", session=session), machine.wait("jobs")
@@ -107,7 +107,7 @@ def test_its_waiters_leave_before_its_holds_are_freed(machine):
 
 
 def test_a_waiter_is_granted_only_if_its_session_is_alive_at_that_entry(machine):
-    """The lock is freed by the end of one lease and asked for in another, which ends in the same entry."""
+    """One expiring lease frees the lock, and the waiter's session expires in the same entry."""
     machine.hold("jobs", ttl_ms=1_000)
     dying = machine.wait("jobs", session=machine.session(1_000))
     machine.entry(at=5_000)
@@ -162,14 +162,14 @@ def test_a_session_of_another_caller_is_as_if_it_did_not_exist(machine):
 
 @pytest.fixture
 def small_bounds(monkeypatch):
-    """Two waiters and two names end in one entry."""
+    """Lets one entry expire at most two waiters and two held names."""
     monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 2)
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 2)
 
 
 @pytest.fixture
 def large(machine, small_bounds):
-    """Session 1 has three waiters on a held name and the holds of a to e, and ends at 1,000."""
+    """Opens session 1, which expires at 1,000, holds locks a to e, and has three waiters on a lock held by another."""
     session = machine.session(1_000)
     machine.hold("held")
     for _ in range(3):
@@ -270,7 +270,7 @@ def test_a_set_ends_whole_in_an_entry_that_has_room_for_it(machine, small_bounds
 
 
 def test_a_session_for_which_no_room_is_left_has_not_begun_to_end(machine, small_bounds):
-    """It is alive for every purpose: here its owner was late, and is in time all the same."""
+    """The session is still fully valid, so even a late keep-alive saves it."""
     first, second = machine.session(1_000), machine.session(1_001)
     machine.hold("jobs")
     for _ in range(3):
@@ -292,7 +292,7 @@ def test_one_that_is_ending_is_not_opened_again_under_its_id(machine, small_boun
 
 
 def test_a_waiter_of_a_closing_session_is_not_granted_what_that_session_frees(machine, small_bounds):
-    """It has begun to end, and of its three waiters only two have left in this entry."""
+    """The session has begun to end, but this entry has removed only two of its three waiters."""
     session = machine.session()
     token = machine.hold("jobs")
     waiting = [machine.wait("jobs", session=session) for _ in range(3)]

@@ -1,4 +1,4 @@
-"""How much memory a state says that it takes, beside what Python takes for it."""
+"""Compares the state's estimate of its memory with what Python really allocates."""
 
 import gc
 import tracemalloc
@@ -19,7 +19,7 @@ _numbers = count(10**6)
 
 
 def text(length: int) -> str:
-    """Another one each time: equal texts could share their memory."""
+    """Returns a different string each time, because equal strings could share their memory."""
     return f"{next(_numbers):0{length}d}"
 
 
@@ -89,7 +89,7 @@ def test_it_is_about_what_python_takes_and_rather_more(kind: str) -> None:
 
 
 def test_nothing_is_left_of_what_has_ended() -> None:
-    """A state that is empty again takes what it took before."""
+    """A state that is empty again has the same size as at the start."""
     state = begun()
     before = state.bytes
     asked = lock("a", "b", ttl_ms=5_000, reason="why", metadata=(("k", "v"),), agent="x")

@@ -1,4 +1,4 @@
-"""The state and its records: what a store follows, and what is restored from it."""
+"""Tests that a store which follows the state's changes can restore the same state."""
 
 import re
 from collections.abc import Iterable
@@ -38,28 +38,28 @@ def release(id: str, token: int) -> c.Release:
 
 
 def stored(state: State) -> dict[bytes, bytes]:
-    """The state as a store holds it."""
+    """Returns the state encoded as a store holds it."""
     return {key: value or b"" for key, value in map(codec.encode_change, state.all_records())}
 
 
 def restored(image: dict[bytes, bytes]) -> State:
-    """In the order in which a store is read: that of the keys."""
+    """Restores a state, reading the records in key order as a store does."""
     return State.restored(codec.decode_records(iter(sorted(image.items()))))
 
 
 class Replica:
-    """A state, the store that follows it, and another state that was restored before every single entry."""
+    """Keeps a state, a store that follows it, and a second state that is restored from the store before every entry."""
 
     def __init__(self) -> None:
         self.state = State()
         self.store = stored(self.state)
         self.changes: list[t.Change] = []
-        """By the last entry."""
+        """The rows that the last entry changed."""
         self._apply(c.BeginEpoch(epoch=1, version=1))
         self.run(c.OpenNode(call=CALL), at=0)
 
     def run(self, *commands: c.Command, at: int | None = None) -> Applied:
-        """One batch. at: its stamp; without one the clock stands."""
+        """Applies one batch. Its timestamp is `at`, and without that the clock does not advance."""
         stamp_ms = self.state.scalars.clock_ms if at is None else at
         return self._apply(c.Batch(epoch=1, stamp_ms=stamp_ms, commands=commands))
 
@@ -84,7 +84,9 @@ def replica() -> Replica:
 
 @pytest.fixture
 def busy(replica):
-    """Something in each table: also shared holds, a wait with and without session, a delay, a session that ends."""
+    """Fills every table, including shared holds, waiters with and without a session, a lock delay and an ending
+    session.
+    """
     answered = c.Answered(4, ((5, 5), (7, 8)))
     of_client = c.Key("bob", c.CLIENT_ID + b"c" * 16 + (9).to_bytes(8, "big"))
     replica.run(
@@ -178,11 +180,11 @@ def test_a_store_that_hears_now_and_then_need_not_hear_of_what_came_and_went(rep
     assert store == stored(replica.state)
 
 
-# -- a replica that was restarted or took a snapshot goes on as the others do (Replica compares them)
+# -- a restored replica behaves like the others (Replica compares them)
 
 
 def test_what_is_due_ends_alike(busy):
-    """Waits, holds and their lease, sessions, delays, the node that parked, records and marks."""
+    """This covers waits, holds and their leases, sessions, lock delays, node leases, request records and marks."""
     for at in (5_201, 7_801, 8_101, 9_101, 9_301, WAIT_GRACE_MS + 1, 2 * WAIT_GRACE_MS, RECORD_KEEP_MS * 2):
         busy.run(at=at)
     assert busy.state.leases == busy.state.waiters == busy.state.delays == busy.state.marks == {}
@@ -199,7 +201,7 @@ def test_records_end_in_the_order_of_their_times(replica):
 
 
 def test_what_a_node_parked_leaves_in_one_order(replica):
-    """The first of the two is asked again later than the second, so that it is the last that the node parked."""
+    """The first request is retried after the second one arrives, so it is the last that the node parked."""
     replica.run(acquire("held", "jobs"))
     replica.run(acquire("1", "jobs", wait_ms=-1), acquire("2", "jobs", wait_ms=-1))
     replica.run(acquire("1", "jobs", wait_ms=-1, attempt=2, call=CALL._replace(number=2)))
@@ -208,7 +210,7 @@ def test_what_a_node_parked_leaves_in_one_order(replica):
 
 
 def test_sessions_that_are_ending_go_on_in_one_order(replica, monkeypatch):
-    """The later session was the first to begin."""
+    """The session with the higher ID began to end first."""
     monkeypatch.setattr("lockd.machine.transaction.NAMES_PER_ENTRY", 1)
     for session, names in ((1, "ab"), (2, "cde")):
         replica.run(c.OpenSession(call=CALL, request=request(f"session {session}"), ttl_ms=60_000))
@@ -221,7 +223,7 @@ def test_sessions_that_are_ending_go_on_in_one_order(replica, monkeypatch):
 
 
 def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
-    """The node with the higher number was the first whose lease ended."""
+    """The lease of the node with the higher ID ended first."""
     monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for node, at in ((3, 0), (2, 1)):
@@ -237,7 +239,7 @@ def test_nodes_that_are_ending_go_on_in_one_order(replica, monkeypatch):
 
 
 def test_lives_of_a_node_that_are_ending_go_on_in_one_order(replica, monkeypatch):
-    """The life with the higher number came before the other."""
+    """The incarnation with the higher number ran first."""
     monkeypatch.setattr("lockd.machine.transaction.WAITERS_PER_ENTRY", 1)
     replica.run(acquire("held", "jobs"))
     for life in (9, 8, 10):
@@ -249,7 +251,7 @@ def test_lives_of_a_node_that_are_ending_go_on_in_one_order(replica, monkeypatch
     assert set(replica.state.nodes) == {t.NodeKey(1, 7), t.NodeKey(2, 10)}
 
 
-# -- a store that contradicts itself is not started from
+# -- an inconsistent store is rejected
 
 KNOWN, WAITS = free_key("1"), free_key("2")
 JOBS = (c.Want("jobs", EXCLUSIVE),)
@@ -305,7 +307,7 @@ TABLE_OF = {
 
 
 def changes(values: Iterable[t.Value]) -> list[t.Change]:
-    """Without keys, of which the codec has made sure: what is restored goes by the values."""
+    """Wraps rows as changes without keys. The codec verifies the keys, and restoring uses only the values."""
     return [t.Change(TABLE_OF[type(value)], None, value) for value in values]
 
 

@@ -1,4 +1,6 @@
-"""What other members propose: whatever is sound can be applied and stored, and what is not never enters the log."""
+"""Tests the leader's validation of proposals: a valid command can be applied and stored, and no other
+enters the log.
+"""
 
 from typing import Any
 
@@ -66,7 +68,7 @@ def test_what_apply_could_not_answer_is_refused_as_a_proposal(command: c.Command
 
 
 def test_a_proposal_is_for_a_call_of_the_node_that_proposes_it():
-    """Else it could answer another node's callers with what they did not ask."""
+    """Otherwise a node could make another node's callers receive answers to requests that they never sent."""
     with pytest.raises(CodecError, match="node 2's call"):
         codec.decode_proposal(codec.encode_command(acquire("a")), 3)
 
@@ -156,7 +158,7 @@ commands = st.one_of(
 @settings(deadline=None)
 @given(entries=st.lists(st.tuples(numbers, st.lists(commands, max_size=6)), max_size=6))
 def test_whatever_is_sound_is_applied_and_stored(entries: list[tuple[int, list[c.Command]]]):
-    """The stamps are a leader's, which counts from the clock: they stay far below what would overflow."""
+    """The timestamps come from a leader, which counts from the cluster clock, so they stay far from overflowing."""
     state = State()
     apply(state, c.BeginEpoch(epoch=1, version=1), 1)
     apply(state, c.Batch(epoch=1, stamp_ms=0, commands=(c.OpenNode(call=CALL),)), 1)

@@ -1,4 +1,4 @@
-"""Rule 3: how long a request waits, and what it is told when it does not get the lock."""
+"""Tests how long a request waits, and the answer that it gets when it times out."""
 
 import pytest
 
@@ -74,7 +74,7 @@ def test_waits_end_in_the_order_of_their_bounds_then_of_their_arrival(machine):
 
 
 def test_a_wait_whose_bound_has_passed_is_not_granted_in_the_same_entry(machine):
-    """Waits and leases that are due end first; then the queues are served."""
+    """Overdue waits and leases expire first, and only then are waiters granted."""
     machine.hold("jobs", ttl_ms=100)
     late, asked = machine.wait("jobs", wait_ms=100), machine.wait("jobs", wait_ms=200)
     machine.entry(at=150)

@@ -1,4 +1,4 @@
-"""Scenarios as text: entries, and under each `----` what was answered, what happened and which records changed.
+"""Runs scenarios that are written as text. Each entry is followed by `----` and its answers, events and changed rows.
 
     # A comment.
 
@@ -9,12 +9,12 @@
     a1: Granted(token=1 lease_remaining_ms=5000)
     ...
 
-`begin E` begins an epoch; `entry` is a batch; `restart` goes on with a state restored from the stored records.
-`epoch=` and `term=` (of the append) are those of the last `begin` unless they are given.
+`begin E` begins an epoch, `entry` applies a batch, and `restart` restores the state from its stored rows. An entry's
+`epoch=` and `term=` (the term in which it was appended) default to those of the last `begin`.
 
-Every command has a name of its own, to which its answers go, also those that come later. The name is its request id,
-unless `id=` gives another: that of an earlier command makes it another attempt of the same request. A name of a set
-ends in `+` where it is wanted to be shared; `shared` says so for all.
+Every command has a label, under which its answers appear, including those in later entries. The label is also its
+request ID, unless `id=` gives another. Using the ID of an earlier command makes it a retry of that request. A lock name
+that ends in `+` is requested in shared mode, and `shared` requests all of the command's locks in that mode.
 """
 
 from collections.abc import Callable, Iterator
@@ -30,13 +30,13 @@ FLAGS = ("shared", "reentrant", "by-name", "force", "waiters")
 
 
 def played(text: str) -> str:
-    """The scenario with the answers of this machine in place of those in the text."""
+    """Returns the scenario's text with the expected results replaced by those of this state machine."""
     play = Play()
     return "\n\n".join(play.block(block) for block in text.strip("\n").split("\n\n")) + "\n"
 
 
 class Line:
-    """a1: lock jobs mail+ ttl=5000 shared"""
+    """Parses one command of a scenario, such as `a1: lock jobs mail+ ttl=5000 shared`."""
 
     def __init__(self, text: str) -> None:
         self.name, _, rest = text.strip().partition(": ")
@@ -65,10 +65,10 @@ KEYS = {
     "records": ("key",),
     "nodes": ("node", "life"),
 }
-"""The fields of a record that its key repeats."""
+"""These fields of a row are already shown by its key."""
 
 OF_ATTEMPT = ("id", "caller", "not-after", "attempt", "node", "life")
-"""What is no part of what is asked."""
+"""These options belong to one attempt, and are not part of the request's content."""
 
 
 class Play:
@@ -149,7 +149,7 @@ class Play:
         return f"{type(value).__name__}({self._fields(value)})"
 
     def _fields(self, value: object, *, besides: tuple[str, ...] = ()) -> str:
-        """Those that say something: no empty text, no zero, no count of one, and nothing twice."""
+        """Formats the informative fields, leaving out empty strings, zeros, counts of one and duplicates."""
         shown = ((name, getattr(value, name)) for name in type(value).__struct_fields__)  # type: ignore[attr-defined]
         return " ".join(
             f"{name}={self._value(it)}" for name, it in shown if name not in besides and _says_something(name, it)

@@ -1,5 +1,5 @@
-"""The pages of the gRPC API, made from the .proto files and their comments. `python -m tests.server.reference` writes
-them.
+"""Generates the gRPC reference pages from the .proto files and their comments. Run `python -m
+tests.server.reference`.
 """
 
 import json
@@ -32,7 +32,7 @@ KINDS = {
 
 
 def by_hand(text: str) -> str:
-    """What stands before the mark."""
+    """Returns the part of a page that precedes the generated section."""
     return text.partition(MARK)[0]
 
 
@@ -50,7 +50,7 @@ def reference(file: FileDescriptor) -> str:
 
 
 def _told_with_their_call(calls: list[MethodDescriptor]) -> list[Descriptor]:
-    """The messages that are the request or the answer of one call alone, and of nothing else."""
+    """Returns the messages that are the request or response of exactly one call, and are documented with that call."""
     used = [message for call in calls for message in (call.input_type, call.output_type)]
     return [message for message in used if used.count(message) == 1]
 
@@ -86,7 +86,7 @@ def _enum(enum: EnumDescriptor) -> Iterator[str]:
     yield from _said(enum.full_name)
     yield from ("| value | number | meaning |", "| --- | --- | --- |")
     for value in enum.values:
-        # A value's name stands beside its enum's: protobuf gives it the enum's scope.
+        # Protobuf puts a value's name in the same scope as its enum's name.
         said = _cell(f"{enum.full_name}.{value.name}")
         yield f"| `{value.name}` | {value.number} | {said} |"
     yield ""

@@ -1,4 +1,4 @@
-"""Tokens over gRPC: who is let in, through which call, and until when."""
+"""Tests access tokens over gRPC: which calls each token may make, and what happens when it is revoked."""
 
 import asyncio
 import hashlib
@@ -44,7 +44,7 @@ def on_a_node(scenario: Any, **limits: Any) -> None:
 
 
 async def ask(node: Node, secret: str, method: str, **fields: Any) -> Any:
-    """Raises Refusal."""
+    """Makes a call with an access token and returns the response. Raises Refusal if the call fails."""
     access = lockd_pb2_grpc.AccessServiceStub(node.channel)
     stub = next(each for each in (node.locks, access, node.cluster) if hasattr(each, method))
     try:
@@ -209,7 +209,7 @@ def test_watching_shows_no_name_outside_of_the_prefixes():
 
 
 def test_an_answer_shows_no_holder_outside_of_the_prefixes():
-    """Fencing tokens are numbers in a row: whoever names one that is another's asks what it holds."""
+    """Fencing tokens are sequential, so a caller could guess another's token to find out which locks it holds."""
 
     async def scenario(node: Node) -> None:
         secret = (await ask(node, ADMIN, "Lock", name="db/secret", owner="ann", reason="payroll")).token
@@ -335,7 +335,7 @@ def test_a_secret_belongs_to_one_token_and_tokens_have_a_limit():
 
 
 def test_streams_and_watches_of_a_revoked_token_end():
-    """The daemon looks for them all the time; here the test does."""
+    """The daemon checks for revoked tokens regularly. This test triggers the check itself."""
 
     async def scenario(node: Node) -> None:
         id = await create(node, "n" * 40)
@@ -366,7 +366,7 @@ def test_streams_and_watches_of_a_revoked_token_end():
 
 
 def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
-    """The stream ends when the connection takes the end of it; what it asked for waits no longer."""
+    """The stream cannot end until the client reads, but its requests stop waiting at once."""
 
     async def scenario(node: Node) -> None:
         id = await create(node, "n" * 40)
@@ -399,7 +399,7 @@ def test_a_revoked_caller_that_does_not_read_leaves_the_queues():
 
 
 def test_a_watch_ends_where_its_token_is_bound_to_other_prefixes():
-    """cluster.yml may be read again. What would come has other names than the watcher may know of."""
+    """Reloading cluster.yml can change the prefixes, and further events would then reveal names that are now hidden."""
 
     async def scenario(node: Node) -> None:
         watch = Talk(node.locks.Watch(pb.WatchRequest(prefix="ci/"), metadata=bearer(CI)))
@@ -450,7 +450,7 @@ def test_a_message_over_the_limit_is_named():
 
 
 def test_who_reads_no_answers_is_answered_no_more():
-    """Unread ones wait in this node's memory."""
+    """Unread responses take up memory on the node."""
 
     async def scenario(node: Node) -> None:
         node.unsent.add("ci", 2**20 + 1)

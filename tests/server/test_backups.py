@@ -1,4 +1,4 @@
-"""ClusterService.Backup: who may take one, what is in it, and what is written down."""
+"""Tests ClusterService.Backup: who may take a backup, what it contains, and what the audit log records."""
 
 import asyncio
 from collections.abc import Sequence
@@ -28,7 +28,7 @@ AUTH = Auth(
 
 
 async def parts(node: Node, secret: str = "") -> Sequence[pb.BackupResponse]:
-    """Raises Refusal."""
+    """Takes a backup and returns its messages. Raises Refusal if the call fails."""
     try:
         return [
             part async for part in node.cluster.Backup(pb.BackupRequest(), metadata=bearer(secret) if secret else ())

@@ -1,4 +1,4 @@
-"""The calls of lockd.v1, one by one, as a client of gRPC has them."""
+"""Tests each unary RPC of lockd.v1 from the point of view of a gRPC client."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

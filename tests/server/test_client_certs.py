@@ -1,4 +1,4 @@
-"""Connections whose client certificates are not believed any more end. Those of others do not."""
+"""Tests that connections are closed when their client certificate is no longer trusted, and that others stay open."""
 
 import asyncio
 import time
@@ -23,7 +23,7 @@ WITHIN_S = 20.0
 
 
 class Server:
-    """It asks for client certificates. Ask is answered with the connection's other end, and Watch never ends."""
+    """Runs a server that requires client certificates. Ask returns the peer's address, and Watch never ends."""
 
     def __init__(self, ca: bytes) -> None:
         self.tls = ServerTls(NODE.cert, NODE.key, ca, judged, asks_clients=True)
@@ -54,7 +54,7 @@ class Server:
 
 
 class Guest:
-    """Of one connection, on which it also watches."""
+    """Represents a client with one connection, on which it also keeps a watch open."""
 
     def __init__(self, channel: Any) -> None:
         self.ask: Any = lambda: channel.unary_unary("/test/Ask")(b"", wait_for_ready=True, timeout=WITHIN_S)

@@ -1,4 +1,4 @@
-"""A caller who takes all that it can get, and another who comes after it."""
+"""Tests that a caller who takes everything that it can get still leaves capacity for another caller."""
 
 import asyncio
 from typing import Any

@@ -1,4 +1,4 @@
-"""The commands in docs/grpcurl.md name calls that exist, with fields that they have, within their bounds."""
+"""Checks that the grpcurl examples in docs/api.md use existing calls and fields, with valid values."""
 
 import json
 import re
@@ -35,7 +35,7 @@ HEALTH: Any = health_pb2.DESCRIPTOR.services_by_name["Health"]
 
 
 def parts(command: str) -> tuple[str, dict[str, Any]]:
-    """The call, and what is sent."""
+    """Returns the name of the RPC in a grpcurl command, and the request that it sends."""
     words = shlex.split(command)
     data = words[words.index("-d") + 1] if "-d" in words else "{}"
     return words[-1], json.loads(data)

@@ -1,4 +1,4 @@
-"""Health and reflection: what does not decode is answered, and a watcher that does not read holds nobody up."""
+"""Tests health and reflection: malformed requests get an error, and a watcher that does not read blocks nobody."""
 
 import asyncio
 from typing import Any
@@ -75,7 +75,7 @@ def test_watchers_are_bounded():
 
 
 def test_streams_that_ask_for_reflection_are_bounded():
-    """Nobody is asked who they are, and each that is open takes memory."""
+    """Reflection requires no authentication, and each open stream takes memory."""
 
     async def run() -> None:
         reflection = Reflection(SERVICES, 1)

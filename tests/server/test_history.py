@@ -1,4 +1,4 @@
-"""LockService.History: what a caller may read, and in which pages."""
+"""Tests LockService.History: what a caller may read, and how it is paged."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

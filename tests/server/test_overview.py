@@ -1,4 +1,4 @@
-"""ListAwaited and ListSessions: what a node tells those who look at the whole."""
+"""Tests ListAwaited and ListSessions, which give operators an overview."""
 
 import asyncio
 import hashlib
@@ -25,7 +25,7 @@ def token(name: str, *prefixes: str) -> DeclaredToken:
 
 
 async def waiting(node: Node, name: str, count: int, **fields: Any) -> "asyncio.Task[Any]":
-    """A request that waits, as the last of so many."""
+    """Starts a request that waits for a lock, and returns once the queue has the expected length."""
     task = asyncio.ensure_future(node.lock(name, wait_ms=WAIT_MS, **fields))
     await node.waiters(name, count)
     return task

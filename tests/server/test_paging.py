@@ -1,4 +1,4 @@
-"""Answers that would be longer than what gRPC's clients take unless they are told otherwise, which is 4 MiB."""
+"""Tests that long responses are truncated to less than the 4 MiB that gRPC clients accept by default."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -18,7 +18,7 @@ from tests.support.node import Node, running
 
 LARGE = {"note": "ü" * 30_000}
 BYTES_MAX = 2 * paging.BYTES_MAX + 100_000
-"""Holds, waits, and an entry that went over."""
+"""A response may have a full list of holds, a full list of waiters, and one entry beyond the limit."""
 
 
 def on_a_node(scenario: Callable[[Node], Awaitable[None]]) -> None:

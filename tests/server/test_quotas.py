@@ -1,4 +1,4 @@
-"""Quotas over gRPC: who may set them, who sees them, and what those are told who go beyond one."""
+"""Tests quotas over gRPC: who may set them, who sees them, and the error for exceeding one."""
 
 import asyncio
 from typing import Any
@@ -21,7 +21,7 @@ def on_a_node(scenario: Any, **how: Any) -> None:
 
 
 async def ask(node: Node, method: str, secret: str = "", **fields: Any) -> Any:
-    """Raises Refusal."""
+    """Makes a call, optionally with an access token, and returns the response. Raises Refusal if the call fails."""
     quotas = lockd_pb2_grpc.QuotaServiceStub(node.channel)
     stub = next(each for each in (quotas, node.locks, node.cluster) if hasattr(each, method))
     metadata = bearer(secret) if secret else ()
@@ -106,7 +106,7 @@ def test_where_nobody_is_asked_there_are_no_identities():
 
 def test_before_the_first_quota_there_are_none_and_the_machine_version_is_as_it_was():
     async def scenario(node: Node) -> None:
-        await node.replica.calls.pass_barrier(None)  # by then the version has been raised as far as it rises by itself
+        await node.replica.calls.pass_barrier(None)  # by then, any automatic version raise has happened
         before = (await ask(node, "Status")).version_in_force
         assert not (await ask(node, "ListQuotas")).quotas
         assert not (await ask(node, "RemoveQuota", prefix="ci/")).removed

@@ -1,4 +1,4 @@
-"""Clients and resources by name over gRPC, and a hold by its token alone."""
+"""Tests the registry over gRPC, and looking up a hold by its fencing token alone."""
 
 import asyncio
 from typing import Any
@@ -22,7 +22,7 @@ def on_a_node(scenario: Any, *, auth: Auth | None = None, **limits: Any) -> None
 
 
 async def ask(node: Node, method: str, secret: str = "", **fields: Any) -> Any:
-    """Raises Refusal."""
+    """Makes a call and returns the response. Raises Refusal if the call fails."""
     registry = lockd_pb2_grpc.RegistryServiceStub(node.channel)
     stub = node.locks if hasattr(node.locks, method) else registry
     request = getattr(pb, f"{method}Request")(**fields)

@@ -1,4 +1,4 @@
-"""Waits of unary calls whose token goes: nobody could release what they would be granted."""
+"""Tests that waiting unary calls end when their access token is revoked, since nobody could release their locks."""
 
 import asyncio
 from typing import Any

@@ -1,4 +1,4 @@
-"""A quiet watch shows that its node is alive, and a node that has stalled sends its watchers elsewhere."""
+"""Tests that an idle watch gets progress messages, and that a stalled node sends its watchers elsewhere."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""LockService.Stream: many operations on one connection, answered as they end."""
+"""Tests LockService.Stream, which carries many concurrent operations and answers each as it finishes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -93,7 +93,7 @@ def test_what_ends_together_is_answered_in_one_message():
 
 
 def test_what_comes_in_one_message_is_one_entry_of_the_log():
-    """Each operation has its own outcome in it, and who is refused takes nobody along."""
+    """Each operation has its own outcome, and a refused one does not affect the others."""
 
     async def scenario(node: Node) -> None:
         held = await node.lock("held")
@@ -152,7 +152,7 @@ def test_an_operation_that_is_wrong_is_answered_and_the_others_go_on():
 
 
 def test_an_answer_that_cannot_be_encoded_fails_alone(monkeypatch):
-    """A fault of ours: the others of its message are answered, and the node goes on."""
+    """After such a bug in lockd, the other operations of the message are answered, and the node keeps running."""
     broken = replace(BY_FIELD["is_locked"], encode=lambda _outcome, _clock_ms: {"is_locked": "no truth value"})
     monkeypatch.setitem(BY_FIELD, "is_locked", broken)
 
@@ -234,10 +234,10 @@ def test_a_lost_stream_withdraws_what_waits_without_a_session_and_ends_no_sessio
 
 
 def test_a_grant_that_was_never_sent_is_taken_back():
-    """The client has gone while the answer waited for the connection."""
+    """The client disconnected while the answer was still waiting to be sent."""
 
     class Connection:
-        """Takes one message and no other."""
+        """Fakes a connection that accepts only one message."""
 
         def __init__(self) -> None:
             self.requests: asyncio.Queue[pb.StreamRequest | None] = asyncio.Queue()
@@ -303,7 +303,7 @@ def test_a_node_that_stops_answers_what_is_in_flight_and_ends_its_streams():
 
 
 def test_a_list_that_the_node_itself_answers_takes_a_turn_of_its_own():
-    """It looks at thousands of names at once: 300 of them in one message stopped a node for seconds."""
+    """A stale List scans thousands of names at once, and 300 of them in one message once stalled a node for seconds."""
 
     async def scenario(node: Node) -> None:
         count, turns = 8, 0
@@ -333,7 +333,7 @@ def test_a_list_that_the_node_itself_answers_takes_a_turn_of_its_own():
 
 
 def test_what_keeps_a_session_does_not_wait_for_room_among_its_callers_locks():
-    """Locks on one stream would end sessions on another, of the same caller."""
+    """Otherwise lock requests on one stream could make the same caller's sessions on another stream expire."""
 
     async def scenario(node: Node) -> None:
         locks = [lock(id, "a", timeout_ms=60_000) for id in range(3)]
@@ -350,7 +350,7 @@ def test_what_keeps_a_session_does_not_wait_for_room_among_its_callers_locks():
 
 
 def test_a_message_of_many_operations_leaves_others_their_turns():
-    """What is answered at once would otherwise be answered twenty thousand times in a row."""
+    """Otherwise twenty thousand locally answered operations would run without a break."""
     count = 4 * STARTS_PER_ITERATION
     turns = 0
     seen: set[int] = set()
@@ -447,7 +447,7 @@ def test_streams_are_bounded():
 
 
 def test_a_client_that_reads_slowly_is_not_read_from(monkeypatch):
-    """What it has sent waits on its side of the connection, and nothing is lost."""
+    """The client's requests wait on its side of the connection, and none is lost."""
     monkeypatch.setattr(module, "UNSENT_BYTES_MAX", 1_000)
     monkeypatch.setattr(module, "MESSAGE_BYTES_MAX", 500)
 

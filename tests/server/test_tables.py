@@ -1,4 +1,4 @@
-"""The server's tables are whole: every call, every reason, every outcome, every kind of event."""
+"""Checks that the server's tables cover every call, error reason, outcome and kind of event."""
 
 from typing import get_args
 
@@ -27,7 +27,7 @@ def test_every_reason_has_a_code():
 
 
 def brings_an_id(method: Method) -> bool:
-    """Whether its command has a request id, which is made here where the message has none."""
+    """Returns whether the method's command has a request ID, which the node generates if the message has none."""
     return "request" in method.command_type.__annotations__
 
 
@@ -98,9 +98,9 @@ ANSWERS = (
 )
 NEVER_TO_CALLERS = (o.Passed, o.Refusal)
 OF_MEMBERS = (o.MemberChanged,)
-"""server/services/members.py has the one call that is answered so."""
+"""These outcomes are translated in server/services/members.py."""
 OF_QUOTAS = (o.QuotaSet, o.Quotas)
-"""And server/services/quotas.py those."""
+"""These outcomes are translated in server/services/quotas.py."""
 
 
 def test_every_outcome_is_an_answer_or_an_error():

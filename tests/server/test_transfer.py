@@ -1,4 +1,4 @@
-"""ClusterService.Transfer: who may ask for it, and what is refused."""
+"""Tests ClusterService.Transfer: who may call it, and which transfers are refused."""
 
 import asyncio
 

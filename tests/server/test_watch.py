@@ -1,4 +1,4 @@
-"""LockService.Watch: what happens to locks, as it happens and from the past."""
+"""Tests LockService.Watch, for both live and past events."""
 
 import asyncio
 import contextlib
@@ -166,7 +166,7 @@ def test_a_node_that_stops_ends_its_watches():
 
 
 def test_many_who_read_the_past_leave_room_between_their_parts(monkeypatch: pytest.MonkeyPatch):
-    """How much is done in one turn of the loop is counted, not how long that takes."""
+    """The test counts the work done in one event-loop iteration, rather than timing it."""
     looked_at: list[int] = []
     part = module.Watches._encode
 
@@ -197,7 +197,7 @@ def test_many_who_read_the_past_leave_room_between_their_parts(monkeypatch: pyte
 
 
 def test_events_are_shown_to_each_as_they_may_see_them():
-    """Though those who see the same share what was encoded: tests/server/test_access.py has who sees what."""
+    """Watchers with the same view share the encoded events. tests/server/test_access.py tests who may see what."""
 
     async def scenario(node: Node) -> None:
         wants = [pb.Want(name="a"), pb.Want(name="b")]

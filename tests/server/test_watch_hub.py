@@ -1,4 +1,4 @@
-"""The feed: what watchers are given, and when they are told that they cannot be given it."""
+"""Tests which events the watch hub delivers, and when it ends a watch because events are missing."""
 
 import asyncio
 
@@ -16,7 +16,7 @@ def event(revision: int, *names: str) -> Event:
 
 
 def fed(*names: str, kept_max: int = 100, watchers_max: int = 10) -> Feed:
-    """A feed in which each of the names was granted once."""
+    """Returns a hub that has published one grant for each of the names."""
     feed = Feed(0, kept_max, watchers_max)
     for name in names:
         publish(feed, name)
@@ -83,7 +83,7 @@ def test_a_watcher_that_falls_behind_is_told_so_and_given_nothing_more():
 
 @pytest.mark.parametrize("events", [(), (event(9, "a"),)])
 def test_a_gap_in_revisions_ends_every_watcher(events):
-    """A snapshot was installed: what happened on the way is not known here."""
+    """A gap means that a snapshot was installed, so this node never saw the events in between."""
     feed = fed("a", "b")
     watcher = feed.watch("", 0)
     feed.publish(events, 9)
