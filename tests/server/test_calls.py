@@ -279,9 +279,11 @@ def test_stale_reads_say_how_old_they_are():
     async def scenario(node: Node) -> None:
         await node.lock("a")
         for method in ("IsLocked", "Get"):
+            before = node.replica.journal.applied  # The node may append entries of its own meanwhile.
             answer = await node.ask(method, name="a", consistency=pb.STALE)
             assert [holder.name for holder in answer.holders] == ["a"]
-            assert (answer.staleness.applied_index, answer.staleness.news_age_ms) == (node.replica.journal.applied, 0)
+            assert before <= answer.staleness.applied_index <= node.replica.journal.applied
+            assert answer.staleness.news_age_ms == 0
         assert len((await node.ask("List", consistency=pb.STALE)).holders) == 1
         assert not (await node.ask("Get", name="a")).HasField("staleness")
 
@@ -305,6 +307,7 @@ def test_status_counts():
         await node.lock("a")
         waiting = asyncio.ensure_future(node.lock("a", session_id=session, wait_ms=-1))
         await node.waiters("a", 1)
+        await async_eventually(lambda: node.replica.state.scalars.version == VERSION, WITHIN_S)
         status = await node.cluster.Status(pb.StatusRequest())
         assert (status.held_locks, status.waiters, status.sessions, status.revision) == (1, 1, 1, 2)
         assert (status.role, status.leader_id, status.leader_address) == ("leader", 1, "127.0.0.1:2080")

@@ -6,10 +6,12 @@ from typing import Any
 import grpc
 import pytest
 
+from lockd.machine.versions import MEMBERS
 from lockd_client.proto import lockd_pb2 as pb
 from lockd_client.proto import lockd_pb2_grpc
 from tests.server.test_access import ADMIN, AUTH, CI, READER, bearer
-from tests.support.node import Node, Refusal, running
+from tests.support.eventually import async_eventually
+from tests.support.node import WITHIN_S, Node, Refusal, running
 
 
 def on_a_node(scenario: Any, **how: Any) -> None:
@@ -106,7 +108,7 @@ def test_where_nobody_is_asked_there_are_no_identities():
 
 def test_before_the_first_quota_there_are_none_and_the_machine_version_is_as_it_was():
     async def scenario(node: Node) -> None:
-        await node.replica.calls.pass_barrier(None)  # by then, any automatic version raise has happened
+        await async_eventually(lambda: node.replica.state.scalars.version == MEMBERS, WITHIN_S)
         before = (await ask(node, "Status")).version_in_force
         assert not (await ask(node, "ListQuotas")).quotas
         assert not (await ask(node, "RemoveQuota", prefix="ci/")).removed

@@ -16,6 +16,9 @@ from lockd.access.limits.scheduler import STARTS_PER_ITERATION
 from lockd.access.limits.send_buffers import Unsent
 from lockd.access.limits.shared import Room
 from lockd.config import Limits
+from lockd.machine import commands as c
+from lockd.machine.apply import apply
+from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.server.services import stream as module
 from lockd.server.services.dispatch import BY_FIELD
@@ -92,12 +95,21 @@ def test_what_ends_together_is_answered_in_one_message():
     on_a_node(scenario)
 
 
-def test_what_comes_in_one_message_is_one_entry_of_the_log():
+def test_what_comes_in_one_message_is_one_entry_of_the_log(monkeypatch: pytest.MonkeyPatch):
     """Each operation has its own outcome, and a refused one does not affect the others."""
+    batches: list[int] = []
+
+    def counting(state: State, entry: c.Entry, term: int) -> Applied:
+        # The node also appends entries of its own at any time, to raise the version or to renew its lease.
+        commands = entry.commands if isinstance(entry, c.Batch) else ()
+        if count := sum(isinstance(command, c.Acquire | c.Release) for command in commands):
+            batches.append(count)
+        return apply(state, entry, term)
+
+    monkeypatch.setattr("lockd.raft.replica.apply", counting)
 
     async def scenario(node: Node) -> None:
         held = await node.lock("held")
-        before = node.replica.journal.last
         operations = [lock(number, f"name{number}") for number in range(50)]
         more = [lock(50, ""), lock(51, "held"), lock(52, "name0", wait_ms=-1), unlock(53, held.token), unlock(54, 99)]
         async with node.stream(*operations, *more) as talk:
@@ -106,7 +118,7 @@ def test_what_comes_in_one_message_is_one_entry_of_the_log():
         assert error(results[50])[1] == "INVALID_ARGUMENT"
         assert (results[51].lock.outcome, results[52].lock.outcome) == (pb.HELD_BY_OTHER, pb.QUEUED)
         assert (results[53].unlock.released, results[54].unlock.outcome) == (True, pb.NOT_HELD)
-        assert node.replica.journal.last == before + 1
+        assert batches == [1, 54]
 
     on_a_node(scenario)
 
