@@ -380,8 +380,8 @@ def test_watching_takes_the_role_and_the_prefix():
     authority.check_read(credential, "ci/a")
     with pytest.raises(Refused, match="outside the prefixes"):
         authority.check_read(credential, "")
-    assert authority.sees(credential, "ci/a")
-    assert not authority.sees(credential, "db/a")
+    assert authority.may_see(credential, "ci/a")
+    assert not authority.may_see(credential, "db/a")
 
 
 @pytest.mark.parametrize(

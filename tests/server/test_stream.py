@@ -380,10 +380,10 @@ def test_a_message_of_many_operations_leaves_others_their_turns():
         replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), leader=1)
 
         @property
-        def allowance(self) -> "Roomy":
+        def caller_limits(self) -> "Roomy":
             return self
 
-        def room(self, key: str, *, frees: bool = False) -> int:
+        def capacity(self, key: str, *, has_priority: bool = False) -> int:
             return count
 
     async def run() -> None:
