@@ -41,7 +41,7 @@ def reference(file: FileDescriptor) -> str:
     own = _told_with_their_call(calls)
     shared = [message for message in file.message_types_by_name.values() if message not in own]
     lines = [line for service in file.services_by_name.values() for line in _service(service, own)]
-    lines += ["## What several calls share", ""]
+    lines += ["## Shared messages and enums", ""]
     for message in shared:
         lines += _message(message, "###")
     for enum in file.enum_types_by_name.values():
@@ -73,7 +73,7 @@ def _message(message: Descriptor, level: str) -> Iterator[str]:
     yield from (f"{level} {message.name}", "")
     yield from _said(message.full_name)
     if not message.fields:
-        yield from ("It has no fields.", "")
+        yield from ("This message has no fields.", "")
         return
     yield from ("| field | type | meaning |", "| --- | --- | --- |")
     for field in message.fields:

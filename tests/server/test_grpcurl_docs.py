@@ -19,7 +19,7 @@ from lockd.server.services.translate import RequestContext
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
 
-DOCS = Path(__file__).resolve().parents[2] / "docs" / "grpcurl.md"
+DOCS = Path(__file__).resolve().parents[2] / "docs" / "api.md"
 COMMANDS = [line for line in DOCS.read_text().splitlines() if line.startswith("grpcurl ") and "/" in line.split()[-1]]
 
 SERVICES: tuple[Any, ...] = (
