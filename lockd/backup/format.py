@@ -153,7 +153,7 @@ def read_head(data: bytes) -> Head:
     if newline:
         with suppress(ValueError, RecursionError, msgspec.ValidationError):
             return msgspec.convert(json.loads(line), Head)
-    raise BadBackup("is damaged or cut short: its second line does not say what it is")
+    raise BadBackup("is damaged or cut short: its second line is not a valid header")
 
 
 def _after_first_line(data: bytes) -> int:
@@ -161,10 +161,10 @@ def _after_first_line(data: bytes) -> int:
     first = _FIRST_LINE.match(data)
     if first is None:
         if data.startswith(_COMPRESSED):
-            raise BadBackup("is no backup of lockd but a compressed file: decompress it into `lockd restore -`")
-        raise BadBackup("is no backup of lockd" if data else "is no backup of lockd: it is empty")
+            raise BadBackup("is not a lockd backup but a compressed file: decompress it into `lockd restore -`")
+        raise BadBackup("is not a lockd backup" if data else "is not a lockd backup: it is empty")
     if int(first[1]) > FORMAT:
-        raise BadBackup(f"has format {int(first[1])}, and this lockd knows up to {FORMAT}: use a later lockd")
+        raise BadBackup(f"has format {int(first[1])}, and this lockd supports up to {FORMAT}: use a newer lockd")
     return first.end()
 
 
@@ -213,13 +213,13 @@ def read_file(file: IO[bytes]) -> Backup:
     _verify(lines, io.BytesIO(rest))
     if header.machine > VERSION:
         raise BadBackup(
-            f"comes from a cluster with machine version {header.machine}, and this lockd knows up to {VERSION}: use a "
-            "later lockd"
+            f"comes from a cluster with machine version {header.machine}, and this lockd supports up to {VERSION}: "
+            "use a newer lockd"
         )
     try:
         return Backup(header, State.restored(decode_records(unpack_records(rest[:-_END_BYTES]))))
     except (CodecError, ValueError) as error:
-        raise BadBackup(f"contradicts itself: {error}") from error
+        raise BadBackup(f"is inconsistent: {error}") from error
 
 
 def _verify(lines: bytes, rest: IO[bytes]) -> None:

@@ -25,8 +25,8 @@ def refuse_if_used(directory: Path) -> None:
     """Raises NotEmpty if the directory contains anything but lost+found or the remains of an interrupted restore."""
     found = sorted(each.name for each in directory.iterdir()) if directory.exists() else []
     if left := [name for name in found if name != _LOST_AND_FOUND and not name.startswith(_TEMP_PREFIX)]:
-        what = "a node's data are there" if STORE in left else f"{left[0]} is there"
-        raise NotEmpty(f"{directory} is not empty: {what}. A backup makes a new cluster; it is not put over another")
+        what = "it contains a node's data" if STORE in left else f"it contains {left[0]}"
+        raise NotEmpty(f"{directory} is not empty: {what}. A restore creates a new cluster, and never overwrites data")
 
 
 def make_directory(directory: Path, backup: Backup, node_id: int, quiet_ms: int) -> None:

@@ -204,7 +204,7 @@ def decode(data: bytes) -> Envelope:
     try:
         message = pb.Envelope.FromString(data)
     except DecodeError as error:
-        raise CodecError(f"an envelope of {len(data)} bytes does not decode: {error}") from error
+        raise CodecError(f"an envelope of {len(data)} bytes cannot be decoded: {error}") from error
     kind = message.WhichOneof("what")
     if kind is None:
         raise CodecError("an envelope without content")
@@ -225,7 +225,7 @@ def decode(data: bytes) -> Envelope:
 
 def _check_numbers(*numbers: int) -> None:
     if max(numbers) > NUMBER_MAX:
-        raise CodecError(f"an envelope has the number {max(numbers)}; the bound is {NUMBER_MAX}")
+        raise CodecError(f"an envelope has the number {max(numbers)}; the limit is {NUMBER_MAX}")
 
 
 def _decode_other(kind: str, term: int, body: Any) -> Content:
@@ -299,7 +299,9 @@ def _decode_append(term: int, body: pb.AppendEntries) -> Message:
         data, index, entry_term = entry.data, entry.index, entry.term
         entries.append((data, index, entry_term))
         if index != expected or entry_term > term:
-            raise CodecError(f"entry {index} of term {entry_term} stands at {expected} in a message of term {term}")
+            raise CodecError(
+                f"entry {index} of term {entry_term} is at position {expected} in a message of term {term}"
+            )
         if data != NO_OP and data[:1] != b"\x00":
             raise CodecError(f"entry {index} is of a kind that lockd never writes: {data[:1]!r}")
     return {

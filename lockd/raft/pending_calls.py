@@ -219,7 +219,7 @@ class Calls:
             if batch.commands:  # an earlier callback may have abandoned this call too
                 self._drop(batch, number)
                 batch.on_results(
-                    [(number, NodeStopping("this node is stopping; ask another one with the same request id"))]
+                    [(number, NodeStopping("this node is stopping; retry on another node with the same request ID"))]
                 )
 
     def _drop(self, batch: PendingBatch, number: int) -> Command:
@@ -331,7 +331,7 @@ class Calls:
             self.leave(command.call, broke_off=False)  # undoes whatever an earlier copy of the command did
             waits_on = batch.is_queued and withdrawal_key(command) is None  # it keeps waiting in its session
             if batch.was_skipped or waits_on:
-                return OutcomeUnknown("its caller may not do it any more; whether it was done before is not known")
+                return OutcomeUnknown("the caller is no longer authorized; the call may already have been executed")
         else:
             self._drop(batch, answer.call.number)
         return outcome

@@ -89,7 +89,7 @@ class ProposalQueue:
         """Queues a follower's proposals, and drops those whose caller's queue is full."""
         for proposal in proposals:
             if self.size(proposal.queue_key) > QUEUE_BYTES_MAX:
-                log.warning("proposal dropped: too many wait for the log", peer=peer)
+                log.warning("proposal dropped: the caller's queue is full", peer=peer)
             else:
                 self.put(proposal, is_authorized=False)
 

@@ -65,7 +65,7 @@ class Snapshots:
             assert isinstance(manifest, SnapshotManifest)
             self.newest = manifest
             await self._offload(lambda: self._remove_created(but=_created_name(index, term)))
-            log.info("snapshot made", index=index, term=term, bytes=manifest.size)
+            log.info("snapshot created", index=index, term=term, bytes=manifest.size)
         finally:
             self.is_creating = False
 
@@ -130,7 +130,7 @@ class Snapshots:
             return snapshot
         except LinkError as error:
             self._partial = manifest
-            log.info("snapshot fetch broke off", peer=peer, error=str(error))
+            log.info("snapshot fetch interrupted", peer=peer, error=str(error))
         except CodecError as error:
             log.warning("snapshot refused", peer=peer, error=str(error))
             await self._remove_fetched(manifest)
@@ -155,11 +155,11 @@ class Snapshots:
             return
         async for chunk in link.fetch(peer, manifest.sha256, offset):
             if offset + len(chunk) > manifest.size:
-                raise CodecError(f"more than its {manifest.size} bytes came")
+                raise CodecError(f"received more than the announced {manifest.size} bytes")
             await self._offload(partial(self._files.append, name, offset, chunk))
             offset += len(chunk)
         if offset < manifest.size:
-            raise LinkError(f"{offset} of {manifest.size} bytes came")
+            raise LinkError(f"received only {offset} of {manifest.size} bytes")
 
     def _read(self, manifest: SnapshotManifest, name: str) -> LoadedSnapshot:
         """Decodes a fetched file and removes it. Raises CodecError if it does not match its manifest."""
@@ -171,7 +171,7 @@ class Snapshots:
         try:
             state = State.restored(decode_records(iter(records.items())))
         except ValueError as error:
-            raise CodecError(f"the snapshot contradicts itself: {error}") from error
+            raise CodecError(f"the snapshot is inconsistent: {error}") from error
         return LoadedSnapshot(manifest, state, records)
 
 

@@ -69,13 +69,13 @@ class VersionGate:
     def check_entry(self, index: int, entry: c.Entry) -> None:
         """Raises Fatal if the entry enables a version that this node does not support."""
         if isinstance(entry, c.BeginEpoch) and entry.version > self.knows:
-            raise Fatal(f"log entry {index} begins an epoch of machine version {entry.version}; {self._upgrade_advice}")
+            raise Fatal(f"log entry {index} enables machine version {entry.version}; {self._upgrade_advice}")
 
     def check_state(self, state: State) -> None:
         """Raises Fatal if the state uses a version that this node does not support."""
         if state.scalars.version > self.knows:
-            raise Fatal(f"this state is of machine version {state.scalars.version}; {self._upgrade_advice}")
+            raise Fatal(f"this state has machine version {state.scalars.version}; {self._upgrade_advice}")
 
     @property
     def _upgrade_advice(self) -> str:
-        return f"this lockd knows up to {self.knows}. Upgrade this node."
+        return f"this lockd supports up to {self.knows}. Upgrade this node."

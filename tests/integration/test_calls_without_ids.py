@@ -65,7 +65,7 @@ def test_a_node_whose_removal_is_refused_takes_calls_again(tmp_path: Path) -> No
         stays, down = cluster.others(cluster.wait_for_leader())
         cluster.kill(down)
         with cluster.client() as client:
-            eventually(lambda: "answers on its disk" not in client.change_member(down, lets_in=True).refused, WITHIN_S)
+            eventually(lambda: "is a member, and" not in client.change_member(down, lets_in=True).refused, WITHIN_S)
         removed = run(None, "member", "remove", str(stays), "--cluster", str(cluster.file))
         assert removed.exit_code == 1, removed.output
         with grpc.insecure_channel(cluster.nodes[stays].endpoint) as channel:

@@ -137,7 +137,7 @@ def test_a_node_with_a_certificate_of_another_authority(cluster: Cluster, foreig
     both = tmp_path / "both.crt"
     both.write_bytes(cluster.secured.authority.ca.read_bytes() + foreign.ca.read_bytes())
     with intruder(cluster, tls=tls(*foreign.node(3), both)):
-        check_that_it_is_kept_out(cluster, "its authority is unknown here")
+        check_that_it_is_kept_out(cluster, "its CA is unknown here")
 
 
 def test_a_node_that_does_not_know_the_secret(cluster: Cluster) -> None:

@@ -170,7 +170,7 @@ def test_01_ours_never_pickles(monkeypatch: pytest.MonkeyPatch):
 
 
 def test_01_a_call_of_pickle_with_an_engine_seated_is_fatal(clock: ManualClock):
-    with Ours(clock).engine._context, pytest.raises(Fatal, match="reached for pickle"):
+    with Ours(clock).engine._context, pytest.raises(Fatal, match="tried to use pickle"):
         library.pickle.loads(b"")
 
 
@@ -329,7 +329,7 @@ def test_14_an_entry_goes_in_one_message(clock: ManualClock, size: int):
 def test_14_a_larger_entry_is_refused_before_it_is_in_the_log(clock: ManualClock):
     leader = Ours(clock)
     leader.wins(2)
-    with pytest.raises(Fatal, match="the bound is"):
+    with pytest.raises(Fatal, match="the limit is"):
         leader.engine.append(b"z" * adapter.ENTRY_BYTES_MAX)
     assert leader.end == 2
 

@@ -271,7 +271,7 @@ def test_new_members_that_outnumber_the_old_ones_say_that_they_can_never_take_pa
     reports.note(1, 5, LogReport(blank=False, last_index=90))
     reports.end_search()  # node 3 has not reported again
     reports.note(3, 5, LogReport(blank=True, last_index=1))
-    with pytest.raises(Fatal, match="are no majority"):
+    with pytest.raises(Fatal, match="are not a quorum"):
         reports.end_search()
 
 

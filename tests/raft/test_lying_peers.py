@@ -31,7 +31,7 @@ def envelope(term: int = 5, sequence: int = 1, **content: object) -> bytes:
 )
 def test_a_number_that_could_not_be_counted_on_from_is_refused(data: bytes):
     """A term of 2^64 - 1 would crash every node that campaigns after it, even after a restart."""
-    with pytest.raises(CodecError, match=r"the number \d+; the bound is 4611686018427387904"):
+    with pytest.raises(CodecError, match=r"the number \d+; the limit is 4611686018427387904"):
         peer_messages.decode(data)
 
 

@@ -126,8 +126,8 @@ def test_who_has_learned_votes_from_any_entry_on(monkeypatch: pytest.MonkeyPatch
 
 def test_only_who_waits_is_let_in():
     cluster = grown()
-    assert "does not wait" in ask(cluster, LEARNS, 9)
-    assert "answers on its disk" in ask(cluster, LEARNS, cluster.followers[0].id)
+    assert "is not waiting to join" in ask(cluster, LEARNS, 9)
+    assert "still running with its data" in ask(cluster, LEARNS, cluster.followers[0].id)
     assert voters(cluster) == [1, 2, 3]
 
 
@@ -197,7 +197,7 @@ def test_back_to_one():
         cluster.until(lambda node=node: is_removed(cluster.members[node]))  # type: ignore[misc]
     restart(cluster.members[1])
     cluster.do(range(20, 23))
-    assert "is the last one" in ask(cluster, GONE, 1)
+    assert "is the last voter" in ask(cluster, GONE, 1)
 
 
 def test_no_majority_is_voted_away():
@@ -205,7 +205,7 @@ def test_no_majority_is_voted_away():
     follower, other = cluster.followers
     follower.kill()
     cluster.run(1.0)
-    assert "of the 2 that would remain" in ask(cluster, GONE, other.id)
+    assert "the 2 remaining voters would have no quorum" in ask(cluster, GONE, other.id)
     assert voters(cluster) == [1, 2, 3]
 
 

@@ -127,7 +127,7 @@ def test_two_that_were_restored_each_for_itself_refuse_each_other(backup: bytes)
     boot(cluster)
     cluster.run(5.0)
     assert set(failures(cluster)) == {1, 2}
-    assert "each for itself" in failures(cluster)[1]
+    assert "restored separately" in failures(cluster)[1]
     cluster.members[2].lose_disk()
     cluster.members[1].boot()
     cluster.members[2].boot()

@@ -242,7 +242,7 @@ class Engine:
         """
         assert self.is_leader
         if len(data) >= ENTRY_BYTES_MAX:
-            raise Fatal(f"a log entry of {len(data)} bytes; the bound is {ENTRY_BYTES_MAX}")
+            raise Fatal(f"a log entry has {len(data)} bytes; the limit is {ENTRY_BYTES_MAX}")
         index = self.journal.last + 1
         self.journal.add(REGULAR + data, index, self.journal.term)
         self._raft._SyncObj__sendAppendEntries()

@@ -53,7 +53,7 @@ class _NoPickle:
 
     def __getattr__(self, name: str) -> Any:
         if _active:
-            raise Fatal(f"PySyncObj reached for pickle.{name}")
+            raise Fatal(f"PySyncObj tried to use pickle.{name}")
         return getattr(_originals["pickle"], name)
 
 

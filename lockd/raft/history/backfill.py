@@ -49,7 +49,7 @@ def _encode_chunk(records: list[tuple[bytes, bytes]]) -> bytes:
 
 def _decode_chunk(chunk: bytes) -> dict[bytes, bytes]:
     if crc32(chunk[4:]) != int.from_bytes(chunk[:4], "big"):
-        raise CodecError("a part of the history does not match its checksum")
+        raise CodecError("a chunk of the history does not match its checksum")
     return dict(unpack_records(chunk[4:]))
 
 
@@ -70,7 +70,7 @@ async def backfill(history: History, link: Link, peer: int) -> AsyncIterator[boo
                 return
             continue
         if not all(key.startswith((WALL, SIZES, WAITS, TIMES, ROWS)) for key in records):
-            raise CodecError("a record that is not of the history")
+            raise CodecError("a record does not belong to the history")
         history.put(dict(records), history.head)
         yield True
     own = history.head
@@ -89,4 +89,4 @@ def _decode_head(records: dict[bytes, bytes]) -> Head:
     try:
         return Head.decoded(records[HEAD])
     except (KeyError, struct.error) as error:
-        raise CodecError(f"the history begins without its head: {error}") from error
+        raise CodecError(f"the history does not begin with its head: {error}") from error

@@ -53,7 +53,7 @@ LEADERLESS_S = 1.0
 TRANSFER_S = 2.0
 """A leader that is asked to remove itself tries to transfer leadership for this long."""
 
-BUSY = "another change is under way"
+BUSY = "another membership change is in progress"
 
 REPLACED_AFTER_S = 10.0
 """A member's store is considered lost if it is silent this long while another store asks to join in its place."""
@@ -177,12 +177,12 @@ class Members:
         if not self.roster.is_listed and (unnamed := members - self.configured_nodes):
             return (
                 f"cluster.yml does not name {name_nodes(unnamed)}, which this node still counts among the voters: "
-                "name all members in the file, and take nodes out with `lockd member remove`"
+                "list all members in the file, and remove nodes with `lockd member remove`"
             )
         if not self.roster.is_listed or self.configured_nodes == members:
             return ""
         if unknown := sorted(self.configured_nodes - members):
-            return f"cluster.yml names node {unknown[0]}, which is no member: take it out, or let it in"
+            return f"cluster.yml names node {unknown[0]}, which is not a member: delete it from the file, or add it"
         missing = min(members - self.configured_nodes)
         return f"cluster.yml does not name node {missing}, which is a member: this node cannot reach it"
 
@@ -269,8 +269,8 @@ class Members:
         """Raises Removed if a peer has confirmed this node's removal, and VotersDropped for a wrong cluster.yml."""
         if self._removed_storage_id == self.storage_id:
             raise Removed(
-                f"node {self.me} was removed from the cluster, or another disk took its place. "
-                "Empty its data directory to let it join anew"
+                f"node {self.me} was removed from the cluster, or another data directory replaced its own. "
+                "Empty its data directory so that it can join again"
             )
         if not self._is_file_checked and not self.engine.has_backlog:  # the backlog may hold changes of the members
             self._is_file_checked = True
@@ -346,7 +346,9 @@ class Members:
         node, part, configuration = change.node, change.part, self.roster
         if part == GONE and node == self.me and self.others:
             self.transfer_until = self._clock.monotonic() + TRANSFER_S
-            return replace(change, refused=f"node {node} leads, and hands over", is_passing=True)
+            return replace(
+                change, refused=f"node {node} is the leader, and is transferring leadership first", is_passing=True
+            )
         founders = (
             {} if configuration.is_listed else {voter: self._storage_id_of(voter) for voter in configuration.voters}
         )
@@ -364,26 +366,26 @@ class Members:
         """Returns the reason why a change must be refused, or an empty string if it is safe."""
         configuration = self.roster
         if part == LEARNS and node in self.followers | {self.me} and self.is_responsive(node):
-            return f"node {node} is a member, and answers on its disk"
+            return f"node {node} is a member, and is still running with its data"
         if silent := [voter for voter, its_storage_id in founders.items() if not its_storage_id]:
-            return f"node {silent[0]} has not been heard since this leader began"
+            return f"node {silent[0]} has not responded since this leader was elected"
         if not storage_id:
-            return f"node {node} does not wait to be let in" if part == LEARNS else f"node {node} is no member"
+            return f"node {node} is not waiting to join" if part == LEARNS else f"node {node} is not a member"
         if part == LEARNS and node not in self.followers:
             connected = self._join_requests[node].connected
             if unreachable := [
                 voter for voter in sorted(configuration.voters) if voter not in connected and self.is_responsive(voter)
             ]:
                 peer = unreachable[0]
-                return f"node {node} and node {peer} do not reach each other: the cluster.yml of both must name both"
+                return f"node {node} and node {peer} cannot reach each other: each must be in the other's cluster.yml"
         after = {*configuration.voters, node} if part == VOTES else {*configuration.voters} - {node}
         responsive = [voter for voter in sorted(after) if self.is_responsive(voter)]
         if 2 * len(responsive) > len(after):
             return ""
         if not after:
-            return f"node {node} is the last one"
+            return f"node {node} is the last voter"
         named = ", ".join(map(str, responsive)) or "none"
-        return f"of the {len(after)} that would remain to vote {named} answers: nothing could be decided any more"
+        return f"the {len(after)} remaining voters would have no quorum (responding: {named})"
 
     def joining_storage_id(self, node: int) -> int:
         """Returns the storage ID that is currently asking to join under this node ID, or 0."""

@@ -55,9 +55,9 @@ class PeerReports:
         members, new = len(self.others) + 1, 1 + sum(self.are_blank.values())
         if len(self.are_blank) == len(self.others) and 2 * (members - new) <= members:
             raise Fatal(
-                f"this node can never take part: the stores of {new} of the {members} members are new, its own among "
-                "them, and the others are no majority. If nodes were added to cluster.yml: start the old ones once "
-                "with the file as it was, then with the new one, and let the new nodes in with `lockd member add`. If "
+                f"this node can never join: {new} of the {members} members have empty data directories, including "
+                "this one, so the others are not a quorum. If nodes were added to cluster.yml, start the old ones once "
+                "with the file as it was, then with the new one, and add the new nodes with `lockd member add`. If "
                 "this is a new cluster, a node was started on an old data directory. If stores were lost, see "
                 "docs/troubleshooting.md"
             )

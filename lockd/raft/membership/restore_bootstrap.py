@@ -76,9 +76,7 @@ class RestoreBootstrap:
             return False
         if now < self._ready_at:
             wait_s = round(self._ready_at - now)
-            self._log_once(
-                f"restored: begins in {wait_s} s, when whoever took a lock after the backup has lost it", "quiet"
-            )
+            self._log_once(f"restored: starts in {wait_s} s, when locks granted after the backup have expired", "quiet")
             return True
         if now - self._queried_at >= QUERY_EVERY_S:
             self._queried_at = now
@@ -119,7 +117,7 @@ class RestoreBootstrap:
             raise Fatal(self._conflict_message(sorted(foreign)))
         missing = sorted(self._others - self._reports.keys())
         if missing:
-            self._log_once(f"restored: waits for all members; missing: {', '.join(map(str, missing))}")
+            self._log_once(f"restored: waiting for all members; missing: {', '.join(map(str, missing))}")
             return True
         ours = restored.index, restored.term
         same = {peer for peer, (_, report) in self._reports.items() if _restore_point(report) == ours}
@@ -130,18 +128,20 @@ class RestoreBootstrap:
             raise Fatal(self._conflict_message(conflicting))
         if empty:
             self._compaction.request_snapshot()
-            self._log_once(f"restored: hands the state over; missing: {', '.join(map(str, sorted(empty)))}")
+            self._log_once(
+                f"restored: sending the state to the other members; missing: {', '.join(map(str, sorted(empty)))}"
+            )
             return True
         self._engine.abstain_through(max((term for term, _ in self._reports.values()), default=restored.term))
         self._members.join_by_node_id(self._members.configured_nodes)
-        log.info("a new cluster begins with the state of a backup", members=sorted(self._members.configured_nodes))
+        log.info("started a new cluster from a backup", members=sorted(self._members.configured_nodes))
         return True
 
     def _conflict_message(self, conflicting: list[int]) -> str:
         who, statuses = name_nodes(conflicting), self._monitor.statuses
         if all(peer in statuses and statuses[peer].is_restoring for peer in conflicting):
             return (
-                f"this node and {who} were restored each for itself. One is enough: empty the data directories of the "
+                f"this node and {who} were restored separately. Restore only one: empty the data directories of the "
                 "others, and start all nodes again"
             )
         return (

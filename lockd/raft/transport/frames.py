@@ -87,7 +87,7 @@ class FramedConnection(asyncio.Protocol, ABC):
         if not self.open:
             return
         if len(data) + self._transport.get_write_buffer_size() > self._limits.queue_bytes_max:
-            self._refuse(LinkError(f"more than {self._limits.queue_bytes_max} bytes wait to be sent"))
+            self._refuse(LinkError(f"more than {self._limits.queue_bytes_max} bytes are waiting to be sent"))
             return
         self._transport.write(framed(data))
 

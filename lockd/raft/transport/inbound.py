@@ -305,7 +305,7 @@ class Acceptor:
 
     def _close_outdated(self, outdated: list[InboundConnection]) -> None:
         for connection in outdated:
-            connection.fail("it was made before this node's certificates changed, and not anew since")
+            connection.fail("the peer did not reconnect after this node reloaded its certificates")
 
     async def close(self) -> None:
         self._is_closed = True

@@ -36,9 +36,9 @@ class TcpLink:
         listen: Address | None = None,
     ) -> None:
         if me not in addresses:
-            raise ValueError(f"node {me} has no address among those of nodes {sorted(addresses)}")
+            raise ValueError(f"addresses has no entry for node {me}, only for {sorted(addresses)}")
         if not all(0 < node < 2**32 for node in addresses):
-            raise ValueError(f"node ids are 1 to {2**32 - 1}, not {sorted(addresses)}")
+            raise ValueError(f"node IDs must be from 1 to {2**32 - 1}, not {sorted(addresses)}")
         if not secret:
             raise ValueError("peers need a shared secret; it is empty")
         self._me = me
@@ -99,7 +99,7 @@ class TcpLink:
         incoming connections from before the reload, and outgoing ones to peers that are no longer trusted.
         """
         if self._security is None:
-            raise ValueError("this node speaks to its peers in plain; it takes to TLS when it starts")
+            raise ValueError("this node does not use TLS between peers; enabling it requires a restart")
         self._security = security
         if self._context is None or self._acceptor is None:
             return

@@ -289,7 +289,7 @@ class Dialler:
             except (OSError, LinkError) as error:
                 reason, untrusted_since = describe(error), None
             self._context.limited_log.say(
-                "peer not reached anew, the old connection stays", peer=self._peer, reason=reason
+                "reconnecting to peer failed, keeping the old connection", peer=self._peer, reason=reason
             )
             await asyncio.wait([connection.closed], timeout=backoff.after_failure())
         return None

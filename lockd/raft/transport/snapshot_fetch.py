@@ -64,6 +64,6 @@ class SnapshotFetch:
             async with asyncio.timeout(self._context.limits.fetch_silence_s):
                 data = await self._reader.read(READ_BYTES)
             if not data or self._ended:
-                raise LinkError("broke off")
+                raise LinkError("connection closed early")
             self._ready.extend(self._decoder.frames(data))
         return self._ready.popleft()

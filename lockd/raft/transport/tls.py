@@ -52,14 +52,14 @@ def _load(context: ssl.SSLContext, ca: bytes, cert: bytes, key: bytes) -> None:
     try:
         context.load_verify_locations(cadata=ca.decode("ascii", "ignore"))  # comments in the file may not be ASCII
     except (ssl.SSLError, ValueError) as error:
-        raise ValueError("the authorities (ca) are no certificates in PEM") from error
+        raise ValueError("the CA file (ca) does not contain PEM certificates") from error
     if not context.cert_store_stats()["x509_ca"]:
-        raise ValueError("none of the certificates of the authorities (ca) is an authority's")
+        raise ValueError("the CA file (ca) contains no CA certificate")
     try:
         load_chain(context, cert, key, password=_no_password)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            raise ValueError("the key is not that of the certificate") from error
+            raise ValueError("the key does not match the certificate") from error
         raise ValueError("the certificate or its key is not in PEM") from error
 
 
@@ -76,7 +76,7 @@ def names_in(certificate: Mapping[str, Any]) -> tuple[frozenset[str], frozenset[
     return uris, frozenset(domains | addresses)
 
 
-_NOT_TRUSTED: Final = "it does not believe this node's certificate"
+_NOT_TRUSTED: Final = "it does not trust this node's certificate"
 
 _REASONS: Final = {
     "HTTPS_PROXY_REQUEST": NO_TLS,
@@ -89,9 +89,9 @@ _REASONS: Final = {
     "SSLV3_ALERT_BAD_CERTIFICATE": _NOT_TRUSTED,
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"{_NOT_TRUSTED}: it has expired",
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": _NOT_TRUSTED,
-    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": f"{_NOT_TRUSTED}: it is not made for this use",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": f"{_NOT_TRUSTED}: it is not valid for this purpose",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it asks for a certificate and this node has none",
-    "TLSV1_ALERT_UNKNOWN_CA": f"{_NOT_TRUSTED}: its authority is unknown there",
+    "TLSV1_ALERT_UNKNOWN_CA": f"{_NOT_TRUSTED}: its CA is unknown there",
 }
 
 _UNKNOWN_CA: Final = (2, 18, 19, 20, 21)  # OpenSSL's codes: no issuer, self-signed, none of the chain known
@@ -101,7 +101,7 @@ def explain_ssl_error(error: ssl.SSLError) -> LinkError:
     """Converts an SSL error into a LinkError that says in plain words what is wrong with the other end."""
     if isinstance(error, ssl.SSLCertVerificationError):
         unknown = error.verify_code in _UNKNOWN_CA
-        why = "its authority is unknown here" if unknown else error.verify_message
-        return UntrustedCertificateError(f"its certificate is not believed: {why}")
+        why = "its CA is unknown here" if unknown else error.verify_message
+        return UntrustedCertificateError(f"its certificate is not trusted: {why}")
     reason = error.reason or "unknown"
     return LinkError(_REASONS.get(reason) or f"TLS failed: {reason.replace('_', ' ').lower()}")

@@ -223,7 +223,7 @@ def test_who_is_not_believed_any_more_is_out_after_the_grace(loop, authority, su
                 await async_eventually(lambda: ("down", 2) in told.told and ("down", 1) in seen.told, 10.0)
                 assert not one.connected(2)
                 one.send(2, b"not for a stranger")
-                with pytest.raises(LinkError, match="its certificate is not believed"):
+                with pytest.raises(LinkError, match="its certificate is not trusted"):
                     await exhaust(one.fetch(2, b"sha", 0))
                 two.renew(security_of(successor.ca, pair=successor.node(2)))  # and is back when it has caught up
                 await joined(nodes)
@@ -231,7 +231,7 @@ def test_who_is_not_believed_any_more_is_out_after_the_grace(loop, authority, su
                 await async_eventually(lambda: told.data(2) == [b"back"], 5.0)
             assert b"not for a stranger" not in seen.data(1)
         said = [line["event"] for line in lines if line.get("peer") == 2]
-        assert "peer not reached anew, the old connection stays" in said
+        assert "reconnecting to peer failed, keeping the old connection" in said
 
     run_on(loop, scenario())
 
@@ -249,7 +249,9 @@ def test_a_peer_that_does_not_believe_the_renewed_certificate_keeps_its_connecti
                 before = dialled(nodes)
                 nodes[1][0].renew(security_of(authority.ca, successor.ca, pair=successor.node(1)))
                 await async_eventually(
-                    lambda: {"peer not reached anew, the old connection stays"} <= {line["event"] for line in lines},
+                    lambda: (
+                        {"reconnecting to peer failed, keeping the old connection"} <= {line["event"] for line in lines}
+                    ),
                     5.0,
                 )
                 assert dialled(nodes) == before
@@ -419,7 +421,7 @@ def test_one_that_was_shaking_hands_at_a_renewal_is_asked_to_dial_anew(loop, aut
 
 def test_a_link_without_tls_cannot_be_renewed(authority):
     link = TcpLink(1, addresses_of(1), SECRET)
-    with pytest.raises(ValueError, match="takes to TLS when it starts"):
+    with pytest.raises(ValueError, match="enabling it requires a restart"):
         link.renew(security_of(authority.ca, pair=authority.node(1)))
 
 

@@ -75,8 +75,8 @@ def test_links_exchange_frames_and_snapshots(loop, security):
 STRANGERS = {
     "a certificate of a foreign authority": (
         lambda own, foreign: security_of(own.ca, foreign.ca, pair=foreign.node(2)),
-        "its certificate is not believed: its authority is unknown here",
-        "it does not believe this node's certificate: its authority is unknown there",
+        "its certificate is not trusted: its CA is unknown here",
+        "it does not trust this node's certificate: its CA is unknown there",
     ),
     "another member's certificate": (
         lambda own, foreign: security_of(own.ca, pair=own.node(3)),
@@ -90,8 +90,8 @@ STRANGERS = {
     ),
     "an expired certificate": (
         lambda own, foreign: security_of(own.ca, pair=own.node(2, days=-1)),
-        "its certificate is not believed: certificate has expired",
-        "it does not believe this node's certificate: it has expired",
+        "its certificate is not trusted: certificate has expired",
+        "it does not trust this node's certificate: it has expired",
     ),
     "plaintext": (
         lambda own, foreign: None,
@@ -275,12 +275,12 @@ def test_contexts_say_what_does_not_fit(authority, foreign):
     cert, key = (path.read_bytes() for path in authority.node(1))
     _, other_key = (path.read_bytes() for path in authority.node(2))
     for material, complaint in [
-        ((b"", cert, key), "authorities"),
-        ((b"nonsense", cert, key), "authorities"),
-        ((cert, cert, key), "none of the certificates of the authorities"),
+        ((b"", cert, key), "CA file"),
+        ((b"nonsense", cert, key), "CA file"),
+        ((cert, cert, key), "contains no CA certificate"),
         ((ca, b"", key), "not in PEM"),
         ((ca, cert, b""), "not in PEM"),
-        ((ca, cert, other_key), "the key is not that of the certificate"),
+        ((ca, cert, other_key), "the key does not match the certificate"),
         ((ca, cert, ENCRYPTED_KEY), "encrypted"),
     ]:
         with pytest.raises(ValueError, match=complaint):

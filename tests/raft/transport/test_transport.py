@@ -153,7 +153,7 @@ def test_a_queue_above_its_bound_drops_the_connection():
         assert recorder.writes == [framed(b"0123456789")]
         assert recorder.aborted
         connection.connection_lost(None)
-        assert await connection.closed == "more than 100 bytes wait to be sent"
+        assert await connection.closed == "more than 100 bytes are waiting to be sent"
 
     asyncio.run(scenario())
 

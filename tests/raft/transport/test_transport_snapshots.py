@@ -60,7 +60,7 @@ def test_a_fetch_needs_the_secret_too():
 def test_a_snapshot_that_breaks_off_raises():
     async def scenario():
         async with pair(body=body_of(bytes(20 * CHUNK), fail_at=8 * CHUNK)) as ((one, _), _):
-            with pytest.raises(LinkError, match=r"broke off|reset"):
+            with pytest.raises(LinkError, match=r"closed early|reset"):
                 await exhaust(one.fetch(2, b"sha", 0))
 
     asyncio.run(scenario())
