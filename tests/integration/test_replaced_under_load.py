@@ -178,7 +178,7 @@ def test_certificates_and_authorities_are_replaced(tmp_path: Path, client_certif
         if left_behind:
             with turn.step("a connection ended that goes on with the first authority's certificate"):
                 eventually(lambda: not left_behind.is_served(), TAKEN_WITHIN_S)
-                turn.cluster.wait_for_log(1, "connections ended: their client certificates are not believed any more")
+                turn.cluster.wait_for_log(1, "connections closed: their client certificates are no longer trusted")
             left_behind.close()
 
 
