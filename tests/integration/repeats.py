@@ -14,9 +14,10 @@ from typing import Any
 import grpc
 
 from lockd_client.proto import lockd_pb2 as pb
-from tests.integration.raw import CALL_S, Raw, Wire, reason_of
+from tests.integration.raw import CALL_S, Raw, reason_of
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import eventually
+from tests.support.proxy import Proxy
 
 TTL_MS = 20_000
 HAS_PASSED_MS = 2_000
@@ -97,13 +98,13 @@ def reason(call: Any) -> str:
 def a_lost_answer_is_asked_for_again(folder: Path) -> str:
     """A request made again through other nodes after its answer was lost has acted once, and tells what is left."""
     with running(folder) as cluster, stubs(cluster) as nodes:
-        with Wire(nodes.here.endpoint) as wire, Raw(wire.endpoint) as client:
+        with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
             asked = pb.LockRequest(name="once", ttl_ms=TTL_MS, request=client.request(), attempt=1)
-            wire.lose_answers()
+            proxy.drop_replies()
             call = client.lock.future(asked)
             eventually(lambda: nodes.token("once") > 0, WITHIN_S)
             token = nodes.token("once")
-            wire.cut()
+            proxy.refuse()
             assert reason(call) == grpc.StatusCode.UNAVAILABLE.name, "the client does not know"
         eventually(lambda: nodes.lease_remaining_ms("once") <= TTL_MS - HAS_PASSED_MS, WITHIN_S)
         left = [nodes.lease_remaining_ms("once")]
@@ -154,13 +155,13 @@ def a_withdrawn_call_frees_nothing_of_another(folder: Path) -> str:
 def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
     """Its place is kept. Returns the token."""
     blocking = nodes.block(name)
-    with Wire(nodes.here.endpoint) as wire, Raw(wire.endpoint) as client:
+    with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
         eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
         rival = nodes.looking_on.lock.future(waiting(name, nodes.looking_on.request(), 1))
         eventually(lambda: nodes.waiters(name) == 2, WITHIN_S)
-        wire.cut()
+        proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
         again = nodes.there.lock.future(waiting(name, request, 2))
         nodes.there.get(pb.GetRequest(name=name), timeout=CALL_S)  # on the same connection, after it
@@ -176,13 +177,13 @@ def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
 def came_back_and_broke_off(nodes: Nodes, name: str) -> int:
     """The first call is answered that another has taken its place, and then its connection breaks."""
     blocking = nodes.block(name)
-    with Wire(nodes.here.endpoint) as wire, Raw(wire.endpoint) as client:
+    with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
         eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
         again = nodes.there.lock.future(waiting(name, request, 2))
         assert reason(first) == "SUPERSEDED"
-        wire.cut()
+        proxy.refuse()
     nodes.unblock(blocking)
     answer = again.result(timeout=CALL_S)
     assert answer.acquired
@@ -192,15 +193,15 @@ def came_back_and_broke_off(nodes: Nodes, name: str) -> int:
 def granted_unheard_and_came_back(nodes: Nodes, name: str) -> int:
     """The first call is granted while its answers are lost."""
     blocking = nodes.block(name)
-    with Wire(nodes.here.endpoint) as wire, Raw(wire.endpoint) as client:
+    with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
         eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
-        wire.lose_answers()
+        proxy.drop_replies()
         nodes.unblock(blocking)
         eventually(lambda: nodes.token(name) > blocking, WITHIN_S)
         granted = nodes.token(name)
-        wire.cut()
+        proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
     answer = nodes.there.lock(waiting(name, request, 2), timeout=CALL_S)
     assert (answer.acquired, answer.token) == (True, granted)
@@ -210,12 +211,12 @@ def granted_unheard_and_came_back(nodes: Nodes, name: str) -> int:
 def broke_off_for_good(nodes: Nodes, name: str) -> None:
     """Nobody comes back: the waiter leaves, and its request is told so."""
     blocking = nodes.block(name)
-    with Wire(nodes.here.endpoint) as wire, Raw(wire.endpoint) as client:
+    with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
         eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
         began = time.monotonic()
-        wire.cut()
+        proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
         eventually(lambda: nodes.waiters(name) == 0, WITHIN_S)
         assert time.monotonic() - began > 1.0, "a client had no time to come back"

@@ -34,11 +34,12 @@ class Proxy:
         self.lost_replies = 0
         self._to_port = to_port
         self._delay_s = 0.0
-        self._is_blocked = self._is_refusing = False
+        self._is_blocked = self._is_refusing = self._drops_replies = False
         self._loses_reply_to: Callable[[bytes], bool] | None = None
         self._closed = threading.Event()
         self._listener = socket.create_server((HOST, port))
         self.port: int = self._listener.getsockname()[1]
+        self.endpoint = f"{HOST}:{self.port}"
         self._connections: list[_Connection] = []
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
@@ -93,6 +94,10 @@ class Proxy:
         """Delivers the next request that `matches` accepts, then closes its connection instead of sending the reply."""
         self._loses_reply_to = matches
 
+    def drop_replies(self) -> None:
+        """Drops everything that the server sends from now on. Requests still arrive, and connections stay open."""
+        self._drops_replies = True
+
     def refuse(self) -> None:
         """Closes all connections, and every new one until `resume()` is called, as if the server were down."""
         self._is_refusing = True
@@ -130,6 +135,8 @@ class Proxy:
                 if source is connection.server:
                     if connection.loses_reply:
                         break
+                    if self._drops_replies:
+                        continue
                 elif (matches := self._loses_reply_to) and matches(data):
                     self._loses_reply_to, connection.loses_reply = None, True
                     self.lost_replies += 1
