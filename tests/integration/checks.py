@@ -1,4 +1,4 @@
-"""What scenarios hold answers against, and how they say what they measured."""
+"""Helpers with which the scenarios check a cluster's locks and format their measurements."""
 
 import statistics
 from collections.abc import Iterable, Mapping
@@ -8,7 +8,7 @@ from tests.support.cluster import Cluster
 
 
 def held_through(cluster: Cluster, id: int, prefix: str = "") -> dict[str, int]:
-    """Name and token of every hold, asked of one node. A List goes through the log: it is the cluster's answer."""
+    """Returns the fencing token of every held lock by name, as listed through one node. The listing is linearizable."""
     with cluster.client(id) as client:
         return tokens_of(client.list(prefix))
 

@@ -1,6 +1,6 @@
-"""A client in a process of its own: `python -m tests.integration.contender ENDPOINTS`, driven by JSON lines.
+"""A scripted client in a process of its own: `python -m tests.integration.contender ENDPOINTS`.
 
-Times are of CLOCK_MONOTONIC, which all processes of a machine share. Contender is the other end of the pipes.
+A test controls it through `Contender`. Times are readings of `time.monotonic()`, which all processes share.
 """
 
 import sys
@@ -34,11 +34,11 @@ class _Process:
         self._locks: list[Lock] = []
 
     def warm(self) -> str:
-        """Connects."""
+        """Connects to the cluster, so that the first real call is not slower than the others."""
         return self._client.status().role
 
     def attempt(self, name: str) -> dict[str, Any]:
-        """One call. token: 0 where the lock was not acquired."""
+        """Tries once to take a lock. The `token` in the result is 0 if the lock was held."""
         self._held = retry.try_lock(self._client, self._tally, name)
         return {"token": self._held.token if self._held else 0, "answered": time.monotonic()}
 
@@ -50,8 +50,10 @@ class _Process:
         return asdict(self._tally)
 
     def take_turns(self, wants: list[list[str | bool]], label: str, rounds: int) -> int:
-        """Starts a thread that waits for these locks, each a name and whether it is to be shared, and lets them go, so
-        many times, or until it is stopped (0). Each turn's owner is label/turn.
+        """Starts a thread that acquires and releases a set of locks `rounds` times, or until it is stopped if that is
+        0.
+
+        Each item of `wants` is a name and whether to share it. The owner of each request is "LABEL/ROUND".
         """
         tally = Tally()
         self._tallies.append(tally)
@@ -61,13 +63,13 @@ class _Process:
         return len(self._threads)
 
     def finish(self) -> list[dict[str, Any]]:
-        """When all turns are over."""
+        """Waits until every thread has finished its rounds, and returns their tallies."""
         for thread in self._threads:
             thread.join()
         return [asdict(tally) for tally in self._tallies]
 
     def hold(self, name: str) -> int:
-        """In the process's session, by its main thread. Returns the session's id."""
+        """Acquires a lock in the process's session, and returns the session's ID."""
         if self._session is None:
             self._session = self._client.open_session(TTL_S)
         lock = self._client.lock(name, session=self._session)
@@ -76,7 +78,7 @@ class _Process:
         return self._session.id
 
     def want(self, name: str) -> dict[str, Any]:
-        """The same for a lock that is to be waited for. token: 0 where the wait was refused; cycle: why."""
+        """Waits for a lock in the process's session. If that would deadlock, `token` is 0 and `cycle` says why."""
         lock = self._client.lock(name, session=self._session)
         try:
             lock.acquire()
@@ -86,14 +88,14 @@ class _Process:
         return {"token": lock.token, "cycle": []}
 
     def let_go(self) -> int:
-        """Of what hold() and want() took. Returns how many."""
+        """Releases the locks that `hold` and `want` acquired, and returns their number."""
         locks, self._locks = self._locks, []
         for lock in locks:
             lock.release()
         return len(locks)
 
     def done(self) -> int:
-        """Grants so far."""
+        """Returns the number of grants that the threads have received so far."""
         return sum(len(tally.grants) for tally in self._tallies)
 
     def stop(self) -> list[dict[str, Any]]:
@@ -128,10 +130,9 @@ class Contender(Driven):
 
 
 class Contenders:
-    """Several of them; leaving the `with` ends them."""
+    """Runs several contenders, each with the endpoints in a different order, until the `with` block ends."""
 
     def __init__(self, count: int, endpoints: Sequence[str]) -> None:
-        """Each has the endpoints in another order."""
         turned = [[*endpoints[n % len(endpoints) :], *endpoints[: n % len(endpoints)]] for n in range(count)]
         self.processes = [Contender(each) for each in turned]
 

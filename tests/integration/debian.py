@@ -1,8 +1,8 @@
-"""The Debian package under a real systemd: `make try-deb`, as root on Debian.
+"""Tests the Debian package under a real systemd. Run it with `make try-deb`, as root on Debian.
 
-Three emulated machines boot. On each, one command installs the package. They become a cluster as docs/cluster.md has
-it, with TLS and tokens, administered from this machine. Then, while clients take locks, a node hangs, apt upgrades one
-node after the other, a host reboots and another one loses its power. In the end the package is removed and purged.
+It boots three emulated machines, installs the package on each, and forms a cluster with TLS and access tokens as the
+manual describes. While clients take locks, a node then hangs, apt upgrades each node in turn, one host reboots and
+another loses power. Finally the package is removed and purged.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from tests.support.eventually import eventually
 SYSTEM = System(ROOT / ".debian")
 COUNT = 3
 EXPOSURE = 2.0
-"""systemd-analyze security: from 0, a service that may do nothing, to 10. Most services of Debian have 9.6."""
+"""The highest score that `systemd-analyze security` may give the service, out of 10. Most Debian services score 9.6."""
 
 WITHIN_S = 300.0
 APT = "DEBIAN_FRONTEND=noninteractive apt-get install -y -qq"
@@ -50,7 +50,7 @@ auth:
 """
 
 IN_FORCE = {"NoNewPrivs": "1", "Seccomp": "2", "CapBnd": "0000000000000000"}
-"""What the kernel says of the process, in /proc/PID/status."""
+"""The restrictions that /proc/PID/status must show for the node's process."""
 
 
 def say(what: str) -> None:
@@ -64,7 +64,7 @@ def on_each(hosts: list[Host], do: Callable[[Host], object]) -> None:
 
 
 def lockd(*arguments: str, folder: Path) -> str:
-    """The command on this machine, from which the hosts are administered."""
+    """Runs `lockd` on this machine, from which the hosts are administered."""
     return run(Path(sys.executable).with_name("lockd"), *arguments, "--cluster", folder / "cluster.yml")
 
 
@@ -79,7 +79,7 @@ def install(hosts: list[Host], package: Path) -> None:
 
 
 def look_at_the_service(host: Host) -> None:
-    """What its unit forbids is in force, and systemd understands every line."""
+    """Checks that the unit's restrictions are in force, and that systemd understands every line of it."""
     status = host.run("cat /proc/$(systemctl show -P MainPID lockd)/status")
     fields = dict(line.split(":\t", 1) for line in status.splitlines())
     assert {name: fields[name] for name in IN_FORCE} == IN_FORCE
@@ -91,7 +91,7 @@ def look_at_the_service(host: Host) -> None:
 
 
 def join(hosts: list[Host], folder: Path) -> None:
-    """As docs/install.md has it: node 1 goes on with its locks, and lets the others in."""
+    """Forms a cluster as the manual describes: node 1 keeps its locks, and the others are added as members."""
     (folder / "cluster.yml").write_text(CLUSTER)
     lockd("certs", "init", folder=folder)
     for host in hosts:
@@ -160,7 +160,7 @@ def remove(host: Host) -> None:
 
 
 def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
-    """What happens to hosts in a year, while clients take locks."""
+    """Puts the hosts through a hang, an upgrade, a reboot and a power cut, while clients take locks."""
     first, second, third = hosts
     client = {
         "endpoints": [f"{host.name}:2080" for host in hosts],

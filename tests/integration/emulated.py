@@ -1,7 +1,7 @@
-"""Emulated machines that boot a fresh Debian: hosts with a kernel and a systemd of their own, on one network.
+"""Boots emulated Debian machines on one network, each with its own kernel and systemd.
 
-They need no virtualisation by the processor. Their network is that of the calling process, which has to be one of its
-own (`unshare --net`): nothing outside can be reached from it.
+They need no hardware virtualisation. They use the network namespace of the calling process, which must be a private one
+(`unshare --net`), so they cannot reach anything outside.
 """
 
 import contextlib
@@ -37,13 +37,15 @@ def run(*command: str | Path) -> str:
 
 
 class System:
-    """The files of a Debian that boots, from which each host gets a disk. They are made once."""
+    """The files of a bootable Debian system, from which each host's disk is made. They are built once and then
+    reused.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.root, self.key = folder / "root", folder / "key"
 
     def make(self) -> None:
-        """Fetches packages: to be called where the network is."""
+        """Builds the system unless it exists. This downloads packages, so it must run outside the private network."""
         if (self.root / "root/.ssh/authorized_keys").exists():
             return
         shutil.rmtree(self.root.parent, ignore_errors=True)
@@ -67,7 +69,7 @@ class System:
         run("chroot", self.root, "env", "DEBIAN_FRONTEND=noninteractive", *command)
 
     def fetch_needs_of(self, package: Path) -> None:
-        """As a host with a network would: apt finds there what this package needs."""
+        """Downloads the package's dependencies into apt's cache, since the hosts have no network access."""
         shutil.copy(package, self.root / "package.deb")
         self.inside("apt-get", "update", "-qq")
         self.inside("apt-get", "install", "-y", "-qq", "--download-only", "/package.deb")
@@ -82,7 +84,7 @@ class System:
 
 
 class Host:
-    """db1, db2 ...: one processor, one disk."""
+    """An emulated machine with one processor and one disk, named db1, db2 and so on."""
 
     def __init__(self, number: int, system: System, disk: Path) -> None:
         self.number, self.name, self._system = number, f"db{number}", system
@@ -109,12 +111,12 @@ class Host:
         )
 
     def cut_power(self) -> None:
-        """What the host had not written to its disk is gone."""
+        """Kills the machine, which loses everything that it has not written to its disk."""
         self._process.kill()
         self._process.wait()
 
     def wait_until_up(self, last_boot: str = "") -> str:
-        """Which boot it is: another one than the last."""
+        """Waits until the host is up with a boot ID other than `last_boot`, and returns that ID."""
 
         def boot() -> str:
             if self._process.poll() is not None:
@@ -127,7 +129,7 @@ class Host:
         return eventually(boot, BOOT_S, every_s=1.0)
 
     def run(self, command: str, given: bytes = b"") -> str:
-        """What it prints, as root. given: its input."""
+        """Runs a shell command on the host as root, with `given` as its input, and returns its output."""
         done = subprocess.run([*self._ssh(), command], input=given, capture_output=True, timeout=COMMAND_S)
         said = (done.stdout + done.stderr).decode()
         assert done.returncode == 0, f"{self.name}: {command}: exit code {done.returncode}\n{said}"
@@ -141,7 +143,7 @@ class Host:
 
 @contextlib.contextmanager
 def hosts(count: int, system: System, folder: Path) -> Iterator[list[Host]]:
-    """They are up, and know each other and this machine by name: db1, db2 ..."""
+    """Boots `count` hosts that can reach each other by name, and yields them once they are up."""
     run("ip", "link", "set", "lo", "up")
     run("ip", "link", "add", BRIDGE, "type", "bridge")
     run("ip", "address", "add", f"{NETWORK}.254/24", "dev", BRIDGE)
@@ -159,6 +161,6 @@ def hosts(count: int, system: System, folder: Path) -> Iterator[list[Host]]:
 
 
 def names(count: int, own: int = 0) -> str:
-    """/etc/hosts as Debian has it: a host's own name leads to 127.0.1.1."""
+    """Returns an /etc/hosts in Debian's style, in which a host's own name resolves to 127.0.1.1."""
     lines = [f"{'127.0.1.1' if each == own else address(each)} db{each}" for each in range(1, count + 1)]
     return "\n".join(["127.0.0.1 localhost", *lines, ""])

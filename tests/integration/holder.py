@@ -1,7 +1,7 @@
-"""Holders in a process of their own: `python -m tests.integration.holder`, driven by JSON lines.
+"""Holds locks in a separate process, and records when it learns of their loss: `python -m tests.integration.holder`.
 
-Each lock has a client of its own, and a thread that asks it all the time whether it owns the lock. Times are of
-CLOCK_MONOTONIC, which all processes of a machine share. Holders is the other end of the pipes.
+Each lock has its own client, and a thread that keeps polling `lock.owned`. A test controls the process through
+`Holders`. Times are readings of `time.monotonic()`, which all processes share.
 """
 
 import random
@@ -22,8 +22,10 @@ ASKED_EVERY_S = 0.002
 
 @dataclass
 class Loss:
-    """What one holder saw. owned: when it began to ask, for the last time, and was told that it owns the lock.
-    not_owned: when it had been told for the first time that it does not. told: when its callback for a loss ran.
+    """Records when a holder learned that it had lost its lock.
+
+    `owned` is the start of the last poll that returned true, `not_owned` is the end of the first that returned false,
+    and `told` is when the `on_lost` callback ran.
     """
 
     name: str
@@ -46,7 +48,7 @@ class _Holder:
         self._thread.start()
 
     def report(self) -> Loss:
-        """Once it is lost."""
+        """Waits until the lock is lost, and returns the record of the loss."""
         self._thread.join()
         self._told_once.wait()
         try:
@@ -80,7 +82,7 @@ class _Process:
 
     def take(self, endpoint: str, names: list[str], ttl: float) -> None:
         self._holders = [_Holder(endpoint, name, ttl) for name in names]
-        for holder in self._holders:  # so that their renewals are not all at one moment
+        for holder in self._holders:  # The delays spread their renewals over time.
             threading.Event().wait(random.uniform(0, ttl / 3 / len(names)))
             holder.take()
 
@@ -89,13 +91,13 @@ class _Process:
 
 
 class Holders(Driven):
-    """under: the command that the process is started under; it must become the process."""
+    """Controls the process of the holders. `under` is a wrapper command, which must turn into that process."""
 
     def __init__(self, under: Sequence[str] = ()) -> None:
         super().__init__([*under, sys.executable, "-m", "tests.integration.holder"])
 
     def run(self, *command: str) -> None:
-        """A program, where the holders are."""
+        """Runs a command from the holders' process, and so in its network namespace."""
         self.call("run", command=command)
 
     def take(self, endpoint: str, names: Sequence[str], ttl: float) -> None:
@@ -108,7 +110,7 @@ class Holders(Driven):
         self.send(signal.SIGCONT)
 
     def losses(self) -> dict[str, Loss]:
-        """Once all are lost."""
+        """Waits until every lock is lost, and returns the records by name."""
         return {each["name"]: Loss(**each) for each in self.call("report")}
 
 

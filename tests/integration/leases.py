@@ -1,4 +1,4 @@
-"""Scenarios of time: when a lease ends, as every node tells it."""
+"""Scenarios that check when leases expire, as each node reports it."""
 
 import contextlib
 import threading
@@ -23,10 +23,12 @@ from tests.support.eventually import eventually
 TTL_MS = 3000
 TTL_S = TTL_MS / 1000
 LATE_S = 0.5
-"""A lease ends at most so long after the deadline that its last answer tells of."""
+"""A lease may expire at most this long after the deadline that its last renewal reported."""
 
 LEASES = 12
-"""As many with a ttl of their own as in a session. Each is renewed once more than the one before, up to RENEWALS."""
+"""The number of leases. Half have their own TTL and half are sessions, and they are renewed from 0 to RENEWALS
+times.
+"""
 
 RENEWALS = 4
 KILLS = 3
@@ -36,7 +38,7 @@ FINE_S = 0.002
 
 
 class Ears:
-    """Hears from one node when holds expire. heard: by token, when it was told, on time.monotonic()."""
+    """Watches one node for expired holds. `heard` has the time at which each was reported, by fencing token."""
 
     def __init__(self, endpoint: str) -> None:
         self.heard: dict[int, float] = {}
@@ -58,7 +60,7 @@ class Ears:
                     if pb.EventKind.Name(event.kind) == f"EVENT_{EventKind.EXPIRED}":
                         self.heard.setdefault(event.token, now)
         except grpc.RpcError:
-            pass  # the end of the scenario, or of the node; what is missing then is looked for
+            pass  # The scenario or the node has ended. ends_of() notices any missing event.
 
     def __enter__(self) -> Self:
         return self
@@ -72,7 +74,7 @@ class Ears:
 
 @dataclass
 class Held:
-    """A hold. sent and answered: of the last renewal that was answered, or of the grant; on time.monotonic()."""
+    """A held lock, with the times at which its last renewal (or its request) was sent and answered."""
 
     token: int
     sent: float
@@ -103,12 +105,12 @@ def take(raw: Raw, name: str, *, in_session: bool) -> Held:
 
 
 def wait_until(moment: float) -> None:
-    """moment: on time.monotonic(). Where time itself is what is looked at, it is the condition."""
+    """Waits until `time.monotonic()` reaches this moment."""
     eventually(lambda: time.monotonic() >= moment, WITHIN_S, every_s=FINE_S)
 
 
 def renew_at_a_third(held: Held, times: int) -> Held:
-    """As a client does, so many times, and then never again."""
+    """Renews a lease `times` times, each after a third of its TTL as a client does."""
     for _ in range(times):
         wait_until(held.sent + TTL_S / 3)
         held.renew_once()
@@ -116,14 +118,15 @@ def renew_at_a_third(held: Held, times: int) -> Held:
 
 
 def ends_of(held: list[Held], ears: list[Ears], late_s: float) -> tuple[list[float], list[float]]:
-    """When the holds ended, for each node that was listened to: seconds after the last renewal was sent, and after
-    the deadline that its answer told of. Raises AssertionError where one is out of its bounds.
+    """Waits until every watched node reports that the holds have expired, and asserts that none was early or late.
+
+    Returns the delays from the sending of each last renewal, and from the deadline that its reply reported.
     """
     eventually(lambda: all(each.token in one.heard for each in held for one in ears), WITHIN_S)
     after_sending = [one.heard[each.token] - each.sent for each in held for one in ears]
     after_deadline = [one.heard[each.token] - each.answered - TTL_S for each in held for one in ears]
     assert min(after_sending) >= TTL_S, f"one ended {min(after_sending)} s after its renewal was sent"
-    assert max(after_deadline) <= late_s, f"one ended {max(after_deadline)} s after its deadline, bound {late_s} s"
+    assert max(after_deadline) <= late_s, f"one ended {max(after_deadline)} s after its deadline, limit {late_s} s"
     return after_sending, after_deadline
 
 
@@ -131,7 +134,7 @@ def ends_of(held: list[Held], ears: list[Ears], late_s: float) -> tuple[list[flo
 
 
 def leases_end_in_time(folder: Path) -> str:
-    """Leases of 3 s that are no longer renewed end on every node: never before 3 s from the last renewal's sending."""
+    """A lease of 3 s that is no longer renewed expires on every node, and never before its 3 s are over."""
     with running(folder) as cluster, contextlib.ExitStack() as stack:
         ears = [stack.enter_context(Ears(cluster.nodes[id].endpoint)) for id in cluster.nodes]
         nodes = [stack.enter_context(Raw(cluster.nodes[id].endpoint)) for id in cluster.nodes]
@@ -147,7 +150,7 @@ def leases_end_in_time(folder: Path) -> str:
 
 
 def leases_outlive_their_leader(folder: Path) -> str:
-    """The same with kill -9 of the leader after the last renewal: the time without a leader may come on top."""
+    """If the leader is killed, leases still never expire early, and are late by at most the time of the election."""
     sendings: list[float] = []
     deadlines: list[float] = []
     elections: list[float] = []

@@ -1,10 +1,10 @@
-"""Scenarios of holders that cannot renew: does any of them call itself the owner once another may have the lock?
+"""Scenarios that check that a holder which cannot renew never claims to own a lock that another client may have.
 
-`make losses` does many runs: `python -m tests.integration.losses --runs 100`. A run is one holder, whose client is its
-own; AT_ONCE of them are in one round.
+`make losses` repeats them many times: `python -m tests.integration.losses --runs 100`. Each run is one holder with its
+own client, and AT_ONCE of them run together.
 
-The network is cut between two network namespaces, which the scenario makes: one in which it runs itself, with the
-cluster, and one for the holders. Packets are lost then, and nobody is told.
+To cut the network, the scenario creates two network namespaces: one for itself and the cluster, and one for the
+holders. While the link is down, packets are dropped silently.
 """
 
 import argparse
@@ -34,7 +34,7 @@ OWN_NETWORK = ("unshare", "--net") if os.geteuid() == 0 else ("unshare", "--net"
 
 
 class Heirs:
-    """Who waits for the locks. granted: when each had its lock, by its name."""
+    """The clients that wait for the holders' locks. `granted` has the time at which each lock was granted, by name."""
 
     def __init__(self, client: LockdClient, names: list[str]) -> None:
         self.granted: dict[str, float] = {}
@@ -51,7 +51,7 @@ class Heirs:
             self._may_leave.wait()
 
     def inherit(self) -> None:
-        """Until all have their locks."""
+        """Waits until every one of the locks has been granted."""
         eventually(lambda: len(self.granted) == len(self._locks), WITHIN_S)
 
     def leave(self) -> None:
@@ -63,8 +63,9 @@ class Heirs:
 def losses(
     cluster: Cluster, holders: Holders, runs: int, apart: Callable[[Heirs], None]
 ) -> Iterator[tuple[Loss, float]]:
-    """Of each run what its holder saw, and when the next had the lock. apart: keeps the holders from renewing until the
-    heirs have the locks.
+    """Yields, for each run, what its holder observed and when the next client was granted the lock.
+
+    `apart` must keep the holders from renewing until the waiting clients have the locks.
     """
     with cluster.client() as client:
         for first in range(0, runs, AT_ONCE):
@@ -94,7 +95,7 @@ def paused_holders(folder: Path, runs: int) -> str:
 
 
 def cut_off_holders(folder: Path, runs: int) -> str:
-    """In a network namespace of this process's own."""
+    """Cuts the holders off from the cluster. This process must have a network namespace of its own."""
     ahead = []
 
     def apart(heirs: Heirs) -> None:
@@ -106,7 +107,7 @@ def cut_off_holders(folder: Path, runs: int) -> str:
     _ip("link", "add", LINK_HERE, "type", "veth", "peer", "name", LINK_THERE)
     _ip("address", "add", f"{HERE}/24", "dev", LINK_HERE)
     with Holders(OWN_NETWORK) as holders:
-        holders.run("true")  # it has its namespace
+        holders.run("true")  # Once this returns, the process has its namespace.
         _ip("link", "set", LINK_THERE, "netns", str(holders.pid))
         holders.run("ip", "address", "add", f"{THERE}/24", "dev", LINK_THERE)
         holders.run("ip", "link", "set", LINK_THERE, "up")
@@ -124,12 +125,12 @@ def _ip(*arguments: str) -> None:
 
 
 def holders_that_are_paused_past_their_lease(folder: Path) -> str:
-    """A holder that was stopped past its lease never calls itself the owner again."""
+    """A holder that is paused until its lease has expired never reports that it owns the lock again."""
     return paused_holders(folder, RUNS_OF_A_SCENARIO)
 
 
 def holders_without_a_network(folder: Path) -> str:
-    """A holder that is cut off knows of its loss before the next has the lock."""
+    """A holder that is cut off from the cluster learns of its loss before the next client gets the lock."""
     return _in_a_network_of_its_own(folder, RUNS_OF_A_SCENARIO)
 
 
@@ -143,18 +144,18 @@ def _in_a_network_of_its_own(folder: Path, runs: int) -> str:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=100)
-    parser.add_argument("--cut-off-in", type=Path, help=argparse.SUPPRESS)  # the folder; run in a namespace already
+    parser.add_argument("--cut-off-in", type=Path, help=argparse.SUPPRESS)  # This is used inside the namespace.
     arguments = parser.parse_args()
     os.environ["GRPC_VERBOSITY"] = "NONE"
     if arguments.cut_off_in:
-        print(cut_off_holders(arguments.cut_off_in, arguments.runs))  # noqa: T201  # a program's figures
+        print(cut_off_holders(arguments.cut_off_in, arguments.runs))  # noqa: T201  # This is the program's output.
         return 0
     with tempfile.TemporaryDirectory(prefix="lockd-losses-") as scratch:
         for figures in (
             paused_holders(Path(scratch) / "paused", arguments.runs),
             _in_a_network_of_its_own(Path(scratch) / "cut-off", arguments.runs),
         ):
-            print(figures)  # noqa: T201  # the same
+            print(figures)  # noqa: T201  # This is the program's output.
     return 0
 
 

@@ -1,4 +1,4 @@
-"""What the trial of the Debian package needs: the next release's package, and clients that take locks meanwhile."""
+"""Helpers for the test of the Debian package: a package to upgrade to, and clients that take locks meanwhile."""
 
 import re
 import subprocess
@@ -18,12 +18,12 @@ CLIENTS = 4
 
 
 def newest_package() -> Path:
-    """The one that `make deb` made last."""
+    """Returns the package that `make deb` built last."""
     return max((ROOT / "dist").glob("lockd_*.deb"), key=lambda each: each.stat().st_mtime)
 
 
 def next_version(package: Path, into: Path) -> Path:
-    """The same package as the next release would have it."""
+    """Repacks a package with a higher version number, and returns the new file."""
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["dpkg-deb", "--raw-extract", package, folder], check=True)
         control = Path(folder, "DEBIAN", "control")

@@ -1,4 +1,4 @@
-"""One node's calls as generated code makes them: no retries, no renewals, and ids that the scenario chooses."""
+"""Calls one node through plain gRPC stubs: without retries or renewals, and with request IDs that the test chooses."""
 
 import os
 from types import TracebackType
@@ -16,7 +16,7 @@ OPTIONS = (("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0))
 
 
 class Raw:
-    """Stubs of one node. Errors are grpc.RpcError."""
+    """The gRPC stubs of one node. A failed call raises grpc.RpcError."""
 
     def __init__(self, endpoint: str) -> None:
         self.port = int(endpoint.rpartition(":")[2])
@@ -38,7 +38,7 @@ class Raw:
         )
 
     def request(self) -> pb.RequestId:
-        """A new id."""
+        """Returns a new request ID."""
         clock_ms = self.status(pb.StatusRequest(), timeout=CALL_S).clock_ms
         return pb.RequestId(id=os.urandom(16), not_after_ms=clock_ms + NOT_AFTER_MS)
 
@@ -52,5 +52,5 @@ class Raw:
 
 
 def reason_of(error: Any) -> str:
-    """error: a grpc.RpcError of a node's."""
+    """Returns the `lockd-reason` trailer of a grpc.RpcError, or an empty string."""
     return next((str(value) for key, value in error.trailing_metadata() or () if key == "lockd-reason"), "")

@@ -1,5 +1,6 @@
-"""Scenarios of requests that are made again through another node, while the first one still has their call, or their
-answer. Calls are unary and their ids are chosen here, so that every step is this file's.
+"""Scenarios in which a request is retried through another node while the first node still has its call or its reply.
+
+The calls are unary and their request IDs are chosen here, so that the client library takes no step of its own.
 """
 
 import contextlib
@@ -21,10 +22,10 @@ from tests.support.proxy import Proxy
 
 TTL_MS = 20_000
 HAS_PASSED_MS = 2_000
-"""Of a lease, before its request is made again: its remaining time is then less than what was granted."""
+"""This much of a lease passes before its request is retried, so that the remaining time is less than the TTL."""
 
 WITHDRAWN_BY_MS = 4_000
-"""By then a node has withdrawn a call that broke off, which it does after 2 s."""
+"""By this time a node has withdrawn a call whose connection broke. It does so after 2 s."""
 
 WITHIN_S = 30.0
 TURNS_EACH = 3
@@ -32,7 +33,7 @@ TURNS_EACH = 3
 
 @dataclass
 class Nodes:
-    """Stubs of three nodes: here takes the first attempt, there the second one. A third looks on."""
+    """The stubs of three nodes: `here` gets the first attempt, `there` the second, and `looking_on` observes."""
 
     here: Raw
     there: Raw
@@ -46,7 +47,7 @@ class Nodes:
         return int(self.looking_on.get(pb.GetRequest(name=name), timeout=CALL_S).waiters_count)
 
     def token(self, name: str) -> int:
-        """0: nobody holds it."""
+        """Returns the fencing token of the lock's holder, or 0 if the lock is free."""
         holders = self.looking_on.get(pb.GetRequest(name=name), timeout=CALL_S).holders
         return int(holders[0].token) if holders else 0
 
@@ -55,7 +56,7 @@ class Nodes:
         return int(holder.lease_remaining_ms)
 
     def block(self, name: str) -> int:
-        """Takes it, so that others have to wait. Returns the token."""
+        """Takes the lock so that others have to wait, and returns its fencing token."""
         answer = self.looking_on.lock(
             pb.LockRequest(name=name, ttl_ms=TTL_MS, request=self.looking_on.request()), timeout=CALL_S
         )
@@ -66,15 +67,15 @@ class Nodes:
         assert self.looking_on.unlock(pb.UnlockRequest(token=token), timeout=CALL_S).released
 
     def wait_on_the_clock(self, ms: int) -> None:
-        """Until so much of the cluster's time has passed."""
-        asked = pb.GetRequest(name="the clock")  # its answer is an entry, which moves the clock
+        """Waits until the cluster's clock has advanced by `ms`."""
+        asked = pb.GetRequest(name="the clock")  # Each Get is a log entry, which advances the clock.
         goal = self.looking_on.get(asked, timeout=CALL_S).clock_ms + ms
         eventually(lambda: self.looking_on.get(asked, timeout=CALL_S).clock_ms >= goal, WITHIN_S)
 
 
 @contextlib.contextmanager
 def stubs(cluster: Cluster) -> Iterator[Nodes]:
-    """The third is the leader."""
+    """Yields stubs of the cluster's nodes, with the leader as the observer."""
     leader = cluster.wait_for_leader()
     here, there = cluster.others(leader)
     with contextlib.ExitStack() as stack:
@@ -86,7 +87,7 @@ def waiting(name: str, request: pb.RequestId, attempt: int) -> pb.LockRequest:
 
 
 def reason(call: Any) -> str:
-    """Of a call that failed."""
+    """Returns the reason, or else the status code, with which a call failed."""
     error = call.exception(timeout=CALL_S)
     assert error is not None, call.result()
     return reason_of(error) or error.code().name
@@ -96,7 +97,7 @@ def reason(call: Any) -> str:
 
 
 def a_lost_answer_is_asked_for_again(folder: Path) -> str:
-    """A request made again through other nodes after its answer was lost has acted once, and tells what is left."""
+    """A request that is retried through other nodes after a lost reply takes effect once, and reports the time left."""
     with running(folder) as cluster, stubs(cluster) as nodes:
         with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
             asked = pb.LockRequest(name="once", ttl_ms=TTL_MS, request=client.request(), attempt=1)
@@ -127,7 +128,7 @@ def a_lost_answer_is_asked_for_again(folder: Path) -> str:
 
 
 def a_withdrawn_call_frees_nothing_of_another(folder: Path) -> str:
-    """A wait that breaks off or is cancelled at one node does not free what its request was granted through another."""
+    """A wait that breaks or is cancelled on one node does not release what its retry was granted through another."""
     with running(folder) as cluster, stubs(cluster) as nodes, ThreadPoolExecutor(8) as pool:
         kinds = (broke_off_and_came_back, came_back_and_broke_off, granted_unheard_and_came_back)
         turns = [(kind, f"{kind.__name__}/{turn}") for kind in kinds for turn in range(TURNS_EACH)]
@@ -153,7 +154,7 @@ def a_withdrawn_call_frees_nothing_of_another(folder: Path) -> str:
 
 
 def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
-    """Its place is kept. Returns the token."""
+    """Breaks a waiting call and retries it elsewhere. It must keep its position in the queue. Returns the token."""
     blocking = nodes.block(name)
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
@@ -164,7 +165,7 @@ def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
         proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
         again = nodes.there.lock.future(waiting(name, request, 2))
-        nodes.there.get(pb.GetRequest(name=name), timeout=CALL_S)  # on the same connection, after it
+        nodes.there.get(pb.GetRequest(name=name), timeout=CALL_S)  # It follows the retry on the same connection.
     nodes.unblock(blocking)
     answer = again.result(timeout=CALL_S)
     assert answer.acquired
@@ -175,7 +176,7 @@ def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
 
 
 def came_back_and_broke_off(nodes: Nodes, name: str) -> int:
-    """The first call is answered that another has taken its place, and then its connection breaks."""
+    """Retries a waiting call elsewhere, which supersedes it, and then breaks its connection. Returns the token."""
     blocking = nodes.block(name)
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
@@ -191,7 +192,7 @@ def came_back_and_broke_off(nodes: Nodes, name: str) -> int:
 
 
 def granted_unheard_and_came_back(nodes: Nodes, name: str) -> int:
-    """The first call is granted while its answers are lost."""
+    """Drops the reply that grants a waiting call, and retries the call elsewhere. Returns the token."""
     blocking = nodes.block(name)
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
@@ -209,7 +210,7 @@ def granted_unheard_and_came_back(nodes: Nodes, name: str) -> int:
 
 
 def broke_off_for_good(nodes: Nodes, name: str) -> None:
-    """Nobody comes back: the waiter leaves, and its request is told so."""
+    """Breaks a waiting call without retrying in time. The waiter must leave, and a late retry must be refused."""
     blocking = nodes.block(name)
     with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
         request = client.request()
@@ -225,8 +226,9 @@ def broke_off_for_good(nodes: Nodes, name: str) -> None:
 
 
 def cancelled_and_came_back(nodes: Nodes, name: str, order: tuple[str, ...]) -> int:
-    """The holder lets go, the first call is cancelled and the second is made, without waiting in between. Returns the
-    token that the second was granted, 0 where it was told that the request is withdrawn.
+    """Races a release, the cancellation of a waiting call and its retry, in the given order.
+
+    Returns the token that the retry was granted, or 0 if the request had been withdrawn.
     """
     blocking = nodes.block(name)
     request = nodes.here.request()

@@ -1,6 +1,6 @@
-"""What a cluster of real processes goes through. Each scenario raises AssertionError, or returns its figures in words.
+"""Scenarios that crash, pause and restart a cluster of real processes. `scripts/integration` runs them.
 
-scripts/integration runs them, for people and for CI. A scenario has a folder of its own to work in.
+A scenario is given an empty folder. It raises AssertionError if it fails, and otherwise describes what it measured.
 """
 
 import itertools
@@ -32,7 +32,7 @@ from tests.support.workloads import contending
 Scenario = Callable[[Path], str]
 
 FINE_S = 0.002
-"""How often a moment is looked for that is to be measured."""
+"""The polling interval for conditions whose time is measured."""
 
 KILLS = 5
 KILLS_UNDER_LOAD = 2
@@ -43,15 +43,15 @@ ROUND_OF_THE_KILL = 12
 CONTENDERS = 8
 LOAD_PROCESSES = 3
 
-COMPACT_ENTRIES = 100  # the least that a cluster file may say
+COMPACT_ENTRIES = 100  # This is the lowest value that a cluster file allows.
 PAST_COMPACTION = 3 * COMPACT_ENTRIES
 
 
-# ---- what several of them do
+# ---- shared steps
 
 
 def take(client: LockdClient, names: Iterable[str], at_once: int = 8) -> dict[str, int]:
-    """Locks all of them. Returns what was acknowledged."""
+    """Takes all these locks without a TTL, and returns their fencing tokens by name."""
 
     def one(name: str) -> tuple[str, int]:
         answer = client.try_lock(name, ttl=0)
@@ -63,7 +63,7 @@ def take(client: LockdClient, names: Iterable[str], at_once: int = 8) -> dict[st
 
 
 def pass_entries(client: LockdClient, count: int) -> None:
-    """At least so many log entries: each call here waits for the one before, so each is an entry of its own."""
+    """Adds at least `count` entries to the log. The calls are sequential, so each gets an entry of its own."""
     for _ in range(0, count, 2):
         answer = client.try_lock("passing", ttl=0)
         assert answer.acquired
@@ -86,7 +86,7 @@ def describe_calls(tally: Tally) -> str:
 
 
 def a_lock_through_each_node(folder: Path) -> str:
-    """A lock taken through each node is seen through each other one, refused there, and can be released there."""
+    """A lock taken through any node is visible, refused and releasable through every other node."""
     with running(folder) as cluster:
         clients = {id: cluster.client(id) for id in cluster.nodes}
         tokens = []
@@ -111,7 +111,7 @@ def a_lock_through_each_node(folder: Path) -> str:
 
 
 def the_leader_is_killed_under_load(folder: Path) -> str:
-    """kill -9 of the leader while clients lock: every call gets its answer, and the answers were true."""
+    """When the leader is killed under load, every call gets a reply, and every reply turns out to be true."""
     with running(folder) as cluster, under_load(cluster) as load:
         for _ in range(KILLS_UNDER_LOAD):
             leader = cluster.wait_for_leader()
@@ -131,7 +131,7 @@ def the_leader_is_killed_under_load(folder: Path) -> str:
 
 
 def all_are_killed_at_once(folder: Path) -> str:
-    """Acknowledged locks are there, through each node, after kill -9 of all three and a start in another order."""
+    """Acknowledged locks survive when all three nodes are killed and then restarted in another order."""
     with running(folder) as cluster:
         with cluster.client() as client:
             acknowledged = take(client, [f"kept/{number:03}" for number in range(ACKNOWLEDGED)])
@@ -152,7 +152,7 @@ def all_are_killed_at_once(folder: Path) -> str:
 
 
 def a_follower_falls_behind_compaction(folder: Path) -> str:
-    """A follower that was down past compaction, and one that lost its data directory, come back by snapshot."""
+    """A follower that missed a compaction, and one that lost its data directory, both catch up from a snapshot."""
     with running(folder, settings={"compact_entries": COMPACT_ENTRIES}) as cluster:
         first, second = cluster.others(cluster.wait_for_leader())
         with cluster.client() as client:
@@ -166,7 +166,7 @@ def a_follower_falls_behind_compaction(folder: Path) -> str:
             pass_entries(client, PAST_COMPACTION)
             rejoined, _ = catches_up_by_snapshot(cluster, second)
             cluster.wait_for_log(second, "rejoined with an empty store")
-            # Both now count: with the third down, nothing is acknowledged without them.
+            # Both must be voters again: with the third node down, there is no quorum without them.
             third = cluster.wait_for_leader()
             if third not in (first, second):
                 cluster.kill(third)
@@ -187,7 +187,7 @@ def held_index(cluster: Cluster) -> int:
 
 
 def catches_up_by_snapshot(cluster: Cluster, id: int) -> tuple[float, dict[str, int]]:
-    """Starts the node. How long it took to hold what the others hold, and the log line about the snapshot."""
+    """Starts a node, and returns how long it took to catch up and its log line about the snapshot."""
     first_kept = min(status.first_log_index for status in cluster.statuses().values())
     goal = held_index(cluster)
     before = len(cluster.nodes[id].said("snapshot installed"))
@@ -202,7 +202,7 @@ def catches_up_by_snapshot(cluster: Cluster, id: int) -> tuple[float, dict[str, 
 
 
 def one_winner_a_round(folder: Path) -> str:
-    """Each round, processes try once for one name, the leader being killed in one of the rounds: one grant a round."""
+    """When processes race for one lock, exactly one wins each round, even if the leader is killed during it."""
     with running(folder) as cluster, Contenders(CONTENDERS, cluster.endpoints()) as contenders:
         tokens: list[int] = []
         in_flight = 0
@@ -228,12 +228,12 @@ def one_winner_a_round(folder: Path) -> str:
         return (
             f"{ROUNDS} rounds of {CONTENDERS} processes, one grant in each, also in round {ROUND_OF_THE_KILL} with its "
             f"kill -9 of the leader while {in_flight} calls were under way; tokens {tokens[0]} to {tokens[-1]}, "
-            f"rising; calls made again because their outcome was unknown: {unknown}; unknown at the end: 0"
+            f"rising; retries after an unknown outcome: {unknown}"
         )
 
 
 def leaders_are_killed(folder: Path) -> str:
-    """How long a cluster is without a leader after kill -9, as its other nodes report it. A figure, not a bound."""
+    """Measures how long the cluster has no leader after the leader is killed. No limit is asserted."""
     with running(folder) as cluster:
         until_leader, until_lock = [], []
         with cluster.client() as client:
@@ -241,7 +241,7 @@ def leaders_are_killed(folder: Path) -> str:
                 cluster.wait_until_whole()
                 leader = cluster.wait_for_leader()
                 others = cluster.others(leader)
-                cluster.statuses(others)  # connected, so that the first question costs nothing
+                cluster.statuses(others)  # Connect now, so that the first poll is not slower.
                 process = cluster.nodes[leader].process
                 assert process is not None
                 began = time.monotonic()
@@ -258,7 +258,7 @@ def leaders_are_killed(folder: Path) -> str:
 
 
 def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
-    """SIGTERM of the leader: it hands over, no client's call fails, and its exit code is 0."""
+    """On SIGTERM the leader transfers leadership and exits with 0, and no client's call fails."""
     with running(folder) as cluster, under_load(cluster) as load:
         stopped = []
         for _ in range(HAND_OVERS):
@@ -279,13 +279,13 @@ def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
         assert retries == 0, f"{retries} calls had to be retried"
         check_holds(cluster, load.held)
         return (
-            f"{HAND_OVERS} hand-overs, {spread(stopped)} to the next leader; "
+            f"{HAND_OVERS} leadership transfers, {spread(stopped)} to the next leader; "
             f"{describe_calls(load.total)}, none failed; exit code 0"
         )
 
 
 def the_leader_stands_still(folder: Path) -> str:
-    """SIGSTOP of the leader until another one leads: what it believed does not count when it goes on."""
+    """A leader that is paused until another is elected does not act on its stale state when it resumes."""
     with running(folder) as cluster:
         leader = cluster.wait_for_leader()
         others = cluster.others(leader)

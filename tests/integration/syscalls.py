@@ -1,7 +1,7 @@
-"""What a node asked of its kernel, and when: strace around it, and a reader of what strace wrote.
+"""Traces a node's system calls with strace, and parses the trace.
 
-An order that strace reports is an order that was: a thread goes on from a call only after strace noted its end, and
-into the next one only after strace noted its beginning. Between nodes the times are of one machine's clock.
+The order in a trace is the real order: a thread returns from a call only after strace has logged its end, and enters
+the next only after strace has logged its start. All nodes' times come from one machine's clock.
 """
 
 import re
@@ -23,9 +23,9 @@ _STRING = re.compile(r'"((?:\\x[0-9a-f]{2})*)"')
 
 
 def strace(trace: Path, *, sync_takes_s: float) -> list[str]:
-    """To start a program under: every byte as hex, every socket with its addresses, the program as our own child.
+    """Returns a wrapper command that traces a program's sends, receives and syncs, with data in hex.
 
-    sync_takes_s: how much longer each sync takes than it would, so that whoever does not wait for it is ahead of it.
+    Each sync is slowed down by `sync_takes_s`, so that code which does not wait for a sync overtakes it.
     """
     calls = ",".join(sorted(SENDS | RECEIVES | SYNCS))
     options = ["-D", "-f", "-q", "-ttt", "-T", "-yy", "-xx", "-s", "65536", "--seccomp-bpf", "-e", "signal=none"]
@@ -35,7 +35,9 @@ def strace(trace: Path, *, sync_takes_s: float) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class Syscall:
-    """target: the file or connection. data: what went over. began and ended: seconds."""
+    """One system call: the file or connection that it used, the data that it moved, and its start and end in
+    seconds.
+    """
 
     name: str
     target: str
@@ -49,7 +51,7 @@ class Syscall:
 
 
 def parse(lines: Iterable[str]) -> Iterator[Syscall]:
-    """The calls that succeeded, in the order of their ends."""
+    """Yields the successful calls of a trace, in the order in which they ended."""
     open_calls: dict[str, tuple[float, str]] = {}
     for line in lines:
         if not (found := _LINE.match(line)):
@@ -85,7 +87,7 @@ def _bytes(escaped: str) -> bytes:
 
 
 def _text(target: str) -> str:
-    """strace writes paths as it writes data."""
+    """Decodes a path, which strace escapes in the same way as data."""
     return _bytes(target).decode(errors="replace") if re.fullmatch(r"(\\x[0-9a-f]{2})+", target) else target
 
 
@@ -93,19 +95,19 @@ def _text(target: str) -> str:
 
 
 class Missing(AssertionError):
-    """The trace does not show what it should."""
+    """The trace lacks a system call that the test expects."""
 
 
 @dataclass(frozen=True, slots=True)
 class Logged:
-    """An entry on its way to a node's disk: the write that held it, and the first sync of that file after it."""
+    """The write that put a log entry into a node's file, and the first sync of that file after it."""
 
     write: Syscall
     sync: Syscall
 
 
 def crossing(calls: Iterable[Syscall], names: frozenset[str], message: bytes) -> Syscall:
-    """The call with which the first byte of the message crossed a connection, in that direction."""
+    """Returns the first of the named calls that carried the start of the message over a connection."""
     streams: dict[str, list[Syscall]] = {}
     for call in calls:
         if call.name in names and call.is_of_a_connection:
@@ -127,7 +129,7 @@ def _holder_of(stream: list[Syscall], message: bytes) -> Syscall | None:
 
 
 def logged(calls: Iterable[Syscall], message: bytes) -> Logged:
-    """How an entry with the message in it came to this node's disk."""
+    """Returns the write and the sync with which the entry that contains this message reached the disk."""
     kept = sorted(calls, key=lambda call: call.began)
     write = next((call for call in kept if call.target.endswith(".log") and message in call.data), None)
     if write is None:

@@ -1,4 +1,4 @@
-"""What the scenarios hold answers against finds what it looks for."""
+"""Tests that the checks of the scenarios detect the violations that they look for."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Scenarios of waiting: whose turn it is, and who would wait for ever."""
+"""Scenarios that check the fairness of lock queues and the detection of deadlocks."""
 
 import asyncio
 import statistics
@@ -22,21 +22,23 @@ WRITER_PROCESSES = 2
 WRITER_ROUNDS = 20
 SINGLE_NAMES = ("set/a", "set/b", "set/c", "set/d")
 SETS = (("set/a", "set/b"), ("set/b", "set/c"), ("set/c", "set/d", "set/a"), SINGLE_NAMES)
-"""A process each. They overlap, so that one that could be granted stands behind another that could not."""
+"""The sets of locks that are requested, by one process each. They overlap, so that a grantable set queues behind a
+blocked one.
+"""
 
 SET_ROUNDS = 20
-THREADS_EACH = 2  # of readers, and of those who take single names
+THREADS_EACH = 2  # Each process that reads, or takes single locks, has this many threads.
 
 RING = 5
-ONE_CLIENT = 16  # threads, and as many tasks
+ONE_CLIENT = 16  # One client has this many threads, and the other as many tasks.
 ONE_CLIENT_ROUNDS = 5
 
 
-# ---- what the events tell
+# ---- reading the events
 
 
 def happened(cluster: Cluster, id: int) -> list[Event]:
-    """All of it so far, as a node tells that has run since the cluster began."""
+    """Returns all events so far, as reported by a node that has run since the cluster started."""
     with cluster.client(id) as client:
         status = cluster.status(id)
         assert status is not None
@@ -46,7 +48,7 @@ def happened(cluster: Cluster, id: int) -> list[Event]:
 
 
 class Turn:
-    """One request, known by its owner: when it arrived and when it was granted, by the number of the event."""
+    """One lock request, identified by its owner, with the revisions at which it arrived and was granted."""
 
     def __init__(self, event: Event) -> None:
         self.owner = event.owner
@@ -63,7 +65,7 @@ class Turn:
 
 
 def turns_of(events: list[Event]) -> list[Turn]:
-    """In the order of arrival. Raises AssertionError where one arrived twice, left, or never had its turn."""
+    """Returns the requests in order of arrival. Asserts that each arrived once, stayed in the queue and was granted."""
     turns: dict[str, Turn] = {}
     for event in events:
         match event.kind:
@@ -85,8 +87,10 @@ def turns_of(events: list[Event]) -> list[Turn]:
 
 
 def check_nobody_is_passed(turns: list[Turn]) -> int:
-    """No request was granted before one that had arrived earlier and is incompatible with it. turns: in the order of
-    arrival. Returns how many pairs of which the later one arrived while the earlier one waited.
+    """Asserts that no request was granted before an earlier one that conflicts with it.
+
+    `turns` must be in order of arrival. Returns the number of conflicting pairs in which the later request arrived
+    while the earlier one was waiting.
     """
     pairs = 0
     for place, turn in enumerate(turns):
@@ -108,7 +112,7 @@ def waits(turns: list[Turn], label: str) -> str:
 
 
 def tallies(processes: list[Contender]) -> list[Tally]:
-    """Of what answers to stop or finish."""
+    """Reads the processes' replies to "stop" or "finish", and asserts that no call failed."""
     found = [Tally.from_json(answer) for process in processes for answer in process.answer()]
     failed = [failure for tally in found for failure in tally.failed]
     assert failed == [], failed
@@ -124,7 +128,7 @@ def granted(contenders: Contenders) -> int:
 
 
 def waiters_take_turns(folder: Path) -> str:
-    """Processes wait for one name, again and again, the leader being killed half way: each is granted in its turn."""
+    """Processes that keep queueing for one lock are granted it in order of arrival, even if the leader is killed."""
     goal = PROCESSES * ROUNDS
     with running(folder) as cluster, Contenders(PROCESSES, cluster.endpoints()) as contenders:
         for place, process in enumerate(contenders.processes):
@@ -159,7 +163,9 @@ def waiters_take_turns(folder: Path) -> str:
 
 
 def readers_let_writers_through(folder: Path) -> str:
-    """Readers without end share a name that writers want: no request passes an incompatible one before it."""
+    """A constant stream of readers does not starve writers: no request overtakes an earlier one that it conflicts
+    with.
+    """
     size = READER_PROCESSES + WRITER_PROCESSES
     with running(folder) as cluster, Contenders(size, cluster.endpoints()) as contenders:
         readers, writers = contenders.processes[:READER_PROCESSES], contenders.processes[READER_PROCESSES:]
@@ -172,7 +178,7 @@ def readers_let_writers_through(folder: Path) -> str:
 
 
 def singles_let_sets_through(folder: Path) -> str:
-    """Sets that overlap, among clients that take the names one by one without end: no request passes one before it."""
+    """Clients that keep taking single locks do not starve requests for overlapping sets of those locks."""
     size = len(SINGLE_NAMES) + len(SETS)
     with running(folder) as cluster, Contenders(size, cluster.endpoints()) as contenders:
         singles, sets = contenders.processes[: len(SINGLE_NAMES)], contenders.processes[len(SINGLE_NAMES) :]
@@ -186,8 +192,10 @@ def singles_let_sets_through(folder: Path) -> str:
 
 
 def waits_of(cluster: Cluster, rare: tuple[str, list[Contender]], endless: tuple[str, list[Contender]]) -> str:
-    """When the rare ones have had all their turns. Each: what its turns' owners begin with, and the processes. Raises
-    AssertionError where a request was passed.
+    """Lets the `rare` processes finish, stops the `endless` ones, checks that nobody was overtaken, and describes the
+    waits.
+
+    Each argument is the prefix of the requests' owners and the list of processes.
     """
     for do, (_, processes) in (("finish", rare), ("stop", endless)):
         for process in processes:
@@ -199,7 +207,7 @@ def waits_of(cluster: Cluster, rare: tuple[str, list[Contender]], endless: tuple
 
 
 def a_ring_is_refused(folder: Path) -> str:
-    """Agents that each hold a lock and want the next one's: the wait that closes the ring is refused, and names it."""
+    """When each of several agents wants the next one's lock, the wait that closes the cycle is refused and names it."""
     with running(folder) as cluster, Contenders(RING, cluster.endpoints()) as contenders, cluster.client() as client:
         names = [f"ring/{place}" for place in range(RING)]
         sessions = [process.call("hold", name=name) for process, name in zip(contenders.processes, names, strict=True)]
@@ -227,8 +235,10 @@ def wait_for_a_waiter(client: LockdClient, name: str) -> None:
 
 
 def tasks_and_threads_of_one_client(folder: Path) -> str:
-    """Threads of one client and tasks of another share a session each and want one name: all of them get it in turn."""
-    tokens: list[int] = []  # appended to by whoever holds the lock
+    """Threads that share one session, and tasks that share another, all get one lock in turn without a false
+    deadlock.
+    """
+    tokens: list[int] = []  # Only the holder of the lock appends to this list.
     with running(folder) as cluster:
 
         def in_threads() -> None:
