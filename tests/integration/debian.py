@@ -53,7 +53,7 @@ IN_FORCE = {"NoNewPrivs": "1", "Seccomp": "2", "CapBnd": "0000000000000000"}
 """The restrictions that /proc/PID/status must show for the node's process."""
 
 
-def say(what: str) -> None:
+def report(what: str) -> None:
     sys.stdout.write(f"try-deb: {what}\n")
     sys.stdout.flush()
 
@@ -75,10 +75,10 @@ def install(hosts: list[Host], package: Path) -> None:
         assert host.run("lockd run demo -- sh -c 'echo $LOCKD_NAME'") == "demo\n"
 
     on_each(hosts, install_on)
-    say(f"installed on {len(hosts)} hosts, and a lock taken on each")
+    report(f"installed on {len(hosts)} hosts, and a lock taken on each")
 
 
-def look_at_the_service(host: Host) -> None:
+def check_service(host: Host) -> None:
     """Checks that the unit's restrictions are in force, and that systemd understands every line of it."""
     status = host.run("cat /proc/$(systemctl show -P MainPID lockd)/status")
     fields = dict(line.split(":\t", 1) for line in status.splitlines())
@@ -87,7 +87,7 @@ def look_at_the_service(host: Host) -> None:
     assert "lockd" not in complaints, complaints
     overall = host.run("systemd-analyze security --no-pager lockd").strip().splitlines()[-1]
     assert float(overall.split(":")[1].split()[0]) < EXPOSURE, overall
-    say(overall.strip(" →"))
+    report(overall.strip(" →"))
 
 
 def join(hosts: list[Host], folder: Path) -> None:
@@ -105,7 +105,7 @@ def join(hosts: list[Host], folder: Path) -> None:
     assert state(hosts[1]) == "activating"
     lockd("member", "add", "2", "3", folder=folder)
     on_each(hosts, lambda host: eventually(lambda: state(host) == "active", WITHIN_S, every_s=1.0))
-    say(lockd("status", folder=folder).strip())
+    report(lockd("status", folder=folder).strip())
 
 
 def state(host: Host) -> str:
@@ -118,7 +118,7 @@ def hang(host: Host, folder: Path) -> None:
     eventually(lambda: main_process(host) not in (before, "0"), WITHIN_S, every_s=1.0)
     lockd("status", "--wait", "300", folder=folder)
     assert "watchdog" in host.run("journalctl -b -u lockd").lower()
-    say(f"{host.name} hung, and systemd started it again")
+    report(f"{host.name} hung, and systemd started it again")
 
 
 def main_process(host: Host) -> str:
@@ -156,7 +156,7 @@ def remove(host: Host) -> None:
     host.run("apt-get purge -y -qq lockd")
     left = host.run("ls -d /var/lib/lockd /etc/default/lockd /usr/lib/lockd 2>/dev/null || true")
     assert not left, left
-    say("removed and purged: nothing is left")
+    report("removed and purged: nothing is left")
 
 
 def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
@@ -176,7 +176,9 @@ def live_through(hosts: list[Host], next_package: Path, folder: Path) -> None:
     for what, happen in events.items():
         with clients_at_work(**client) as load:
             happen()
-        say(f"{what}: {load.rounds.total()} locks, {len(load.failures)} failed; longest: {load.take_longest_rounds()}")
+        report(
+            f"{what}: {load.rounds.total()} locks, {len(load.failures)} failed; longest: {load.take_longest_rounds()}"
+        )
         assert not load.failures, load.failures
 
 
@@ -187,7 +189,7 @@ def try_it(package: Path, folder: Path) -> None:
     run("mount", "--bind", hosts_file, "/etc/hosts")
     with hosts(COUNT, SYSTEM, folder) as found:
         install(found, package)
-        look_at_the_service(found[0])
+        check_service(found[0])
         join(found, folder)
         live_through(found, upgraded, folder)
         remove(found[-1])

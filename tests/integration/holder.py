@@ -17,7 +17,7 @@ from typing import Any
 from lockd_client import LockdClient, LockLost
 from tests.support.driven import Driven, serve
 
-ASKED_EVERY_S = 0.002
+POLL_S = 0.002
 
 
 @dataclass
@@ -25,13 +25,13 @@ class Loss:
     """Records when a holder learned that it had lost its lock.
 
     `owned` is the start of the last poll that returned true, `not_owned` is the end of the first that returned false,
-    and `told` is when the `on_lost` callback ran.
+    and `notified` is when the `on_lost` callback ran.
     """
 
     name: str
     owned: float = 0.0
     not_owned: float = 0.0
-    told: float = 0.0
+    notified: float = 0.0
 
 
 class _Holder:
@@ -39,9 +39,9 @@ class _Holder:
         self.loss = Loss(name)
         self._client = LockdClient(endpoints=[endpoint])
         self._lock = self._client.lock(name, ttl=ttl, owner="holder")
-        self._lock.on_lost(self._told)
-        self._told_once = threading.Event()
-        self._thread = threading.Thread(target=self._ask, daemon=True)
+        self._lock.on_lost(self._on_lost)
+        self._notified = threading.Event()
+        self._thread = threading.Thread(target=self._poll, daemon=True)
 
     def take(self) -> None:
         self._lock.acquire()
@@ -50,7 +50,7 @@ class _Holder:
     def report(self) -> Loss:
         """Waits until the lock is lost, and returns the record of the loss."""
         self._thread.join()
-        self._told_once.wait()
+        self._notified.wait()
         try:
             self._lock.release()
             raise AssertionError("a lost lock was released")
@@ -58,11 +58,11 @@ class _Holder:
             self._client.close()
         return self.loss
 
-    def _told(self) -> None:
-        self.loss.told = time.monotonic()
-        self._told_once.set()
+    def _on_lost(self) -> None:
+        self.loss.notified = time.monotonic()
+        self._notified.set()
 
-    def _ask(self) -> None:
+    def _poll(self) -> None:
         between = threading.Event()
         while True:
             began = time.monotonic()
@@ -70,7 +70,7 @@ class _Holder:
                 self.loss.not_owned = time.monotonic()
                 return
             self.loss.owned = began
-            between.wait(ASKED_EVERY_S)
+            between.wait(POLL_S)
 
 
 class _Process:
@@ -106,7 +106,7 @@ class Holders(Driven):
     def pause(self) -> None:
         self.send(signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self.send(signal.SIGCONT)
 
     def losses(self) -> dict[str, Loss]:

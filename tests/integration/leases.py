@@ -34,14 +34,14 @@ RENEWALS = 4
 KILLS = 3
 LEASES_AT_A_KILL = 4
 WITHIN_S = 30.0
-FINE_S = 0.002
+POLL_S = 0.002
 
 
-class Ears:
-    """Watches one node for expired holds. `heard` has the time at which each was reported, by fencing token."""
+class ExpiryWatch:
+    """Watches one node for expired holds. `expired_at` has the time at which each was reported, by fencing token."""
 
     def __init__(self, endpoint: str) -> None:
-        self.heard: dict[int, float] = {}
+        self.expired_at: dict[int, float] = {}
         self._raw = Raw(endpoint)
         revision = self._raw.status(pb.StatusRequest(), timeout=CALL_S).revision
         self._call: Any = self._raw.channel.unary_stream(
@@ -58,9 +58,9 @@ class Ears:
                 now = time.monotonic()
                 for event in response.events:
                     if pb.EventKind.Name(event.kind) == f"EVENT_{EventKind.EXPIRED}":
-                        self.heard.setdefault(event.token, now)
+                        self.expired_at.setdefault(event.token, now)
         except grpc.RpcError:
-            pass  # The scenario or the node has ended. ends_of() notices any missing event.
+            pass  # The scenario or the node has ended. expiry_delays() notices any missing event.
 
     def __enter__(self) -> Self:
         return self
@@ -106,7 +106,7 @@ def take(raw: Raw, name: str, *, in_session: bool) -> Held:
 
 def wait_until(moment: float) -> None:
     """Waits until `time.monotonic()` reaches this moment."""
-    eventually(lambda: time.monotonic() >= moment, WITHIN_S, every_s=FINE_S)
+    eventually(lambda: time.monotonic() >= moment, WITHIN_S, every_s=POLL_S)
 
 
 def renew_at_a_third(held: Held, times: int) -> Held:
@@ -117,14 +117,14 @@ def renew_at_a_third(held: Held, times: int) -> Held:
     return held
 
 
-def ends_of(held: list[Held], ears: list[Ears], late_s: float) -> tuple[list[float], list[float]]:
+def expiry_delays(held: list[Held], watches: list[ExpiryWatch], late_s: float) -> tuple[list[float], list[float]]:
     """Waits until every watched node reports that the holds have expired, and asserts that none was early or late.
 
     Returns the delays from the sending of each last renewal, and from the deadline that its reply reported.
     """
-    eventually(lambda: all(each.token in one.heard for each in held for one in ears), WITHIN_S)
-    after_sending = [one.heard[each.token] - each.sent for each in held for one in ears]
-    after_deadline = [one.heard[each.token] - each.answered - TTL_S for each in held for one in ears]
+    eventually(lambda: all(each.token in one.expired_at for each in held for one in watches), WITHIN_S)
+    after_sending = [one.expired_at[each.token] - each.sent for each in held for one in watches]
+    after_deadline = [one.expired_at[each.token] - each.answered - TTL_S for each in held for one in watches]
     assert min(after_sending) >= TTL_S, f"one ended {min(after_sending)} s after its renewal was sent"
     assert max(after_deadline) <= late_s, f"one ended {max(after_deadline)} s after its deadline, limit {late_s} s"
     return after_sending, after_deadline
@@ -136,17 +136,17 @@ def ends_of(held: list[Held], ears: list[Ears], late_s: float) -> tuple[list[flo
 def leases_end_in_time(folder: Path) -> str:
     """A lease of 3 s that is no longer renewed expires on every node, and never before its 3 s are over."""
     with running(folder) as cluster, contextlib.ExitStack() as stack:
-        ears = [stack.enter_context(Ears(cluster.nodes[id].endpoint)) for id in cluster.nodes]
+        watches = [stack.enter_context(ExpiryWatch(cluster.nodes[id].endpoint)) for id in cluster.nodes]
         nodes = [stack.enter_context(Raw(cluster.nodes[id].endpoint)) for id in cluster.nodes]
 
-        def live(place: int) -> Held:
-            held = take(nodes[place % len(nodes)], f"lease/{place}", in_session=place % 2 == 1)
-            return renew_at_a_third(held, place // 2 % (RENEWALS + 1))
+        def live(index: int) -> Held:
+            held = take(nodes[index % len(nodes)], f"lease/{index}", in_session=index % 2 == 1)
+            return renew_at_a_third(held, index // 2 % (RENEWALS + 1))
 
         with ThreadPoolExecutor(LEASES) as pool:
             held = list(pool.map(live, range(LEASES)))
-        after_sending, after_deadline = ends_of(held, ears, LATE_S)
-        return f"{len(held)} leases of {TTL_S:.0f} s on {len(ears)} nodes: {said(after_sending, after_deadline)}"
+        after_sending, after_deadline = expiry_delays(held, watches, LATE_S)
+        return f"{len(held)} leases of {TTL_S:.0f} s on {len(watches)} nodes: {describe(after_sending, after_deadline)}"
 
 
 def leases_outlive_their_leader(folder: Path) -> str:
@@ -159,10 +159,10 @@ def leases_outlive_their_leader(folder: Path) -> str:
             leader = cluster.wait_until_whole()
             others = cluster.others(leader)
             with contextlib.ExitStack() as stack:
-                ears = [stack.enter_context(Ears(cluster.nodes[id].endpoint)) for id in others]
+                watches = [stack.enter_context(ExpiryWatch(cluster.nodes[id].endpoint)) for id in others]
                 raw = stack.enter_context(Raw(cluster.nodes[others[number % 2]].endpoint))
                 held = [
-                    take(raw, f"kill/{number}/{place}", in_session=place % 2 == 1) for place in range(LEASES_AT_A_KILL)
+                    take(raw, f"kill/{number}/{index}", in_session=index % 2 == 1) for index in range(LEASES_AT_A_KILL)
                 ]
                 for each in held:
                     each.renew_once()
@@ -170,9 +170,9 @@ def leases_outlive_their_leader(folder: Path) -> str:
                 wait_until(kill_at)
                 began = time.monotonic()
                 cluster.kill(leader)
-                cluster.wait_for_leader(*others, every_s=FINE_S)
+                cluster.wait_for_leader(*others, every_s=POLL_S)
                 elections.append(time.monotonic() - began)
-                sent, late = ends_of(held, ears, LATE_S + elections[-1])
+                sent, late = expiry_delays(held, watches, LATE_S + elections[-1])
             cluster.start(leader)
             sendings += sent
             deadlines += late
@@ -180,12 +180,12 @@ def leases_outlive_their_leader(folder: Path) -> str:
         with cluster.client() as client:
             assert list(client.list()) == []
         return (
-            f"{KILLS} kills, {LEASES_AT_A_KILL} leases each: {said(sendings, deadlines)}; without a leader for at most "
+            f"{KILLS} kills, {LEASES_AT_A_KILL} leases each: {describe(sendings, deadlines)}; without a leader for at most "
             f"{milliseconds(max(elections))}"
         )
 
 
-def said(after_sending: list[float], after_deadline: list[float]) -> str:
+def describe(after_sending: list[float], after_deadline: list[float]) -> str:
     return (
         f"ended {min(after_sending):.3f} to {max(after_sending):.3f} s after the last renewal was sent, at most "
         f"{milliseconds(max(after_deadline))} after the deadline in its answer"

@@ -33,12 +33,12 @@ LINK_HERE, LINK_THERE = "lockd-here", "lockd-there"
 OWN_NETWORK = ("unshare", "--net") if os.geteuid() == 0 else ("unshare", "--net", "--map-root-user")
 
 
-class Heirs:
+class Successors:
     """The clients that wait for the holders' locks. `granted` has the time at which each lock was granted, by name."""
 
     def __init__(self, client: LockdClient, names: list[str]) -> None:
         self.granted: dict[str, float] = {}
-        self._locks = {name: client.lock(name, ttl=30, owner="heir") for name in names}
+        self._locks = {name: client.lock(name, ttl=30, owner="successor") for name in names}
         self._threads = [threading.Thread(target=self._take, args=(name,), daemon=True) for name in names]
         self._may_leave = threading.Event()
         for thread in self._threads:
@@ -50,7 +50,7 @@ class Heirs:
             self.granted[name] = time.monotonic()
             self._may_leave.wait()
 
-    def inherit(self) -> None:
+    def wait_for_grants(self) -> None:
         """Waits until every one of the locks has been granted."""
         eventually(lambda: len(self.granted) == len(self._locks), WITHIN_S)
 
@@ -61,35 +61,35 @@ class Heirs:
 
 
 def losses(
-    cluster: Cluster, holders: Holders, runs: int, apart: Callable[[Heirs], None]
+    cluster: Cluster, holders: Holders, runs: int, isolate: Callable[[Successors], None]
 ) -> Iterator[tuple[Loss, float]]:
     """Yields, for each run, what its holder observed and when the next client was granted the lock.
 
-    `apart` must keep the holders from renewing until the waiting clients have the locks.
+    `isolate` must keep the holders from renewing until the waiting clients have the locks.
     """
     with cluster.client() as client:
         for first in range(0, runs, AT_ONCE):
             names = [f"run/{number}" for number in range(first, min(first + AT_ONCE, runs))]
             holders.take(cluster.nodes[1].endpoint, names, TTL_S)
-            heirs = Heirs(client, names)
-            apart(heirs)
+            successors = Successors(client, names)
+            isolate(successors)
             seen = holders.losses()
-            heirs.leave()
+            successors.leave()
             for name in names:
-                yield seen[name], heirs.granted[name]
+                yield seen[name], successors.granted[name]
 
 
 # ---- the scenarios
 
 
 def paused_holders(folder: Path, runs: int) -> str:
-    def apart(heirs: Heirs) -> None:
+    def isolate(successors: Successors) -> None:
         holders.pause()
-        heirs.inherit()
-        holders.go_on()
+        successors.wait_for_grants()
+        holders.resume()
 
     with running(folder, 1) as cluster, Holders() as holders:
-        for loss, granted in losses(cluster, holders, runs, apart):
+        for loss, granted in losses(cluster, holders, runs, isolate):
             assert loss.owned < granted <= loss.not_owned, f"granted to the next at {granted}: {loss}"
     return f"{runs} of {runs} paused past the ttl of {TTL_S:g} s never owned the lock again after they woke"
 
@@ -98,9 +98,9 @@ def cut_off_holders(folder: Path, runs: int) -> str:
     """Cuts the holders off from the cluster. This process must have a network namespace of its own."""
     ahead = []
 
-    def apart(heirs: Heirs) -> None:
+    def isolate(successors: Successors) -> None:
         _ip("link", "set", LINK_HERE, "down")
-        heirs.inherit()
+        successors.wait_for_grants()
         _ip("link", "set", LINK_HERE, "up")
 
     _ip("link", "set", "lo", "up")
@@ -113,10 +113,10 @@ def cut_off_holders(folder: Path, runs: int) -> str:
         holders.run("ip", "link", "set", LINK_THERE, "up")
         _ip("link", "set", LINK_HERE, "up")
         with running(folder, 1, host=HERE, settings={"insecure": True}) as cluster:
-            for loss, granted in losses(cluster, holders, runs, apart):
+            for loss, granted in losses(cluster, holders, runs, isolate):
                 assert loss.owned < granted, f"granted to the next at {granted}: {loss}"
-                assert max(loss.told, loss.not_owned) < granted, f"granted to the next at {granted}: {loss}"
-                ahead.append(granted - max(loss.told, loss.not_owned))
+                assert max(loss.notified, loss.not_owned) < granted, f"granted to the next at {granted}: {loss}"
+                ahead.append(granted - max(loss.notified, loss.not_owned))
     return f"{runs} of {runs} without a network knew of their loss before the next had the lock: {spread(ahead)} before"
 
 

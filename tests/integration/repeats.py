@@ -28,49 +28,49 @@ WITHDRAWN_BY_MS = 4_000
 """By this time a node has withdrawn a call whose connection broke. It does so after 2 s."""
 
 WITHIN_S = 30.0
-TURNS_EACH = 3
+REPEATS = 3
 
 
 @dataclass
 class Nodes:
-    """The stubs of three nodes: `here` gets the first attempt, `there` the second, and `looking_on` observes."""
+    """The stubs of three nodes: `here` gets the first attempt, `there` the second, and `observer` observes."""
 
     here: Raw
     there: Raw
-    looking_on: Raw
+    observer: Raw
 
     @property
     def all(self) -> tuple[Raw, ...]:
-        return self.here, self.there, self.looking_on
+        return self.here, self.there, self.observer
 
     def waiters(self, name: str) -> int:
-        return int(self.looking_on.get(pb.GetRequest(name=name), timeout=CALL_S).waiters_count)
+        return int(self.observer.get(pb.GetRequest(name=name), timeout=CALL_S).waiters_count)
 
     def token(self, name: str) -> int:
         """Returns the fencing token of the lock's holder, or 0 if the lock is free."""
-        holders = self.looking_on.get(pb.GetRequest(name=name), timeout=CALL_S).holders
+        holders = self.observer.get(pb.GetRequest(name=name), timeout=CALL_S).holders
         return int(holders[0].token) if holders else 0
 
     def lease_remaining_ms(self, name: str) -> int:
-        (holder,) = self.looking_on.get(pb.GetRequest(name=name), timeout=CALL_S).holders
+        (holder,) = self.observer.get(pb.GetRequest(name=name), timeout=CALL_S).holders
         return int(holder.lease_remaining_ms)
 
     def block(self, name: str) -> int:
         """Takes the lock so that others have to wait, and returns its fencing token."""
-        answer = self.looking_on.lock(
-            pb.LockRequest(name=name, ttl_ms=TTL_MS, request=self.looking_on.request()), timeout=CALL_S
+        answer = self.observer.lock(
+            pb.LockRequest(name=name, ttl_ms=TTL_MS, request=self.observer.request()), timeout=CALL_S
         )
         assert answer.acquired
         return int(answer.token)
 
     def unblock(self, token: int) -> None:
-        assert self.looking_on.unlock(pb.UnlockRequest(token=token), timeout=CALL_S).released
+        assert self.observer.unlock(pb.UnlockRequest(token=token), timeout=CALL_S).released
 
     def wait_on_the_clock(self, ms: int) -> None:
         """Waits until the cluster's clock has advanced by `ms`."""
         asked = pb.GetRequest(name="the clock")  # Each Get is a log entry, which advances the clock.
-        goal = self.looking_on.get(asked, timeout=CALL_S).clock_ms + ms
-        eventually(lambda: self.looking_on.get(asked, timeout=CALL_S).clock_ms >= goal, WITHIN_S)
+        goal = self.observer.get(asked, timeout=CALL_S).clock_ms + ms
+        eventually(lambda: self.observer.get(asked, timeout=CALL_S).clock_ms >= goal, WITHIN_S)
 
 
 @contextlib.contextmanager
@@ -109,7 +109,7 @@ def a_lost_answer_is_asked_for_again(folder: Path) -> str:
             assert reason(call) == grpc.StatusCode.UNAVAILABLE.name, "the client does not know"
         eventually(lambda: nodes.lease_remaining_ms("once") <= TTL_MS - HAS_PASSED_MS, WITHIN_S)
         left = [nodes.lease_remaining_ms("once")]
-        for attempt, node in enumerate((nodes.there, nodes.looking_on, nodes.here), start=2):
+        for attempt, node in enumerate((nodes.there, nodes.observer, nodes.here), start=2):
             asked.attempt = attempt
             answer = node.lock(asked, timeout=CALL_S)
             assert (answer.outcome, answer.token) == (pb.GRANTED, token)
@@ -131,11 +131,11 @@ def a_withdrawn_call_frees_nothing_of_another(folder: Path) -> str:
     """A wait that breaks or is cancelled on one node does not release what its retry was granted through another."""
     with running(folder) as cluster, stubs(cluster) as nodes, ThreadPoolExecutor(8) as pool:
         kinds = (broke_off_and_came_back, came_back_and_broke_off, granted_unheard_and_came_back)
-        turns = [(kind, f"{kind.__name__}/{turn}") for kind in kinds for turn in range(TURNS_EACH)]
+        turns = [(kind, f"{kind.__name__}/{turn}") for kind in kinds for turn in range(REPEATS)]
         held = dict(pool.map(lambda turn: (turn[1], turn[0](nodes, turn[1])), turns))
-        gone = [pool.submit(broke_off_for_good, nodes, f"for-good/{turn}") for turn in range(TURNS_EACH)]
+        gone = [pool.submit(broke_off_for_good, nodes, f"for-good/{turn}") for turn in range(REPEATS)]
         steps = list(itertools.permutations(("unblock", "cancel", "again")))
-        races = [(order, f"{'-'.join(order)}/{turn}") for order in steps for turn in range(TURNS_EACH)]
+        races = [(order, f"{'-'.join(order)}/{turn}") for order in steps for turn in range(REPEATS)]
         raced = dict(pool.map(lambda race: (race[1], cancelled_and_came_back(nodes, race[1], race[0])), races))
         won = {name: token for name, token in raced.items() if token}
         for each in gone:
@@ -160,7 +160,7 @@ def broke_off_and_came_back(nodes: Nodes, name: str) -> int:
         request = client.request()
         first = client.lock.future(waiting(name, request, 1))
         eventually(lambda: nodes.waiters(name) == 1, WITHIN_S)
-        rival = nodes.looking_on.lock.future(waiting(name, nodes.looking_on.request(), 1))
+        rival = nodes.observer.lock.future(waiting(name, nodes.observer.request(), 1))
         eventually(lambda: nodes.waiters(name) == 2, WITHIN_S)
         proxy.refuse()
         assert reason(first) == grpc.StatusCode.UNAVAILABLE.name
@@ -238,7 +238,7 @@ def cancelled_and_came_back(nodes: Nodes, name: str, order: tuple[str, ...]) -> 
     for step in order:
         match step:
             case "unblock":
-                freed = nodes.looking_on.unlock.future(pb.UnlockRequest(token=blocking))
+                freed = nodes.observer.unlock.future(pb.UnlockRequest(token=blocking))
             case "cancel":
                 first.cancel()
             case _:

@@ -31,12 +31,12 @@ from tests.support.workloads import contending
 
 Scenario = Callable[[Path], str]
 
-FINE_S = 0.002
+POLL_S = 0.002
 """The polling interval for conditions whose time is measured."""
 
 KILLS = 5
 KILLS_UNDER_LOAD = 2
-HAND_OVERS = 2
+TRANSFERS = 2
 ACKNOWLEDGED = 300
 ROUNDS = 25
 ROUND_OF_THE_KILL = 12
@@ -213,7 +213,7 @@ def one_winner_a_round(folder: Path) -> str:
                 killed_at = time.monotonic()
                 cluster.kill(leader)
             answers = contenders.answers()
-            winners = [place for place, answer in enumerate(answers) if answer["token"]]
+            winners = [index for index, answer in enumerate(answers) if answer["token"]]
             assert len(winners) == 1, f"round {number}: {answers}"
             tokens.append(answers[winners[0]]["token"])
             assert contenders.processes[winners[0]].call("release") is True, f"round {number}"
@@ -246,7 +246,7 @@ def leaders_are_killed(folder: Path) -> str:
                 assert process is not None
                 began = time.monotonic()
                 process.send_signal(signal.SIGKILL)
-                cluster.wait_for_leader(*others, every_s=FINE_S)
+                cluster.wait_for_leader(*others, every_s=POLL_S)
                 until_leader.append(time.monotonic() - began)
                 assert client.try_lock(f"after-kill/{number}", ttl=0).acquired
                 until_lock.append(time.monotonic() - began)
@@ -261,14 +261,14 @@ def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
     """On SIGTERM the leader transfers leadership and exits with 0, and no client's call fails."""
     with running(folder) as cluster, under_load(cluster) as load:
         stopped = []
-        for _ in range(HAND_OVERS):
+        for _ in range(TRANSFERS):
             leader = cluster.wait_for_leader()
             others = cluster.others(leader)
             process = cluster.nodes[leader].process
             assert process is not None
             began = time.monotonic()
             process.send_signal(signal.SIGTERM)
-            cluster.wait_for_leader(*others, every_s=FINE_S)
+            cluster.wait_for_leader(*others, every_s=POLL_S)
             stopped.append(time.monotonic() - began)
             assert cluster.wait_for_exit(leader) == 0
             load.wait_for_grants(50)
@@ -279,7 +279,7 @@ def the_leader_is_told_to_stop_under_load(folder: Path) -> str:
         assert retries == 0, f"{retries} calls had to be retried"
         check_holds(cluster, load.held)
         return (
-            f"{HAND_OVERS} leadership transfers, {spread(stopped)} to the next leader; "
+            f"{TRANSFERS} leadership transfers, {spread(stopped)} to the next leader; "
             f"{describe_calls(load.total)}, none failed; exit code 0"
         )
 
@@ -293,7 +293,7 @@ def the_leader_stands_still(folder: Path) -> str:
             before = take(client, ["before"])["before"]
             began = time.monotonic()
             with cluster.paused(leader):
-                cluster.wait_for_leader(*others, every_s=FINE_S)
+                cluster.wait_for_leader(*others, every_s=POLL_S)
                 took_over_after = time.monotonic() - began
                 assert client.unlock(before).released
                 during = take(client, ["before", "during"])

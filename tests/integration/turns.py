@@ -93,8 +93,8 @@ def check_nobody_is_passed(turns: list[Turn]) -> int:
     while the earlier one was waiting.
     """
     pairs = 0
-    for place, turn in enumerate(turns):
-        for later in islice(turns, place + 1, None):
+    for index, turn in enumerate(turns):
+        for later in islice(turns, index + 1, None):
             if later.arrived > turn.granted:
                 break
             if not turn.is_compatible_with(later):
@@ -131,8 +131,8 @@ def waiters_take_turns(folder: Path) -> str:
     """Processes that keep queueing for one lock are granted it in order of arrival, even if the leader is killed."""
     goal = PROCESSES * ROUNDS
     with running(folder) as cluster, Contenders(PROCESSES, cluster.endpoints()) as contenders:
-        for place, process in enumerate(contenders.processes):
-            process.call("take_turns", wants=[["one name", False]], label=f"process-{place}", rounds=ROUNDS)
+        for index, process in enumerate(contenders.processes):
+            process.call("take_turns", wants=[["one name", False]], label=f"process-{index}", rounds=ROUNDS)
         eventually(lambda: granted(contenders) >= goal // 2, WITHIN_S, every_s=0.002)
         leader = cluster.wait_for_leader()
         before = granted(contenders)
@@ -169,11 +169,11 @@ def readers_let_writers_through(folder: Path) -> str:
     size = READER_PROCESSES + WRITER_PROCESSES
     with running(folder) as cluster, Contenders(size, cluster.endpoints()) as contenders:
         readers, writers = contenders.processes[:READER_PROCESSES], contenders.processes[READER_PROCESSES:]
-        for place, process in enumerate(readers):
+        for index, process in enumerate(readers):
             for thread in range(THREADS_EACH):
-                process.call("take_turns", wants=[["page", True]], label=f"readers/{place}-{thread}", rounds=0)
-        for place, process in enumerate(writers):
-            process.call("take_turns", wants=[["page", False]], label=f"writers/{place}", rounds=WRITER_ROUNDS)
+                process.call("take_turns", wants=[["page", True]], label=f"readers/{index}-{thread}", rounds=0)
+        for index, process in enumerate(writers):
+            process.call("take_turns", wants=[["page", False]], label=f"writers/{index}", rounds=WRITER_ROUNDS)
         return waits_of(cluster, ("writers", writers), ("readers", readers))
 
 
@@ -209,12 +209,12 @@ def waits_of(cluster: Cluster, rare: tuple[str, list[Contender]], endless: tuple
 def a_ring_is_refused(folder: Path) -> str:
     """When each of several agents wants the next one's lock, the wait that closes the cycle is refused and names it."""
     with running(folder) as cluster, Contenders(RING, cluster.endpoints()) as contenders, cluster.client() as client:
-        names = [f"ring/{place}" for place in range(RING)]
+        names = [f"ring/{index}" for index in range(RING)]
         sessions = [process.call("hold", name=name) for process, name in zip(contenders.processes, names, strict=True)]
         *waiting, last = contenders.processes
-        for place, process in enumerate(waiting):
-            process.ask("want", name=names[place + 1])
-            wait_for_a_waiter(client, names[place + 1])
+        for index, process in enumerate(waiting):
+            process.ask("want", name=names[index + 1])
+            wait_for_a_waiter(client, names[index + 1])
         refused = last.call("want", name=names[0])
         assert refused["token"] == 0, refused
         cycle = refused["cycle"]
