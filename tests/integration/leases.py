@@ -180,8 +180,8 @@ def leases_outlive_their_leader(folder: Path) -> str:
         with cluster.client() as client:
             assert list(client.list()) == []
         return (
-            f"{KILLS} kills, {LEASES_AT_A_KILL} leases each: {describe(sendings, deadlines)}; without a leader for at most "
-            f"{milliseconds(max(elections))}"
+            f"{KILLS} kills, {LEASES_AT_A_KILL} leases each: {describe(sendings, deadlines)}; "
+            f"without a leader for at most {milliseconds(max(elections))}"
         )
 
 

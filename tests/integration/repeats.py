@@ -97,7 +97,7 @@ def reason(call: Any) -> str:
 
 
 def a_lost_answer_is_asked_for_again(folder: Path) -> str:
-    """A request that is retried through other nodes after a lost reply takes effect once, and reports the time left."""
+    """A request that is retried on other nodes after a lost reply takes effect once, and reports the time left."""
     with running(folder) as cluster, stubs(cluster) as nodes:
         with Proxy(nodes.here.port) as proxy, Raw(proxy.endpoint) as client:
             asked = pb.LockRequest(name="once", ttl_ms=TTL_MS, request=client.request(), attempt=1)

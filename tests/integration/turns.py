@@ -163,9 +163,7 @@ def waiters_take_turns(folder: Path) -> str:
 
 
 def readers_let_writers_through(folder: Path) -> str:
-    """A constant stream of readers does not starve writers: no request overtakes an earlier one that it conflicts
-    with.
-    """
+    """A stream of readers does not starve writers: no request overtakes an earlier one that conflicts with it."""
     size = READER_PROCESSES + WRITER_PROCESSES
     with running(folder) as cluster, Contenders(size, cluster.endpoints()) as contenders:
         readers, writers = contenders.processes[:READER_PROCESSES], contenders.processes[READER_PROCESSES:]
@@ -207,7 +205,7 @@ def waits_of(cluster: Cluster, rare: tuple[str, list[Contender]], endless: tuple
 
 
 def a_ring_is_refused(folder: Path) -> str:
-    """When each of several agents wants the next one's lock, the wait that closes the cycle is refused and names it."""
+    """When each agent wants the next one's lock, the wait that closes the cycle is refused and lists that cycle."""
     with running(folder) as cluster, Contenders(RING, cluster.endpoints()) as contenders, cluster.client() as client:
         names = [f"ring/{index}" for index in range(RING)]
         sessions = [process.call("hold", name=name) for process, name in zip(contenders.processes, names, strict=True)]
@@ -235,9 +233,7 @@ def wait_for_a_waiter(client: LockdClient, name: str) -> None:
 
 
 def tasks_and_threads_of_one_client(folder: Path) -> str:
-    """Threads that share one session, and tasks that share another, all get one lock in turn without a false
-    deadlock.
-    """
+    """Threads in one session and tasks in another all get one lock in turn, without a false deadlock."""
     tokens: list[int] = []  # Only the holder of the lock appends to this list.
     with running(folder) as cluster:
 
