@@ -8,8 +8,7 @@ from enum import Enum
 from msgspec import Struct
 
 from lockd.machine.commands import Call, Counted, Key, Kind, Mode, Role, Want
-from lockd.machine.tables import Hold, Waiter
-from lockd.machine.tables import Link as Link
+from lockd.machine.tables import Hold, Link, Waiter
 
 
 class Holder(Struct, frozen=True, gc=False, kw_only=True):

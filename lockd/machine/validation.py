@@ -43,10 +43,3 @@ def check_key(key: c.Key) -> str:
     elif key.id[:1] != c.FREE_ID or len(key.id) == 1:
         return "key: unknown form of request ID"
     return ""
-
-
-def unsound(command: c.Command) -> str:
-    """Deprecated: use apply.validation_error()."""
-    from lockd.machine.apply import validation_error
-
-    return validation_error(command)

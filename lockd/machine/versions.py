@@ -6,11 +6,6 @@ force, and a new command sets `since` in its row of apply.COMMANDS. A service th
 apply.is_in_force() first, and returns an error if it is not.
 """
 
-from collections.abc import Mapping
-
-from lockd.machine.commands import ChangeMember, Command, ListQuotas, SetQuota
-from lockd.machine.state import State
-
 FIRST = 1
 """The original version. It covers every command and rule that names no later one."""
 
@@ -30,11 +25,3 @@ ON_DEMAND = frozenset({QUOTAS})
 """The leader enables these versions only when a caller needs them, so that the upgrade can be rolled back until then.
 It enables any other version as soon as all members support it.
 """
-
-SINCE: Mapping[type[Command], int] = {ChangeMember: MEMBERS, SetQuota: QUOTAS, ListQuotas: QUOTAS}
-"""Commands that came later."""
-
-
-def is_in_force(state: State, kind: type[Command]) -> bool:
-    """Whether all members know this command. It must not enter the log before."""
-    return SINCE.get(kind, FIRST) <= max(state.scalars.version, FIRST)

@@ -6,7 +6,7 @@ import pytest
 
 from lockd.access import validation
 from lockd.access.errors import Reason, Refused
-from lockd.access.rules import rule_of
+from lockd.access.rules import RULES, rule_of
 from lockd.config import Limits
 from lockd.machine import commands as c
 
@@ -171,3 +171,8 @@ def test_a_request_id_has_one_of_two_forms(id, client, sequence, message):
     with pytest.raises(Refused) as raised:
         validation.check_id(id, client, sequence)
     assert str(raised.value) == message
+
+
+def test_every_command_with_a_request_id_counts_towards_the_limit_on_records():
+    with_id = {kind for kind in RULES if "request" in kind.__annotations__}
+    assert {kind for kind, rule in RULES.items() if rule.is_recorded} == with_id | {c.Cancel}

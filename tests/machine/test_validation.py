@@ -2,14 +2,14 @@
 enters the log.
 """
 
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lockd.machine import commands as c
-from lockd.machine.apply import apply, validation_error
+from lockd.machine.apply import COMMANDS, apply, validation_error
 from lockd.machine.state import State
 from lockd.machine.validation import DURATION_MAX_MS, SEQUENCE_MAX
 from lockd.raft import codec
@@ -169,3 +169,8 @@ def test_whatever_is_sound_is_applied_and_stored(entries: list[tuple[int, list[c
         assert list(state.invariants()) == []
         stored = ((key, value or b"") for key, value in image.items())
         assert list(State.restored(codec.decode_records(stored)).all_records()) == list(state.all_records())
+
+
+def test_every_command_has_one_handler():
+    assert set(COMMANDS) == set(get_args(c.Command))
+    assert all(bool(handler.change) != bool(handler.read) for handler in COMMANDS.values())

@@ -6,10 +6,8 @@ lock with two shared holders counts twice, and a re-entered lock still counts on
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any
 
 from lockd.machine.commands import Want
-from lockd.machine.outcomes import QuotaUsage
 from lockd.machine.tables import Hold, QuotaKey, Waiter
 
 
@@ -68,8 +66,3 @@ class QuotaCounters:
                 key = QuotaKey(name[:length], "")
                 if key in self._counters:
                     yield key
-
-
-def all_used(state: Any, key: QuotaKey) -> tuple[QuotaUsage, ...]:
-    """Deprecated: use State.quota_usage()."""
-    return tuple(state.quota_usage(key))
