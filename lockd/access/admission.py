@@ -58,9 +58,6 @@ GENERATED_ID_RECENT_S = 200.0
 Answer = o.Outcome | Exception
 """A caller receives an outcome, a Refused error, or an unexpected exception that indicates a bug."""
 
-_UNREDACTED = frozenset((o.Granted, o.Released, o.Renewed, o.Kept))
-"""These outcomes end a call and need no redaction, so they are passed to the caller unchanged."""
-
 
 class Pending(Struct, eq=False):
     """Tracks one caller's command from admission until its final answer."""
@@ -177,15 +174,11 @@ class Admission:
     def _on_outcomes(
         self, admitted: dict[int, P], timeout: Patience, on_answers: OnAnswers[P], results: Sequence[Told]
     ) -> None:
-        """Turns the replica's outcomes into answers for the caller, and releases the capacity of finished calls."""
+        """Turns the replica's outcomes into answers for the caller, or retries a command whose generated ID expired."""
         answers: list[tuple[P, Answer]] = []
-        ended = 0
         for number, outcome in results:
             pending = admitted[number] if type(outcome) is o.Queued else admitted.pop(number)
-            if type(outcome) in _UNREDACTED and not (pending.is_parked or pending.is_audited):
-                pending.outcome, ended = outcome, ended + pending.weight
-                answers.append((pending, outcome))
-            elif outcome is o.Refusal.TOO_OLD and self._has_recent_generated_id(pending):
+            if outcome is o.Refusal.TOO_OLD and self._has_recent_generated_id(pending):
                 pending.command = with_new_id(pending.command, self.replica.calls.new_call(), self.clock_ms)
                 self._send({pending.command.call.number: pending}, pending.caller, timeout, on_answers)
             else:
@@ -193,8 +186,6 @@ class Admission:
                     answers.append((pending, self._answer(pending, outcome)))
                 except Exception as fault:  # noqa: BLE001  # it goes to the caller, not the replica's loop
                     answers.append(_failed(pending, fault))
-        if ended:
-            self.caller_limits.end(pending.caller.key, ended, is_parked=False)
         if answers:
             on_answers(answers)
 
@@ -214,8 +205,6 @@ class Admission:
             return _refused(pending, outcome)
         if type(outcome) is o.Opened:
             caller_limits.opened(outcome.session, caller)
-        if self.authority.is_open:
-            return outcome
         return self.authority.redact_outcome(caller.credential, pending.command, outcome)
 
     def abandon(self, pending: Pending) -> None:

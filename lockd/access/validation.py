@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from lockd.access.errors import Reason, Refused
 from lockd.config import Limits
 from lockd.machine import commands as c
-from lockd.machine.commands import NONE_ANSWERED
 from lockd.machine.constants import TOKEN_MAX
 from lockd.machine.validation import SEQUENCE_MAX
 
@@ -85,11 +84,10 @@ def check_request(request: c.Request) -> None:
     value harms only the caller, whose late duplicate may take effect again once its record has expired.
     """
     key, _, not_after_ms, answered = request
-    if not 1 < len(key.id) <= REQUEST_ID_BYTES_MAX:
-        check_key(key)
+    check_key(key)
     if not not_after_ms:
         raise invalid("request.not_after_ms", "is missing; set it to the last clock_ms received + 240000")
-    if answered is not None and answered is not NONE_ANSWERED:
+    if answered is not None:
         _check_answered(answered)
 
 

@@ -216,17 +216,14 @@ class Turn:
         """Describes what blocks these locks: up to HOLDERS_REPORTED_MAX holders, the number of waiters, and the
         end of the longest lock delay.
         """
-        holders: list[Holder] = []
+        found: list[Holder] = []
         waiters = delayed_until_ms = 0
         for name in names:
             lock = self.state.lock(name)
             waiters += len(lock.queue)
             delayed_until_ms = max(delayed_until_ms, lock.delayed_until_ms)
-            holders += self.holders(name, HOLDERS_REPORTED_MAX - len(holders))
-        return Conflict(tuple(holders), waiters, delayed_until_ms)
-
-    def holders(self, name: str, limit: int) -> list[Holder]:
-        return holders(self.state, name, limit)
+            found += holders(self.state, name, HOLDERS_REPORTED_MAX - len(found))
+        return Conflict(tuple(found), waiters, delayed_until_ms)
 
 
 def holders(state: State, name: str, limit: int) -> list[Holder]:

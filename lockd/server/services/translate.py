@@ -17,9 +17,7 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.idless_calls import generate_request
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.commands import NONE_ANSWERED
 from lockd.machine.tables import Link
-from lockd.machine.validation import SEQUENCE_MAX
 from lockd.server.services import paging
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -72,18 +70,13 @@ def decoded(kind: type[Message], bytes_max: int, data: bytes) -> Message | Refus
 
 def request(message: Any, call: c.Call, context: RequestContext) -> c.Request:
     """Builds a command's Request from the message's `request` field, or generates a request ID if that is not set."""
-    id = message.request
-    not_after_ms = id.not_after_ms
-    if not not_after_ms and not message.HasField("request"):
+    if not message.HasField("request"):
         return generate_request(call, context.identity, context.clock_ms)
-    client, sequence = id.client, id.sequence
-    if len(client) != validation.CLIENT_BYTES or not 0 < sequence <= SEQUENCE_MAX or id.id:
-        return c.Request(key(id, context.identity), digest(message), not_after_ms)
-    below, spans, answered = id.answered_below, id.answered, NONE_ANSWERED
-    if below or spans:
-        answered = c.Answered(below, tuple([(span.first, span.last) for span in spans[:]]) if spans else ())
-    request_key = c.Key(context.identity, c.CLIENT_ID + client + sequence.to_bytes(8))
-    return c.Request(request_key, digest(message), not_after_ms, answered)
+    id = message.request
+    answered = None
+    if id.client:
+        answered = c.Answered(id.answered_below, tuple([(span.first, span.last) for span in id.answered[:]]))
+    return c.Request(key(id, context.identity), digest(message), id.not_after_ms, answered)
 
 
 def key(id: pb.RequestId, caller: str) -> c.Key:
@@ -213,17 +206,17 @@ def is_stale(message: pb.IsLockedRequest | pb.GetRequest | pb.ListRequest) -> bo
 
 
 def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    if type(outcome) is o.Granted:  # the common case, checked first
-        return {
-            "outcome": pb.GRANTED,
-            "acquired": True,
-            "token": outcome.token,
-            "lease_remaining_ms": outcome.lease_remaining_ms,
-            "waited_ms": outcome.waited_ms,
-            "count": outcome.count,
-            "clock_ms": clock_ms,
-        }
     match outcome:
+        case o.Granted():
+            return {
+                "outcome": pb.GRANTED,
+                "acquired": True,
+                "token": outcome.token,
+                "lease_remaining_ms": outcome.lease_remaining_ms,
+                "waited_ms": outcome.waited_ms,
+                "count": outcome.count,
+                "clock_ms": clock_ms,
+            }
         case o.Queued(position):
             return {"outcome": pb.QUEUED, "queue_position": position, "clock_ms": clock_ms}
         case o.HeldByOther(conflict):
@@ -246,9 +239,9 @@ def lock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
 
 
 def unlock_response(outcome: o.Outcome, clock_ms: int) -> Fields:
-    if type(outcome) is o.Released:
-        return {"outcome": pb.RELEASED, "released": True, "count": outcome.count, "clock_ms": clock_ms}
     match outcome:
+        case o.Released():
+            return {"outcome": pb.RELEASED, "released": True, "count": outcome.count, "clock_ms": clock_ms}
         case o.NotHeld(found):
             return {"outcome": pb.NOT_HELD, "holders": holders(found), "clock_ms": clock_ms}
         case o.Cancelled():
