@@ -9,10 +9,8 @@ from lockd.access.errors import Reason, Refused
 from lockd.access.limits.slots import Places
 from lockd.raft.history.query import Ask, Past, read
 from lockd.raft.history.records import Place
-from lockd.server.services import translate
+from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
-
-LIMIT, LIMIT_MAX = 100, 1000
 
 READERS_MAX = 16
 """A node serves at most this many History calls at once, because they share its worker thread."""
@@ -55,15 +53,11 @@ def _query(message: pb.HistoryRequest) -> Ask:
     """Converts a History request into a query. Raises Refused if its fields conflict or are out of range."""
     if message.name and message.prefix:
         raise Refused(Reason.INVALID_ARGUMENT, "name cannot be combined with prefix; give one of them")
-    if message.limit > LIMIT_MAX:
-        raise Refused(
-            Reason.INVALID_ARGUMENT, f"limit is {message.limit}; it must be 1 to {LIMIT_MAX}, or 0 for {LIMIT}"
-        )
     return Ask(
         name=message.name,
         prefix=message.prefix,
         after=_cursor(message),
-        limit=message.limit or LIMIT,
+        limit=paging.page_size(message.limit),
         from_wall_ms=message.from_unix_ms,
         until_wall_ms=message.until_unix_ms,
     )

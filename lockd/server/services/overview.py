@@ -13,14 +13,11 @@ from typing import TypeVar
 from lockd.access import validation
 from lockd.access.admission import Admission
 from lockd.access.caller import Caller
-from lockd.access.errors import Reason, Refused
 from lockd.machine.state import State
 from lockd.machine.tables import Lease, Waiter
 from lockd.machine.transaction import holders
-from lockd.server.services import translate
+from lockd.server.services import paging, translate
 from lockd_client.proto import lockd_pb2 as pb
-
-LIMIT, LIMIT_MAX = 100, 1000
 
 ROWS_PER_CHUNK = 5_000
 
@@ -36,7 +33,7 @@ class Overview:
 
         If the request has a fencing token, it returns the locks for which that hold's agent is waiting.
         """
-        admission, limit = self._admission, _limit(message.limit)
+        admission, limit = self._admission, paging.page_size(message.limit)
         policy, state = admission.authority, admission.replica.state
         validation.check_text("prefix", message.prefix, admission.limits.name_bytes, "name_bytes")
         if message.token and not message.prefix:
@@ -62,7 +59,7 @@ class Overview:
 
     async def ListSessions(self, message: pb.ListSessionsRequest, caller: Caller) -> pb.ListSessionsResponse:  # noqa: N802 - gRPC's name
         """Returns a page of sessions in ID order. A caller that is restricted to prefixes sees only its own."""
-        admission, limit = self._admission, _limit(message.limit)
+        admission, limit = self._admission, paging.page_size(message.limit)
         policy, state = admission.authority, admission.replica.state
         policy.check_known(caller.credential)
         is_restricted = policy.is_bound(caller.credential)
@@ -85,13 +82,6 @@ class Overview:
     def _staleness(self) -> pb.Staleness:
         replica = self._admission.replica
         return pb.Staleness(applied_index=replica.journal.applied, news_age_ms=replica.news_age_ms)
-
-
-def _limit(requested: int) -> int:
-    """Returns the page size for a request's `limit`. Raises Refused if that is too large."""
-    if requested > LIMIT_MAX:
-        raise Refused(Reason.INVALID_ARGUMENT, f"limit is {requested}; it must be 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
-    return requested or LIMIT
 
 
 async def _in_chunks(rows: Iterable[Row]) -> AsyncIterator[Row]:

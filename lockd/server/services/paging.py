@@ -6,8 +6,12 @@ Sizes are estimated from the lengths of the strings, plus an allowance for the r
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
+from lockd.access.errors import Reason, Refused
 from lockd.machine import outcomes as o
 from lockd.machine.tables import Link
+
+LIMIT, LIMIT_MAX = 100, 1000
+"""These are the default and the largest page size of History, ListAwaited and ListSessions."""
 
 BYTES_MAX = 1024 * 1024
 """One list in a response is truncated to this many bytes, but always keeps its first entry."""
@@ -20,6 +24,13 @@ PAIR_BYTES = 8
 
 T = TypeVar("T")
 EntryT = TypeVar("EntryT", o.Holder, o.WaiterInfo)
+
+
+def page_size(requested: int) -> int:
+    """Returns the page size for a request's `limit`. Raises Refused if that is too large."""
+    if requested > LIMIT_MAX:
+        raise Refused(Reason.INVALID_ARGUMENT, f"limit is {requested}; it must be 1 to {LIMIT_MAX}, or 0 for {LIMIT}")
+    return requested or LIMIT
 
 
 def page(found: o.HoldPage) -> o.HoldPage:
