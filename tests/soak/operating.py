@@ -158,7 +158,7 @@ class Operator:
             return "which comes back by itself"
         eventually(lambda: self.cluster.status(id), WITHIN_S)
         replaced = run(None, "member", "replace", str(id), "--cluster", str(self.cluster.file))
-        if "answers on its disk" in replaced.output:  # The cluster has already replaced it.
+        if "is a member, and" in replaced.output:  # The cluster has already replaced it.
             return "which was replaced before the command came"
         assert replaced.exit_code == 0, replaced.output
         return "which is replaced by command"
