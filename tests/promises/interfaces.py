@@ -7,6 +7,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -42,8 +43,13 @@ def _json(commit: str, name: str) -> Any:
     return json.loads((RELEASES / commit / name).read_text())
 
 
+@cache
+def _todays_surface() -> str:
+    return _printed("surface.py", [])
+
+
 def _python(commit: str) -> Iterator[str]:
-    return python_api.broken((RELEASES / commit / "python.txt").read_text(), _printed("surface.py", []))
+    return python_api.broken((RELEASES / commit / "python.txt").read_text(), _todays_surface())
 
 
 def _protocols(commit: str) -> Iterator[str]:
