@@ -1,8 +1,9 @@
-"""The commands of `lockd` with their flags and exit codes, as click knows them; and what of a release's is gone today.
+"""Describes the commands, flags and exit codes of `lockd`, and finds what a release offered that is broken today.
 
     python command_line.py
 
-prints those of the lockd on PYTHONPATH, and imports nothing else of the tests.
+This prints the description of the lockd on PYTHONPATH. It also runs with a release's code, so it imports no other test
+module.
 """
 
 import json
@@ -15,22 +16,22 @@ from lockd.cli import main
 from lockd.cli.exits import MEANINGS
 
 SAMPLES = ("17", "1.5", "-1", "forever", "a/b")
-"""Each is given to each flag and argument. What a release made of those that it took, a later one does, too."""
+"""Values that are tried on every flag and argument. If a release accepted one, later versions must parse it alike."""
 
 Described = Mapping[str, Any]
 
 
 def described(beside: Described | None = None) -> Described:
-    """exit_codes; commands: by what is typed, their flags (by all of their spellings) and arguments.
+    """Returns the exit codes, and the flags and arguments of every command.
 
-    beside: a release's, whose values are tried, too.
+    `beside` is a release's description. The values that it accepted are tried in addition to SAMPLES.
     """
     samples = {*SAMPLES, *(_taken(beside["commands"]) if beside else ())}
     return {"exit_codes": sorted(MEANINGS), "commands": dict(_commands(main, "lockd", sorted(samples)))}
 
 
 def _taken(part: Any) -> Iterator[str]:
-    """All values that some flag or argument took."""
+    """Yields every value that some flag or argument in a description accepted."""
     if isinstance(part, dict):
         yield from part.get("takes") or ()
         part = list(part.values())
@@ -68,7 +69,7 @@ def _flag(option: click.Option, samples: Sequence[str]) -> Described:
 
 
 def _parameter(parameter: click.Parameter, samples: Sequence[str]) -> Described:
-    """takes: what becomes of each sample."""
+    """Describes a flag or argument. Its `takes` maps each accepted sample to the parsed value."""
     values = [*samples, *getattr(parameter.type, "choices", ())]
     takes = {value: _converted(parameter, value) for value in values}
     return {
@@ -79,14 +80,14 @@ def _parameter(parameter: click.Parameter, samples: Sequence[str]) -> Described:
 
 
 def _converted(parameter: click.Parameter, value: str) -> str | None:
-    """None: it is refused."""
+    """Returns the parsed value as text, or None if the parameter rejects it."""
     try:
         return str(parameter.type.convert(value, parameter, None))
     except click.ClickException:
         return None
 
 
-# ---- what a script that was written for the release meets today
+# ---- comparing with a release
 
 
 def broken(released: Described, today: Described) -> Iterator[str]:
@@ -143,10 +144,10 @@ def _values(what: str, then: Described, now: Described) -> Iterator[str]:
         yield f"{what} takes {now['count']} values, not {then['count']}: scripts give it otherwise"
     if then.get("repeated") and not now.get("repeated"):
         yield f"{what} can no longer be repeated: all but the last are lost"
-    works_it_out = now.get("default") is None  # from other flags: what comes of it is seen when a script runs
-    if then.get("default") != now.get("default") and not works_it_out and not then["needed"]:
+    is_computed = now.get("default") is None  # It is computed from other flags; the programs' tests cover it.
+    if then.get("default") != now.get("default") and not is_computed and not then["needed"]:
         yield f"{what} has the default {now.get('default')!r}, not {then.get('default')!r}"
 
 
 if __name__ == "__main__":
-    print(json.dumps(described(), indent=1))  # noqa: T201  # what it is for
+    print(json.dumps(described(), indent=1))  # noqa: T201  # This is the script's output.

@@ -1,6 +1,6 @@
-"""Data directories as the nodes of a release leave them, and what must be found in them.
+"""Records the data directories that a release's nodes leave, together with the state that must be found in them.
 
-`make()` runs the released nodes; tests/promises/record.py calls it. `Kept` is what it left in the tree.
+`record.py` calls `make()`, which runs the released nodes. `Kept` reads the recording back.
 """
 
 import json
@@ -21,14 +21,14 @@ from tests.support.eventually import eventually
 BACKUPS = Path(__file__).with_name("backups")
 
 KINDS = {"one-node": 1, "three-nodes": 3}
-"""How many nodes each has. Three nodes have TLS, and callers with tokens."""
+"""The kinds of recorded cluster and their sizes. The cluster of three also has TLS and access tokens."""
 
-COMPACT_ENTRIES = 100  # the least that a cluster file may say
+COMPACT_ENTRIES = 100  # This is the lowest value that a cluster file allows.
 WITHIN_S = 120.0
 
 
 class Kept:
-    """A kind of data directories of a release."""
+    """The recorded data directories of one release and one kind of cluster."""
 
     def __init__(self, commit: str, kind: str) -> None:
         self.size = KINDS[kind]
@@ -36,12 +36,14 @@ class Kept:
         self.list = RELEASES / commit / f"{kind}.json"
 
     def found(self) -> dict[str, Any]:
-        """state, deadlines: what everything() and deadlines() read last. highest_token. The rest is of fill()."""
+        """Returns what the released nodes reported: the result of `fill()`, plus `state`, `deadlines` and
+        `highest_token`.
+        """
         content: dict[str, Any] = json.loads(self.list.read_text())
         return content
 
     def unpack(self, cluster: Cluster) -> None:
-        """Into the data directories of nodes that were never started."""
+        """Unpacks the recording into the data directories of a cluster that has not been started."""
         with tarfile.open(self.archive) as tar:
             extract(tar, cluster.folder)
 
@@ -58,7 +60,7 @@ def cluster_for(kind: str, folder: Path, **options: Any) -> Cluster:
 
 @contextmanager
 def wire_to(cluster: Cluster, id: int, secret: str = "") -> Iterator[Wire]:
-    """secret: of a token; an admin's unless told otherwise."""
+    """Yields a connection to one node. On a cluster with TLS it uses the access token `secret`, or else the admin's."""
     endpoint = cluster.nodes[id].endpoint
     if "tls" in cluster.settings:
         wire = Wire(endpoint, cluster.secured.authority.ca, secret or cluster.secured.secret("admin"))
@@ -69,7 +71,9 @@ def wire_to(cluster: Cluster, id: int, secret: str = "") -> Iterator[Wire]:
 
 
 def make(commit: str, kind: str, code: Path, folder: Path) -> None:
-    """Writes the archive and the list. code: of the release. folder: to work in."""
+    """Records one kind of cluster. `code` is the folder with the release's code, and `folder` is an empty one to work
+    in.
+    """
     kept = Kept(commit, kind)
     with cluster_for(kind, folder, under=lambda _: as_released(code)) as cluster:
         cluster.start()
@@ -103,7 +107,9 @@ def make_backup(commit: str, code: Path, folder: Path) -> None:
 
 
 def _compact(cluster: Cluster, wire: Wire, *, behind: int) -> None:
-    """Until every node has dropped the log's beginning. The one that is behind needs a snapshot for that."""
+    """Writes entries until every node has compacted its log. The node `behind` is down meanwhile, so it needs a
+    snapshot.
+    """
     cluster.kill(behind)
     for _ in range(2 * COMPACT_ENTRIES):
         token = wire.ask("Lock", name="passing").token

@@ -1,4 +1,6 @@
-"""What `pip install` can be asked for, and what it brings; and what of a release's is gone today."""
+"""Describes the extras, commands and plugins of both distributions, and finds those of a release that are gone
+today.
+"""
 
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -13,7 +15,7 @@ Distributions = Mapping[str, Mapping[str, Any]]
 
 
 def described(root: Path) -> Distributions:
-    """Each distribution of a checkout by its name."""
+    """Returns the description of each distribution in a checkout, by its name."""
     projects = [tomllib.loads((root / place / "pyproject.toml").read_text())["project"] for place in (".", "pyclient")]
     return {
         project["name"]: {
@@ -34,7 +36,7 @@ def broken(released: Distributions, today: Distributions) -> Iterator[str]:
         if now is None:
             yield f"{name} is gone: what installs it fails"
             continue
-        for extra in sorted({*then["extras"]} - {*now["extras"]} - {"dev", "test"}):  # for those who work on lockd
+        for extra in sorted({*then["extras"]} - {*now["extras"]} - {"dev", "test"}):  # Only developers use those two.
             yield f"{name}[{extra}] is gone: installs that ask for it lack packages"
         for command in sorted({*then["commands"]} - {*now["commands"]}):
             yield f"{name} no longer brings the command {command}"

@@ -1,6 +1,7 @@
-"""What a release offers to programs, scripts and files, kept as small files; and what is broken of it today.
+"""Records the interfaces that a release offers to programs, scripts and configuration files, and finds what breaks
+them.
 
-Each kind of interface has a name, a file in the release's folder, and sentences about what is broken.
+Each kind of interface has a file in the release's folder, and a function that yields a sentence for each break.
 """
 
 import json
@@ -19,13 +20,15 @@ CORRECTIONS = Path(__file__).with_name("corrections.txt")
 
 
 def _printed(script: str, under: Sequence[str], *arguments: str) -> str:
-    """What one of the scripts beside this file says of the code that it is started under."""
+    """Runs one of the scripts in this folder under a wrapper that selects the code to describe, and returns its
+    output.
+    """
     command = [*under, sys.executable, str(Path(__file__).with_name(script)), *arguments]
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 def keep(commit: str, code: Path) -> None:
-    """Writes the files of a release, whose code this is."""
+    """Writes the interface files of a release, whose code is in the folder `code`."""
     folder, under = RELEASES / commit, as_released(code)
     protocols.image(code, folder / "protocols.binpb.gz")
     (folder / "python.txt").write_text(_printed("surface.py", under))
@@ -35,7 +38,7 @@ def keep(commit: str, code: Path) -> None:
 
 
 def files_of(commit: str) -> Path:
-    """Each a cluster.yml as it could be written for the release; together they have all fields."""
+    """Returns the folder of cluster files that were written for a release. Together they set every field."""
     return PROGRAMS / f"{commit}_settings"
 
 
@@ -82,12 +85,12 @@ INTERFACES: dict[str, Callable[[str], Iterator[str]]] = {
 
 
 def corrections(commit: str, interface: str) -> set[str]:
-    """The sentences about this release that are meant to be true."""
+    """Returns the breaks of this release's interface that corrections.txt lists as intended."""
     lines = [line.split(" | ") for line in CORRECTIONS.read_text().splitlines() if line and not line.startswith("#")]
     return {sentence for release, kind, sentence, _ in lines if (release, kind) == (commit, interface)}
 
 
 def compare(commit: str, interface: str) -> tuple[list[str], list[str]]:
-    """What is broken and no correction, and corrections that correct nothing."""
+    """Returns the breaks that are not listed as corrections, and the corrections that match no break."""
     found, meant = set(INTERFACES[interface](commit)), corrections(commit, interface)
     return sorted(found - meant), sorted(meant - found)

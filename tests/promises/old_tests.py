@@ -1,6 +1,6 @@
-"""Runs the tests of a release with today's code: `python -m tests.promises.old_tests COMMIT [PYTEST'S ARGUMENTS]`.
+"""Runs a release's tests against today's code: `python -m tests.promises.old_tests COMMIT [PYTEST ARGUMENTS]`.
 
-For people: a failure may be a break, a correction, or a test of something inside that has changed.
+A person has to judge the results. A failure may be a break, an intended correction, or a test of changed internals.
 """
 
 import subprocess

@@ -1,4 +1,4 @@
-"""What of a release's .proto files is gone or other today, as buf finds it."""
+"""Uses buf to find breaking changes between a release's .proto files and today's."""
 
 import json
 import subprocess
@@ -14,19 +14,21 @@ FILES = {
     "log.proto": ("WIRE", "nodes that read what was stored"),
     "peers.proto": ("WIRE", "nodes of both versions in one cluster"),
 }
-"""By file, buf's category of rules, and whom it concerns. Names matter to programs alone."""
+"""For each file, buf's category of rules and who is affected by a break. Names matter only in the public protocols."""
 
 FOUND = 100
-"""buf's exit code where something is broken."""
+"""The exit code with which buf reports breaking changes."""
 
 
 def image(code: Path, file: Path) -> None:
-    """Keeps the .proto files of this code in one file."""
+    """Compiles the .proto files of a checkout into one buf image."""
     _buf(code / "lockd" / "proto", "build", "--exclude-source-info", "-o", str(file.resolve()))
 
 
 def broken(released: Path, today: Path) -> Iterator[str]:
-    """released: an image. today: a folder with .proto files."""
+    """Yields a sentence for each breaking change between the image `released` and the .proto files in the folder
+    `today`.
+    """
     found = {
         category: list(map(json.loads, _buf(today, "breaking", "--against", str(released.resolve()), rules=category)))
         for category in ("FILE", "WIRE")
@@ -39,7 +41,9 @@ def broken(released: Path, today: Path) -> Iterator[str]:
 
 
 def _buf(folder: Path, command: str, *arguments: str, rules: str = "FILE") -> list[str]:
-    """Its lines about the .proto files of the folder. It is told its configuration, so that it looks for none."""
+    """Runs buf in a folder and returns its output lines. The configuration is passed inline, so that buf searches for
+    none.
+    """
     config = json.dumps({"version": "v2", "breaking": {"use": [rules]}})
     more = ["--error-format", "json"] if command == "breaking" else []
     ended = subprocess.run(

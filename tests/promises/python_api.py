@@ -1,7 +1,6 @@
-"""What of a release's Python names and parameters is gone or other today. Both sides are surface.py's text.
+"""Finds breaking changes between two descriptions of the Python API that surface.py printed.
 
-griffe finds removed names and changed parameters. Types, values and base classes, which it leaves alone, are compared
-here.
+griffe finds removed names and changed parameters. It ignores types, values and base classes, which are compared here.
 """
 
 import ast
@@ -29,11 +28,11 @@ WIDER = {
     ("Sequence", "Iterable"), ("Sequence", "Collection"), ("Collection", "Iterable"), ("list", "Sequence"),
     ("list", "Iterable"), ("tuple", "Sequence"), ("tuple", "Iterable"), ("dict", "Mapping"), ("int", "float"),
 }  # fmt: skip
-"""Pairs of types: whoever takes the second takes the first."""
+"""Pairs of a type and a wider one: a parameter that accepts the second also accepts the first."""
 
 
 def broken(released: str, today: str) -> Iterator[str]:
-    """In words, each with whom it concerns."""
+    """Yields a sentence for each breaking change, which also says how it affects programs."""
     now = _modules(today)
     for module, text in _modules(released).items():
         if module not in now:
@@ -41,7 +40,7 @@ def broken(released: str, today: str) -> Iterator[str]:
             continue
         old, new = (_parsed(module, each) for each in (text, now[module]))
         for breakage in griffe.find_breaking_changes(old, new):
-            if breakage.kind != KIND.CLASS_REMOVED_BASE:  # it counts them
+            if breakage.kind != KIND.CLASS_REMOVED_BASE:  # griffe only counts bases; _others() compares them.
                 yield _told(breakage)
         yield from _others(module, old, new)
 
@@ -73,7 +72,7 @@ def _short(value: object) -> str:
 
 
 def _others(path: str, old: griffe.Object, new: griffe.Object) -> Iterator[str]:
-    """Of names that are still there and of the same kind."""
+    """Yields the changes of types, values and base classes among the names that still exist with the same kind."""
     for name, was in old.members.items():
         now = new.members.get(name)
         if now is None or now.kind != was.kind:
@@ -105,7 +104,7 @@ def _function(path: str, was: griffe.Function, now: griffe.Function) -> Iterator
 
 
 def _more(was: object, now: object) -> str:
-    """The parts of a union that the first does not have."""
+    """Returns the members of the union `now` that `was` does not cover, joined by "or"."""
     if was is None or now is None:
         return ""
     known = _parts(str(was))
@@ -120,7 +119,7 @@ def _is_in(part: str, known: str) -> bool:
 
 
 def _parts(annotation: str) -> set[str]:
-    """Of a union, in any of its forms."""
+    """Splits an annotation into the members of its union, whether it is written with |, Union or Optional."""
 
     def split(node: ast.expr) -> Iterator[str]:
         if isinstance(node, ast.BinOp) and isinstance(node.op, ast.BitOr):

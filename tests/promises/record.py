@@ -1,7 +1,7 @@
-"""Keeps what a release promises: `python -m tests.promises.record COMMIT` writes tests/promises/releases/COMMIT/.
+"""Records what a release promises: `python -m tests.promises.record COMMIT` writes tests/promises/releases/COMMIT/.
 
-Its programs in tests/promises/programs/ begin as copies of those of the release before. They have to use all that its
-clients offer: what is missing is told, and can be added before the command is given again.
+The release's programs in tests/promises/programs/ start as copies of the previous release's. They must use everything
+that its clients offer. If they do not, the command lists what is missing; add that, and run it again.
 """
 
 import shutil
@@ -16,7 +16,7 @@ from tests.promises.running import KINDS, PROGRAMS, node, run
 
 
 def copy_programs(commit: str) -> None:
-    """From the newest release that there is, unless they are there."""
+    """Copies the programs of the latest recorded release for this one, unless it already has some."""
     if any(PROGRAMS.glob(f"{commit}_*")):
         return
     newest = max(releases(), key=lambda each: int(git("log", "-1", "--format=%ct", each)))

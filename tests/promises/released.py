@@ -1,4 +1,7 @@
-"""The releases that promises are kept to: a folder each in releases/, named after its commit, and its code from git."""
+"""Lists the releases that lockd stays compatible with, and fetches their code from git.
+
+Each release has a folder in releases/ that is named after its commit.
+"""
 
 import compileall
 import io
@@ -21,11 +24,11 @@ are still tested.
 
 
 class NoHistory(Exception):
-    """This checkout does not have the commit."""
+    """The commit of a release is missing from this checkout, as in a shallow clone."""
 
 
 def releases() -> list[str]:
-    """Their commits, in the order of their names."""
+    """Returns the commits of all recorded releases, in alphabetical order."""
     return sorted(folder.name for folder in RELEASES.iterdir() if folder.is_dir())
 
 
@@ -35,13 +38,15 @@ def distinct_releases() -> list[str]:
 
 
 def unpack_code(commit: str, folder: Path) -> Path:
-    """Puts the code of the daemon and the client, as they were, into the folder. Raises NoHistory."""
-    compileall.compile_dir(unpack(commit, folder, *CODE), quiet=1)  # once, and not by each process that runs it
+    """Extracts and byte-compiles a release's daemon and client into the folder. Raises NoHistory if git lacks the
+    commit.
+    """
+    compileall.compile_dir(unpack(commit, folder, *CODE), quiet=1)  # Otherwise every process would compile it.
     return folder
 
 
 def unpack(commit: str, folder: Path, *paths: str) -> Path:
-    """paths: as git takes them."""
+    """Extracts the files that match the git pathspecs `paths` from a commit into the folder."""
     try:
         archive = subprocess.run(
             ["git", "archive", "--format=tar", commit, *paths], cwd=ROOT, capture_output=True, check=True
@@ -59,12 +64,14 @@ def unpack(commit: str, folder: Path, *paths: str) -> Path:
 
 
 def extract(tar: tarfile.TarFile, folder: Path) -> None:
-    """Newer Pythons warn unless a filter is named. Debian 12's has no filters."""
+    """Extracts an archive with the "data" filter, where Python has it. Newer versions warn without it, and Debian 12's
+    lacks it.
+    """
     tar.extraction_filter = getattr(tarfile, "data_filter", None)
     tar.extractall(folder)
 
 
 def as_released(code: Path) -> list[str]:
-    """What a Python command is started under so that it imports this code, and today's nowhere. It becomes it."""
+    """Returns a wrapper command under which Python imports the release's code in this folder instead of today's."""
     path = os.pathsep.join([str(code), str(code / "pyclient")])
     return ["env", "PYTHONSAFEPATH=1", "PYTHONDONTWRITEBYTECODE=1", f"PYTHONPATH={path}"]

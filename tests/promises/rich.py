@@ -1,6 +1,6 @@
-"""A state that has something of everything that a node stores, and what a later node must answer about it.
+"""Fills a node with every kind of state that it can store, and records the replies that a later version must repeat.
 
-Leases in it last for hours of the cluster's time, which stands still while no node runs.
+The leases last for hours of cluster time, which does not advance while no node runs.
 """
 
 import hashlib
@@ -23,11 +23,13 @@ DELAYED = "after/a break"
 BY_NAME = "as the Go lockd does"
 FREE = "never locked"
 SECRET, REVOKED = ("lockd_" + 3 * word for word in ("a-stored-token", "a-revoked-token"))
-"""Of tokens that a cluster with tokens was told of."""
+"""The secrets of two access tokens that are created if the cluster uses tokens. The second is then revoked."""
 
 
 class Filling:
-    """Asks a node. repeatable: the requests that were given an id and answered. parked: calls that go on."""
+    """Sends requests to a node. `repeatable` collects the answered requests that had IDs, and `parked` the calls that
+    still wait.
+    """
 
     def __init__(self, wire: Wire) -> None:
         self.wire = wire
@@ -41,7 +43,7 @@ class Filling:
         return self.wire.ask(method, request)
 
     def _id(self) -> pb.RequestId:
-        """By turns in both forms."""
+        """Returns a new request ID, alternating between the two forms that the protocol allows."""
         self._sequence += 1
         until = self.wire.ask("Status").clock_ms + NOT_AFTER_MS
         if self._sequence % 2:
@@ -49,14 +51,16 @@ class Filling:
         return pb.RequestId(client=b"a client's bytes", sequence=self._sequence, answered_below=1, not_after_ms=until)
 
     def lock(self, *names: str, shared: tuple[str, ...] = (), **fields: Any) -> int:
-        """The token."""
+        """Takes a set of locks, and returns the fencing token."""
         wants = [pb.Want(name=name) for name in names] + [pb.Want(name=name, mode=pb.SHARED) for name in shared]
         answer = self.ask("Lock", wants=wants, **fields)
         assert answer.acquired, answer
         return int(answer.token)
 
     def wait(self, name: str, /, **fields: Any) -> None:
-        """Returns when it is in the queue. The call goes on until the node ends."""
+        """Queues a request for a held lock, and returns once it is in the queue. The call stays open until the node
+        stops.
+        """
         before = self.wire.ask("Get", name=name).waiters_count
         request = pb.LockRequest(name=name, wait_ms=-1, request=self._id(), **fields)
         self.parked.append(self.wire.method("Lock").future(request, metadata=self.wire.metadata, timeout=10 * CALL_S))
@@ -64,7 +68,7 @@ class Filling:
 
 
 def fill(wire: Wire) -> dict[str, Any]:
-    """Leaves a state of every kind. Returns, as JSON has it, what everything() does not tell."""
+    """Creates state of every kind. Returns, in JSON form, the open sessions and the replies to repeated requests."""
     filling = Filling(wire)
     ask, lock, wait = filling.ask, filling.lock, filling.wait
 
@@ -122,5 +126,5 @@ def as_json(message: Message) -> dict[str, Any]:
 
 
 def repeat(wire: Wire, method: str, request: dict[str, Any]) -> dict[str, Any]:
-    """The answer to a request that was made before."""
+    """Sends a recorded request again, and returns the reply in JSON form."""
     return plain(wire.ask(method, ParseDict(request, getattr(pb, f"{method}Request")())))

@@ -1,10 +1,10 @@
-"""A log that a release wrote, and what each of its entries changed: today's machine must change the same.
+"""Replays a log that a release wrote, and checks that each entry changes the same records in today's state machine.
 
-Nodes of two versions in one cluster apply the same log. If they disagree, one of them grants what the other does not.
+Nodes of two versions in one cluster apply the same log. If they disagreed, one could grant a lock that the other holds.
 
     python rules.py FILE
 
-writes such a log with the code and the tests on PYTHONPATH, which are those of the release.
+This writes such a log, using the code and the tests on PYTHONPATH, which must be the release's.
 """
 
 import hashlib
@@ -26,7 +26,9 @@ RUNS, STEPS_EACH = 10, 100
 STEPS = ["entry"] * 10 + ["crowd"] * 6 + ["at_the_next_bound"] * 2 + ["begin_epoch"]
 
 _HEAD = struct.Struct(">?II4s")
-"""Whether a new run begins, the term, the entry's length, and the beginning of a hash of what it changed."""
+"""The header of each entry in the file: whether it starts a new run, its term, its length, and a hash of its
+changes.
+"""
 
 
 class Line(NamedTuple):
@@ -45,7 +47,7 @@ def read(file: Path) -> Iterator[Line]:
 
 
 def first_difference(file: Path) -> int | None:
-    """The number of the first entry that changes something else today."""
+    """Returns the number of the first entry that has a different effect today, or None if there is none."""
     state = _new_state()
     for number, line in enumerate(read(file), 1):
         if line.begins:
@@ -56,7 +58,7 @@ def first_difference(file: Path) -> int | None:
 
 
 class _Touched(dict[object, bool]):
-    """Takes no row for one that came and went. So each is told as gone, as the first releases do."""
+    """Makes the state report a row that one entry created and deleted as deleted, as the first releases did."""
 
     def pop(self, _key: object, _default: object = None, /) -> bool:
         return False
@@ -70,7 +72,7 @@ def _new_state() -> State:
 
 
 def _changed(state: State, entry: bytes, term: int) -> bytes:
-    """By the records that a store is told to write."""
+    """Applies an entry, and returns a short hash of the records that the store would have to write."""
     apply(state, codec.decode_entry(entry), term)
     records = sorted((key, value or b"") for key, value in map(codec.encode_change, state.take_changes()))
     return hashlib.sha256(repr(records).encode()).digest()[:4]
@@ -87,7 +89,7 @@ def write(file: Path) -> None:
 
 
 def _a_run(seed: int) -> Sequence[tuple[c.Entry, int]]:
-    """What the machine is given beside its model, in the release's own tests."""
+    """Returns the random entries, with their terms, that the release's own tests feed to the machine and its model."""
     from tests.machine.comparison import Comparison, small_bounds
 
     entries: list[tuple[c.Entry, int]] = []

@@ -13,7 +13,7 @@ PROGRAMS = Path(__file__).with_name("programs")
 KINDS = ("client", "commands")
 """Each release has a program that uses its Python clients, and one that uses its commands."""
 
-WITHIN_S = 300.0  # for what hangs
+WITHIN_S = 300.0  # Only a program that hangs takes this long.
 
 
 @contextmanager
@@ -25,12 +25,12 @@ def node(folder: Path, under: list[str]) -> Iterator[Cluster]:
 
 
 def environment(cluster: Cluster) -> dict[str, str]:
-    """Without this user's settings."""
+    """Returns an environment for client programs that has none of the user's lockd settings."""
     return {**cluster.environment(), "LOCKD_CONFIG": os.devnull}
 
 
 def run(commit: str, kind: str, cluster: Cluster, under: list[str], *options: str) -> str:
-    """One of the release's programs. Returns which code it ran with."""
+    """Runs one of a release's programs against the cluster, and returns the path of the code that it imported."""
     pki = cluster.secured.folder
     arguments = [cluster.nodes[1].endpoint, str(pki / "ca.crt"), str(pki / "admin.token"), *options]
     ended = subprocess.run(

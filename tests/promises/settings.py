@@ -1,8 +1,9 @@
-"""What a node makes of a cluster.yml; and what of that is other today than in a release.
+"""Describes the settings that a node derives from each cluster.yml, and finds those that differ from a release's.
 
     python settings.py FOLDER
 
-prints it for each file in the folder, by the lockd on PYTHONPATH, and imports nothing else of the tests.
+This prints the settings for each file in the folder, using the lockd on PYTHONPATH. It also runs with a release's code,
+so it imports no other test module.
 """
 
 import dataclasses
@@ -21,10 +22,10 @@ from lockd.cli import main
 from lockd.config import Flags, load
 
 LEFT_OUT = ("warnings", "peer_secret", "sha256")
-"""Messages, and what is made anew each time."""
+"""The fields that are not compared, because they are messages or are generated anew on each run."""
 
 MEMORY_BYTES = 25_276_125_184
-"""A default follows from the machine's memory. So all releases are asked, on any machine, as if it had this much."""
+"""One default depends on the machine's memory, so every release is told that the machine has this much."""
 
 ALONE = "no file"
 
@@ -32,7 +33,9 @@ Settings = Mapping[str, Mapping[str, Any]]
 
 
 def described(files: Path) -> Settings:
-    """By file, each setting by its place. Paths in it begin with FOLDER."""
+    """Returns the settings of each file by their dotted paths. The temporary folder in file paths is replaced by
+    "FOLDER".
+    """
     found = {}
     memory = patch.object(sys.modules[load.__module__], "memory_bytes", lambda: MEMORY_BYTES, create=True)
     with memory, tempfile.TemporaryDirectory() as name:
@@ -65,7 +68,7 @@ def _places(value: Any, place: str) -> Iterator[tuple[str, Any]]:
 
 
 def broken(released: Settings, today: Settings) -> Iterator[str]:
-    """Of what the released lockd made of its files."""
+    """Yields a sentence for each setting whose value differs from the one that the release derived."""
     for file, settings in released.items():
         for place, value in settings.items():
             now = today[file].get(place)
@@ -74,4 +77,4 @@ def broken(released: Settings, today: Settings) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print(json.dumps(described(Path(sys.argv[1])), indent=1))  # noqa: T201  # what it is for
+    print(json.dumps(described(Path(sys.argv[1])), indent=1))  # noqa: T201  # This is the script's output.

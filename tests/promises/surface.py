@@ -1,10 +1,9 @@
-"""What Python programs can use of this project, as text that reads like a stub file.
-
-It is run with the code that it describes on PYTHONPATH, so it imports nothing else of the tests:
+"""Prints the public Python API of both packages, as text that resembles a stub file.
 
     python surface.py
 
-What is inherited stands in each class that offers it, so that private base classes may change.
+It describes the code on PYTHONPATH, which may be a release's, so it imports no other test module. Inherited members are
+listed in every class that offers them, so that private base classes are free to change.
 """
 
 import ast
@@ -38,19 +37,19 @@ MODULES = (
     "lockd.testing",
     "lockd.testing.plugin",
 )
-"""Those that the docs name."""
+"""The public modules, which are those that the manual names."""
 
 SHARED = ("lockd_client._ensembl.http", "lockd_client.services")
 """An internal module whose classes are described wherever they are exported, by its current and its 0.4 name."""
 
 MARK = "# module "
-"""Begins the line before a module's text."""
+"""The prefix of the line that introduces each module in the output."""
 
 SPECIAL = ("__init__", "__call__", "__iter__", "__next__", "__bool__", "__len__", "__contains__", "__getitem__")
 WITH = ("__enter__", "__exit__", "__aenter__", "__aexit__", "__aiter__", "__anext__", "__await__")
 
 EVERYWHERE = ("object", "BaseException", "Enum", "ReprEnum", "Generic")
-"""Base classes that say nothing to a user, or that differ between versions of Python."""
+"""Base classes that are left out, because they mean nothing to users or differ between versions of Python."""
 
 OURS = re.compile(r"lockd(_client)?(\.|$)")
 
@@ -58,13 +57,13 @@ CONSTANT = (str, int, float, bool, bytes, type(None))
 
 
 def describe(name: str) -> str:
-    """One module."""
+    """Returns the description of one module."""
     module = import_module(name)
     return "\n".join(line for each in offered(module) for line in _named(module, each))
 
 
 def offered(module: ModuleType) -> list[str]:
-    """Its public names: what __all__ says, else what it defines."""
+    """Returns a module's public names: those in `__all__`, or else those that it defines."""
     listed = getattr(module, "__all__", None)
     if listed is not None:
         return sorted(each for each in listed if each != "__version__")
@@ -72,7 +71,9 @@ def offered(module: ModuleType) -> list[str]:
 
 
 def _is_of(module: ModuleType, value: object) -> bool:
-    """Whether the module defines it. Of constants only texts count, such as the names of headers: numbers tune it."""
+    """Returns whether the module defines the value. Text constants count, such as header names, but numbers are only
+    tuning.
+    """
     if hasattr(value, "_fixture_function"):
         return True
     if inspect.isclass(value) or inspect.isroutine(value):
@@ -90,7 +91,7 @@ def _is_described_elsewhere(module: ModuleType, value: type) -> bool:
 def _named(module: ModuleType, name: str) -> Iterator[str]:
     value: Any = getattr(module, name)
     if inspect.isclass(value) and _is_described_elsewhere(module, value):
-        yield f"{name}: type[{name}]"  # it is described where it is at home
+        yield f"{name}: type[{name}]"  # The module that defines it describes it.
     elif inspect.isclass(value):
         yield from _class(name, value)
     elif hasattr(value, "_fixture_function"):
@@ -104,7 +105,7 @@ def _named(module: ModuleType, name: str) -> Iterator[str]:
 
 
 def _class(name: str, described: type) -> Iterator[str]:
-    """Its bases are all of its public ancestors, which `except` and isinstance() see."""
+    """Describes a class. It lists all public ancestors as bases, because `except` and isinstance() depend on them."""
     bases = [base.__name__ for base in described.__mro__[1:] if base.__name__ not in EVERYWHERE]
     bases = [base for base in bases if not base.startswith("_")]
     yield f"class {name}({', '.join(bases)}):" if bases else f"class {name}:"
@@ -136,13 +137,13 @@ def _members(described: type) -> Iterator[str]:
 
 
 def _set_by_init(described: type) -> Iterator[str]:
-    """Attributes that a class does not name otherwise."""
+    """Yields the public attributes that `__init__` sets and that the class does not otherwise declare."""
     known = {name for base in described.__mro__ for name in vars(base)}
     for base in described.__mro__:
         if OURS.match(base.__module__) and inspect.isfunction(init := vars(base).get("__init__")):
             try:
                 tree = ast.parse(textwrap.dedent(inspect.getsource(init)))
-            except OSError:  # a dataclass has written it, and names its fields
+            except OSError:  # A dataclass generated it, and declares its fields.
                 continue
             for node in ast.walk(tree):
                 if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
@@ -155,7 +156,7 @@ def _name_of(line: str) -> str:
 
 
 def _is_made_inside(name: str, line: str) -> bool:
-    """A client makes these objects: nobody else has a transport."""
+    """Returns whether this is a constructor that only a client can call, because it takes the private transport."""
     return name == "__init__" and "Transport" in line
 
 
@@ -176,7 +177,7 @@ def _function(name: str, function: Callable[..., Any]) -> Iterator[str]:
 
 
 def _parameter(parameter: inspect.Parameter) -> str:
-    """Of **options whose names a TypedDict says, each of them."""
+    """Formats a parameter. `**options` that unpacks a TypedDict is expanded into its keyword parameters."""
     if parameter.kind == parameter.VAR_KEYWORD and typing.get_origin(parameter.annotation) is typing.Unpack:
         (options,) = typing.get_args(parameter.annotation)
         named = [f"{name}: {_annotation(kind)} = ..." for name, kind in options.__annotations__.items()]
@@ -196,7 +197,7 @@ def _default(value: object) -> str:
 
 
 def _annotation(annotation: Any) -> str:
-    """Without the modules that names are in: they may move."""
+    """Formats a type without module names, since classes are free to move between private modules."""
     if annotation is inspect.Parameter.empty:
         return ""
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
@@ -206,4 +207,4 @@ def _annotation(annotation: Any) -> str:
 
 if __name__ == "__main__":
     for module in MODULES:
-        print(f"{MARK}{module}\n{describe(module)}")  # noqa: T201  # what it is for
+        print(f"{MARK}{module}\n{describe(module)}")  # noqa: T201  # This is the script's output.

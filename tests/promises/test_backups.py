@@ -1,4 +1,4 @@
-"""A backup that an earlier lockd made opens whole in today's."""
+"""Today's nodes restore everything in a backup that an earlier release made."""
 
 import json
 from pathlib import Path

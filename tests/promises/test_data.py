@@ -1,4 +1,4 @@
-"""Data that a released lockd stored opens whole in today's."""
+"""Today's nodes find everything in the data directories that a release left."""
 
 from pathlib import Path
 from typing import Any
@@ -42,7 +42,7 @@ def test_todays_nodes_find_all_that_a_released_one_stored(commit: str, kind: str
 
 @pytest.mark.parametrize("commit", releases())
 def test_todays_machine_makes_the_same_of_a_released_log(commit: str, monkeypatch: pytest.MonkeyPatch):
-    """As it must beside released nodes, and after a restart."""
+    """A node has to, both beside released nodes in one cluster and when it replays its log after an upgrade."""
     log = RELEASES / commit / "log.xz"
     different = rules.first_difference(log)
     assert different is None, (
@@ -60,7 +60,7 @@ def requests_still_act_once(wire: Wire, found: dict[str, Any]) -> None:
 
 
 def leases_go_on(wire: Wire, found: dict[str, Any]) -> None:
-    """They end no earlier than the released node had said, and can be renewed."""
+    """Asserts that the leases end no earlier than the released node reported, and that they can be renewed."""
     ends = deadlines(wire)
     assert {token: ends[token] >= end for token, end in found["deadlines"].items()} == dict.fromkeys(ends, True)
     of_their_own = {
@@ -78,7 +78,7 @@ def tokens_rise(wire: Wire, found: dict[str, Any]) -> None:
 
 
 def queues_move_on(wire: Wire) -> None:
-    """What is held can be released as it was to be, and who was next gets it."""
+    """Asserts that the stored holds can be released, and that the next waiter then gets each lock."""
 
     def holders(name: str) -> list[tuple[str, str]]:
         return [(holder.owner, holder.agent) for holder in wire.ask("Get", name=name).holders]

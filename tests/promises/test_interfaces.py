@@ -1,4 +1,4 @@
-"""What programs, scripts and files could use in a release is there today, and means the same."""
+"""Everything that programs, scripts and configuration files could use in a release still exists and means the same."""
 
 import copy
 import gzip
@@ -147,7 +147,7 @@ def test_a_changed_distribution_is_seen():
 
 @pytest.mark.parametrize("commit", releases())
 def test_the_kept_files_set_every_field(commit: str):
-    """all.yml gives each setting another value than it has without a file."""
+    """Every setting must differ from its default in all.yml, or a change of its meaning would go unnoticed."""
     kept = json.loads((RELEASES / commit / "settings.json").read_text())
     same = {place for place, value in kept["least.yml"].items() if kept["all.yml"].get(place) == value}
     missing = same - {"me.id", "nodes[0].id", "persistence", "http_is_default"}  # the first node, and what no file says

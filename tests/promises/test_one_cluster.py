@@ -1,4 +1,6 @@
-"""Released nodes and today's in one cluster: a rolling upgrade, and the way back while one is not upgraded."""
+"""Runs released and current nodes in one cluster: a rolling upgrade, and a downgrade before the last node is
+upgraded.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -19,7 +21,7 @@ SOON_S = 10.0
 
 
 class Fleet:
-    """Three nodes, each with released code or today's. state: what must be found in all of them."""
+    """Three nodes that each run either a release's code or today's. All of them must report `state`."""
 
     def __init__(self, cluster: Cluster, released: set[int]) -> None:
         self.cluster, self.released = cluster, released
@@ -27,7 +29,9 @@ class Fleet:
         self.tokens = [0]
 
     def change(self, id: int, *, to_released: bool, loses_disk: bool = False) -> None:
-        """As an operator does it. loses_disk: it comes back on a new host, and is sent all that it has to know."""
+        """Restarts a node with the other code. With `loses_disk` it restarts empty, and has to fetch all state from its
+        peers.
+        """
         assert self.cluster.stop(id) == [0]
         if loses_disk:
             self.cluster.empty_data_directory(id)
@@ -37,7 +41,9 @@ class Fleet:
         self.work()
 
     def work(self) -> None:
-        """Each node takes a lock and frees one that another took, and then all of them tell the same."""
+        """Takes a lock through each node and releases it through another, then checks that all nodes report the same
+        state.
+        """
         held: list[int] = []
         for id in self.cluster.nodes:
             with wire_to(self.cluster, id) as wire:

@@ -1,4 +1,4 @@
-"""A program that was written for a release runs with today's client, and with today's nodes."""
+"""Programs that were written for a release still run with today's client and with today's nodes."""
 
 import subprocess
 import sys
@@ -21,7 +21,7 @@ def test_programs_of_a_release_run_with_todays_lockd(commit: str, tmp_path: Path
 
 @pytest.mark.parametrize("commit", distinct_releases())
 def test_the_released_clients_work_with_todays_node(commit: str, tmp_path: Path, code_of: Callable[[str], Path]):
-    """And the program uses all that they offer."""
+    """With --all, the program also checks that it uses everything that the released clients offer."""
     code = code_of(commit)
     with node(tmp_path, []) as cluster:
         assert run(commit, "client", cluster, as_released(code), "--all").startswith(str(code))
@@ -40,7 +40,7 @@ def test_todays_clients_work_with_a_released_node(commit: str, tmp_path: Path, c
 def test_those_who_changed_over_from_other_libraries_meet(
     commit: str, released_holds: bool, tmp_path: Path, code_of: Callable[[str], Path]
 ):
-    """One of them with the released client, one with today's: both mean the same locks, and the same marks."""
+    """The released drop-in adapters and today's must use the same lock names and the same fencing marks."""
     sides = [as_released(code_of(commit)), []]
     holding, meeting = sides if released_holds else reversed(sides)
     with running(tmp_path, size=1) as cluster:

@@ -1,4 +1,4 @@
-"""Nodes are upgraded from a release one by one, and go back, while callers take locks: no call fails."""
+"""Upgrades nodes from a release one by one, and downgrades them again, under load. No call may fail."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -18,7 +18,7 @@ from tests.support.load import LoadProcesses
 from tests.support.workloads import STEADY_PROCESSES, steady, steady_interval_s
 
 COMMITS = ("aaf61ce", "ba60fd5")
-"""The first release, and the last one that does not know quotas. `make trial` begins with the newest one."""
+"""The releases to upgrade from: the first one, and the last without quotas. `make trial` covers the latest one."""
 
 LOCKS_PER_SECOND = 60
 HELD = 100
@@ -30,7 +30,7 @@ class Upgrade:
         self.cluster, self.load, self._released = cluster, load, released
 
     def change(self, *ids: int, to_released: bool) -> None:
-        """As docs/compatibility.md says."""
+        """Restarts these nodes one by one with the other code, as docs/compatibility.md describes."""
         for id in ids:
             assert self.cluster.stop(id) == [0]
             (self._released.add if to_released else self._released.discard)(id)
@@ -45,11 +45,13 @@ class Upgrade:
 
     @property
     def version(self) -> int:
-        """In force."""
+        """The machine version that is in force in the cluster."""
         return max(status.version_in_force for status in self.cluster.statuses().values())
 
     def change_members(self, gone: int) -> None:
-        """While the nodes have different versions. Either it works, or the reason is said."""
+        """Removes a member and adds it again. If the version in force is too old for that, the error must ask for an
+        upgrade.
+        """
         if self.version < MEMBERS:
             assert "upgrade" in self.lockd("member", "remove", str(gone), exit_code=1)
             return

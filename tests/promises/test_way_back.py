@@ -1,4 +1,4 @@
-"""Quotas need all nodes to know them. A cluster can go back to a release until its last node is upgraded."""
+"""Quotas require every node to support them, and a node can be downgraded until the last one is upgraded."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -10,13 +10,13 @@ from tests.promises.released import as_released
 from tests.support.cluster import Cluster
 
 BEFORE = "ba60fd5"
-"""The last release that does not know quotas."""
+"""The commit of the last release without quotas."""
 
 EXIT_WITHIN_S = 60.0
 
 
 class Fleet:
-    """Three nodes, all of the release at first."""
+    """Three nodes that start with a release's code, and can be switched to today's and back."""
 
     def __init__(self, folder: Path, code: Path) -> None:
         self._released = {1, 2, 3}

@@ -1,4 +1,4 @@
-"""Calls to a node as generated code makes them, and all that can be read from it. No Python API of ours is needed."""
+"""Reads everything that a node stores through plain gRPC stubs, without depending on lockd's Python client."""
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -15,11 +15,11 @@ from lockd_client.proto import lockd_pb2 as pb
 CALL_S = 60.0
 
 PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness"}
-"""Fields that another moment changes."""
+"""The fields that depend on the time of the call, and are therefore left out of comparisons."""
 
 
 class Wire:
-    """ca and token: of a cluster with TLS. Errors are grpc.RpcError."""
+    """A gRPC connection to one node. A cluster with TLS needs `ca` and `token`. A failed call raises grpc.RpcError."""
 
     def __init__(self, endpoint: str, ca: Path | None = None, token: str = "") -> None:
         options = (("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0))
@@ -42,12 +42,12 @@ class Wire:
         return next(getattr(stub, name) for stub in self._stubs if hasattr(stub, name))
 
     def ask(self, name: str, request: Message | None = None, /, **fields: Any) -> Any:
-        """request: or its fields."""
+        """Calls the named method with a request, or with the fields of one."""
         request = request or getattr(pb, f"{name}Request")(**fields)
         return self.method(name)(request, metadata=self.metadata, timeout=CALL_S)
 
     def ask_by_name(self, method: str, name: str) -> Any:
-        """One of the Go lockd's calls."""
+        """Calls a method of the Go lockd's API, which takes only a lock's name."""
         return getattr(self._go, method)(lockapi_pb2.LockName(name=name), metadata=self.metadata, timeout=CALL_S)
 
     def __enter__(self) -> Self:
@@ -60,7 +60,7 @@ class Wire:
 
 
 def plain(message: Message) -> dict[str, Any]:
-    """A message as JSON has it, without what another moment changes."""
+    """Returns a message in JSON form, without the fields that depend on the time of the call."""
     found: dict[str, Any] = _lasting(MessageToDict(message, preserving_proto_field_name=True))
     return found
 
@@ -72,10 +72,12 @@ def _lasting(value: Any) -> Any:
 
 
 def everything(wire: Wire, delayed: Iterable[str]) -> dict[str, Any]:
-    """All that a node tells an admin about what is stored. delayed: names that are asked for their lock delay."""
+    """Returns all the stored state that an admin can read from a node, including the lock delays of the names in
+    `delayed`.
+    """
 
     def pages(method: str, field: str, **fields: Any) -> Iterator[Any]:
-        """field: of the answer, with what is wanted."""
+        """Yields the items in one repeated field of every page of a listing."""
         after: Any = None
         while after is None or after:
             answer = wire.ask(method, **fields, **({"after": after} if after else {}))
@@ -98,7 +100,7 @@ def everything(wire: Wire, delayed: Iterable[str]) -> dict[str, Any]:
 
 
 def knows_quotas(wire: Wire) -> bool:
-    """Releases before c82624f do not."""
+    """Returns whether the node supports quotas. Releases before c82624f do not."""
     try:
         wire.ask("ListQuotas")
     except grpc.RpcError as error:
@@ -109,7 +111,7 @@ def knows_quotas(wire: Wire) -> bool:
 
 
 def deadlines(wire: Wire) -> dict[str, int]:
-    """When each lease of a hold ends, on the cluster's clock, by token."""
+    """Returns when each hold's lease ends on the cluster's clock, by fencing token."""
     answer = wire.ask("List", limit=1000)
     assert not answer.next
     return {
