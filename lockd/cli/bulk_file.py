@@ -87,12 +87,12 @@ class _Parser:
             from lockd_client._config.files import json_hint
 
             hint = json_hint(self._text, error.pos)
-            raise self._bad(f" is no JSON ({error.msg} at {error.lineno}:{error.colno}){hint}") from None
+            raise self._bad(f" is not valid JSON ({error.msg} at {error.lineno}:{error.colno}){hint}") from None
         except RecursionError:
             raise self._bad(" is nested too deeply") from None
         objects = value if isinstance(value, list) else [value]
         if not all(isinstance(each, dict) for each in objects):
-            raise self._bad(": the array must hold objects, each with a src_uri")
+            raise self._bad(": the array must contain objects, each with a src_uri")
         self._advance(end)
         return objects
 
@@ -100,7 +100,7 @@ class _Parser:
         names = self._field_names([name for name, _ in pairs])
         for name, (_, value) in zip(names, pairs, strict=True):
             if value is not None and (not isinstance(value, str) or _UNSENDABLE.search(value)):
-                raise self._bad(f": {name} is no text")
+                raise self._bad(f": {name} is not a valid string")
         return {name: value for name, (_, value) in zip(names, pairs, strict=True) if value is not None}
 
     def _field_names(self, written: Sequence[str]) -> list[str]:
@@ -108,7 +108,7 @@ class _Parser:
         for name, original in zip(names, written, strict=True):
             if name not in FIELDS:
                 shown = original if re.fullmatch(r"[\w .-]{1,40}", original) else "one of the names"
-                raise self._bad(f": {shown} is no field of a handover; the fields are {', '.join(FIELDS)}")
+                raise self._bad(f": {shown} is not a handover field; the fields are {', '.join(FIELDS)}")
             if names.count(name) > 1:
                 raise self._bad(f": {name} is given twice")
         return names

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 
 TIMEOUT_S = 10.0
+PERMISSION_HINT = "use an access token that allows this (LOCKD_TOKEN, --token-file)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,20 +70,20 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's core would write to stderr beside our messages
     import lockd_client as client
 
-    unknown = "the node does not know this caller; give a token (LOCKD_TOKEN, --token-file) or a certificate (--cert)"
-    denied = "not allowed; use the token of one that may (LOCKD_TOKEN, --token-file)"
+    unknown = "not authenticated; pass an access token (LOCKD_TOKEN, --token-file) or a certificate (--cert)"
+    denied = f"permission denied; {PERMISSION_HINT}"
     endings: dict[type[client.LockdError], tuple[int, str]] = {
         client.Compacted: (
             exits.DATA,
-            f"the events from there on are no longer kept; {see('list')}, then watch without --from",
+            f"the events from that revision on are no longer kept; {see('list')}, then watch without --from",
         ),
         client.InvalidArgument: (exits.DATA, "refused, and nothing was changed"),
-        client.LimitReached: (exits.UNAVAILABLE, "refused, and nothing was changed: a limit is reached"),
-        client.OutcomeUnknown: (exits.TEMPFAIL, f"it may or may not have been done; {see('list')} first"),
+        client.LimitReached: (exits.UNAVAILABLE, "refused, and nothing was changed: a limit was reached"),
+        client.OutcomeUnknown: (exits.TEMPFAIL, f"the outcome is unknown; {see('list')} before you retry"),
         client.PermissionDenied: (exits.NOPERM, f"refused, and nothing was changed: {denied}"),
         client.RequestTooOld: (
             exits.TEMPFAIL,
-            "refused, and nothing was changed: nodes disagree on the time",
+            "refused, and nothing was changed: the nodes' clocks disagree",
         ),
         client.Unauthenticated: (exits.NOPERM, f"refused, and nothing was changed: {unknown}"),
         client.Unavailable: (exits.UNAVAILABLE, f"nothing was changed; {see('status')}"),
@@ -98,7 +99,7 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
         what = f"Nothing was changed: {see('doctor')}, and remove or repair the endpoints that do not belong"
         exits.fail(f"{escaped(plainly(error.last_error))}\n{what}", exits.UNAVAILABLE)
     except client.LockdError as error:
-        code, what = endings.get(type(error), (exits.SOFTWARE, "a node failed the call"))
+        code, what = endings.get(type(error), (exits.SOFTWARE, "the call failed on the node"))
         tried = f" (tried {', '.join(error.endpoints)})" if len(error.endpoints) > 1 else ""
         if isinstance(error, client.Unavailable) and error.reason != "NO_LEADER":
             what = f"no node answered, and {what}"

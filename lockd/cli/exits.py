@@ -16,16 +16,16 @@ CONFIG = 78
 INTERRUPTED = 130
 
 MEANINGS = {
-    0: "done",
-    ANSWER_IS_NO: "the answer is no: held by another, not held, or not in time",
-    USAGE: "the command line is wrong",
-    DATA: "a value is out of its bounds, or such old events are not kept",
-    UNAVAILABLE: "no node answered, none knows a leader, or a limit is reached",
-    SOFTWARE: "a node failed the call",
+    0: "success",
+    ANSWER_IS_NO: "negative result, such as a held lock, a wrong token or a wait timeout",
+    USAGE: "usage error",
+    DATA: "invalid value, or the requested events are no longer kept",
+    UNAVAILABLE: "no node answered, there is no leader, or a limit was reached",
+    SOFTWARE: "the call failed on the node",
     IO: "a file or the output could not be read or written",
-    TEMPFAIL: "it may or may not have been done: look before trying again",
-    NOPERM: "not allowed",
-    CONFIG: "the configuration is wrong",
+    TEMPFAIL: "the outcome is unknown; check before you retry",
+    NOPERM: "not authenticated, or permission denied",
+    CONFIG: "invalid configuration",
     INTERRUPTED: "interrupted",
 }
 """As they stand in --help, and with more words in docs/cli.md."""

@@ -29,9 +29,7 @@ def seen_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
     """The same, with a word on stderr where it is not all that was asked for."""
     seen = own_prefixes(client, prefix)
     if seen != (prefix,):
-        click.echo(
-            f"this token is for names that begin with {escaped(', '.join(seen))}: only those are shown", err=True
-        )
+        click.echo(f"showing only the prefixes that your access token allows: {escaped(', '.join(seen))}", err=True)
     return seen
 
 

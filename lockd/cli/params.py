@@ -60,7 +60,7 @@ class Name(TextType):
     """A lock's. An empty one would mean another thing in some calls."""
 
     name = "name"
-    bound = "A name is 1 to 512 bytes of UTF-8 without control characters."
+    bound = "A name must be 1 to 512 bytes of UTF-8 without control characters."
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         if not value:

@@ -119,14 +119,14 @@ def _end_of_io(error: OSError) -> int:
 @click.group(cls=Root, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(lockd.__version__, prog_name="lockd", message="%(prog)s %(version)s")
 def main() -> None:
-    """A distributed lock service: its daemon (serve) and its client.
+    """lockd is a distributed lock service. This command runs its nodes and is also its client.
 
     \b
-    lockd run nightly-report -- make all    run a command while a lock is held
-    lockd lock nightly-report --ttl 300     take a lock; prints a token
-    lockd explain nightly-report            who has it, and what would free it
-    lockd unlock nightly-report --token 17  give it back
-    lockd help COMMAND                      more, with examples
+    lockd run nightly-report -- make all    run a command under a lock
+    lockd lock nightly-report --ttl 5m      acquire a lock and print its token
+    lockd explain nightly-report            show who holds it, and how to free it
+    lockd unlock nightly-report --token 17  release it
+    lockd help COMMAND                      show details and examples
     """
 
 

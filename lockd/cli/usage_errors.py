@@ -45,7 +45,7 @@ class NoSuchVerb(click.UsageError):
     """verb: as it was typed."""
 
     def __init__(self, verb: str, ctx: click.Context) -> None:
-        super().__init__(f"there is no command {escaped(verb)}", ctx)
+        super().__init__(f"unknown command {escaped(verb)}", ctx)
         self.verb = verb
 
 
@@ -79,10 +79,10 @@ def _said(error: click.UsageError, command: click.Command, verb: str, typed: Seq
                 near = ["--timeout"]
             return [f"{verb} has no option {error.option_name}", *_meant(typed, error.option_name, near)]
         case click.BadOptionUsage():
-            return [f"{error.option_name} takes a value, and nothing follows it", *_example(command)]
+            return [f"{error.option_name} requires a value", *_example(command)]
         case click.MissingParameter(param=click.Parameter() as param):
             what = param.opts[-1] if isinstance(param, click.Option) else param.metavar or param.human_readable_name
-            return [f"{verb} needs {what}", *_example(command)]
+            return [f"{verb} requires {what}", *_example(command)]
         case click.BadParameter(param=click.Parameter() as param):
             what = param.opts[-1] if isinstance(param, click.Option) else param.human_readable_name
             if found := _RANGE.fullmatch(error.message):
@@ -92,8 +92,8 @@ def _said(error: click.UsageError, command: click.Command, verb: str, typed: Seq
     if extra := _EXTRA.search(error.format_message()):
         arguments = [param for param in command.params if isinstance(param, click.Argument)]
         what = " ".join(param.metavar or param.human_readable_name for param in arguments)
-        takes = f"takes {what} alone" if what else "takes no name"
-        return [f"{verb} {takes}, and there is also: {extra[1]}", *_example(command)]
+        takes = f"takes only {what}" if what else "takes no arguments"
+        return [f"{verb} {takes}; unexpected: {extra[1]}", *_example(command)]
     return [error.format_message().rstrip(".")]
 
 

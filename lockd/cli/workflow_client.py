@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from lockd.cli import exits
-from lockd.cli.connect import TIMEOUT_S
+from lockd.cli.connect import PERMISSION_HINT, TIMEOUT_S
 from lockd.cli.diagnosis.health import plainly
 from lockd.cli.output.hints import see
 from lockd.escape import escaped
@@ -132,8 +132,7 @@ class Connection:
             case "UNAUTHENTICATED":
                 exits.fail(f"refused, and nothing was changed: {said}", exits.NOPERM)
             case "PERMISSION_DENIED":
-                remedy = "use the token of one that may (LOCKD_TOKEN, --token-file)"
-                exits.fail(f"refused, and nothing was changed: {said}; {remedy}", exits.NOPERM)
+                exits.fail(f"refused, and nothing was changed: {said}; {PERMISSION_HINT}", exits.NOPERM)
             case "UNIMPLEMENTED":
                 exits.fail(f"the {name} service at {self.endpoint} is too old for this; upgrade it", exits.UNAVAILABLE)
             case "RESOURCE_EXHAUSTED":
@@ -146,7 +145,7 @@ class Connection:
                 why = escaped(plainly(f"{failure.code}: {failure.details}")).removeprefix(f"{failure.code}: ")
                 start = f"\nTo start one on this machine:\n  lockd {name} serve" if "refused" in why else ""
                 exits.fail(f"no {name} service answers at {self.endpoint}: {why}{start}", exits.UNAVAILABLE)
-        exits.fail(f"the service failed the call: {said}", exits.SOFTWARE)
+        exits.fail(f"the call failed in the service: {said}", exits.SOFTWARE)
 
 
 def _rpc_error() -> type[Exception]:
@@ -186,8 +185,8 @@ def refuse_password(name: str, text: str, instead: str) -> None:
     """Ends the command where an argument has a password in a URI. instead: what to do."""
     if has_password(text):
         exits.fail(
-            f"{name} has a password, which everybody on this machine could read in the list of processes, and which "
-            f"your shell would keep. {instead}",
+            f"{name} contains a password, which other users could read in the process list, and which would stay in "
+            f"your shell history. {instead}",
             exits.DATA,
         )
 

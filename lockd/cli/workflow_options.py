@@ -17,24 +17,24 @@ from lockd.workflows.passwords import has_password, hidden
 if TYPE_CHECKING:
     from lockd.logs import Format, Level
 
-MISSING = "this needs more packages than lockd alone: pip install 'lockd[workflows]'"
+MISSING = "this command requires extra packages: pip install 'lockd[workflows]'"
 
 _options = combined(
     click.option(
         "--config",
         type=click.Path(path_type=Path),
         metavar="FILE",
-        help="A YAML file with settings. --settings shows them.",
+        help="YAML settings file. --settings prints a template.",
     ),
     click.option(
         "--set",
         "given",
         multiple=True,
         metavar="NAME=VALUE",
-        help="One setting, before the environment and the file; may be repeated.",
+        help="Override a setting of the environment or the file. Repeatable.",
     ),
-    click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Where to keep the state."),
-    click.option("--settings", is_flag=True, help="Print all settings as a YAML file to begin with, and exit."),
+    click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Directory for the state."),
+    click.option("--settings", is_flag=True, help="Print a YAML template of all settings, and exit."),
     log_options,
 )
 
@@ -100,11 +100,11 @@ def _set_up(level: "Level", format: "Format") -> None:
 def _pair(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     if not equals or not name:
-        raise click.UsageError(f"--set takes NAME=VALUE, and not {escaped(hidden(text))}")
+        raise click.UsageError(f"--set requires NAME=VALUE, not {escaped(hidden(text))}")
     if has_password(value):
         exits.fail(
-            f"--set {escaped(name)} has a password, which everybody on this machine could read in the list of "
-            f"processes. Put it into the environment ({escaped(name.upper())}) or into --config FILE",
+            f"--set {escaped(name)} contains a password, which other users could read in the process list. "
+            f"Put it in the environment ({escaped(name.upper())}) or in --config FILE",
             exits.CONFIG,
         )
     return name.lower().replace("-", "_"), value

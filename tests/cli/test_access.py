@@ -69,7 +69,7 @@ def test_every_command_takes_them(
         assert result.exit_code in (0, 1), result.stderr
     without = run(guarded, *arguments, "--cacert", str(authority.ca))
     assert (without.exit_code, without.stdout) == (77, "")
-    assert "does not know this caller; give a token (LOCKD_TOKEN, --token-file)" in without.stderr
+    assert "not authenticated; pass an access token (LOCKD_TOKEN, --token-file)" in without.stderr
     wrong = run(guarded, *arguments, "--cacert", str(authority.ca), env={"LOCKD_TOKEN": OTHER})
     assert (wrong.exit_code, wrong.stdout) == (77, "")
     assert OTHER not in wrong.stderr
@@ -96,7 +96,7 @@ def test_watch_takes_them(guarded: FakeNode, authority: Authority, token_file: P
     with Process(guarded, "watch", "--from", "1", "--cacert", str(authority.ca)) as process:
         code, out, err = process.end()
     assert (code, out) == (77, "")
-    assert "does not know this caller" in err
+    assert "not authenticated" in err
 
 
 def test_a_certificate(authority: Authority) -> None:
@@ -217,7 +217,7 @@ def test_identities_are_shown_where_there_are_any(node: FakeNode) -> None:
     node.holds["a"].identity = "ci"
     assert run(node, "list").stdout.splitlines() == [
         "NAME  TOKEN  OWNER  IDENTITY  AGE  REMAINING",
-        "a     1      ann    ci        0s   no ttl",
+        "a     1      ann    ci        0s   no TTL",
     ]
     assert "  TOKEN  OWNER  IDENTITY  AGE  REMAINING\n" in run(node, "info", "a").stdout
     assert json.loads(run(node, "info", "a", "-o", "json").stdout)["holders"][0]["identity"] == "ci"
@@ -237,7 +237,8 @@ def test_a_secret_is_all_that_is_printed(node: FakeNode) -> None:
     secret = made.stdout.removesuffix("\n")
     assert (made.exit_code, len(secret.split())) == (0, 1)
     assert made.stderr == (
-        "token 1 lets ci in (role lock, ci/, db/). Whoever has it sets LOCKD_TOKEN to it. It is not shown again.\n"
+        "created token 1 for ci (role lock, ci/, db/). "
+        "To use it, set LOCKD_TOKEN to the secret, which is not shown again.\n"
     )
     (request,) = node.guard.access.requests
     assert request.secret_sha256 == hashlib.sha256(secret.encode()).digest()
@@ -248,7 +249,9 @@ def test_a_secret_in_a_file(node: FakeNode, tmp_path: Path) -> None:
     out = tmp_path / "a token"
     made = run(node, "token", "create", "ci", "--role", "read", "--out", str(out))
     assert (made.exit_code, made.stdout) == (0, "")
-    assert made.stderr == (f"token 1 lets ci in (role read, all names). To use it:\nexport LOCKD_TOKEN_FILE='{out}'\n")
+    assert made.stderr == (
+        f"created token 1 for ci (role read, all names). To use it:\nexport LOCKD_TOKEN_FILE='{out}'\n"
+    )
     assert stat.S_IMODE(out.stat().st_mode) == 0o600
     (request,) = node.guard.access.requests
     assert request.secret_sha256 == hashlib.sha256(out.read_text().strip().encode()).digest()
@@ -270,7 +273,7 @@ def test_no_file_is_left_where_no_token_was_made(node: FakeNode, tmp_path: Path)
     out = tmp_path / "token"
     refused = run(node, "token", "create", "ci", "--role", "read", "--out", str(out))
     assert (refused.exit_code, refused.stdout) == (77, "")
-    assert "not allowed; use the token of one that may (LOCKD_TOKEN, --token-file)" in refused.stderr
+    assert "permission denied; use an access token that allows this (LOCKD_TOKEN, --token-file)" in refused.stderr
     assert not out.exists()
 
 
@@ -281,18 +284,21 @@ def test_a_secret_that_cannot_be_printed(node: FakeNode) -> None:
     ):
         code, _, err = process.end()
     assert code == 74
-    assert "token 1 was made, and its secret could not be written. To revoke it:\nlockd token revoke 1\n" in err
+    assert "token 1 was created, but its secret could not be written. To revoke it:\nlockd token revoke 1\n" in err
 
 
 def test_a_token_that_may_have_been_made(node: FakeNode) -> None:
     node.guard.access.after += [Fail(grpc.StatusCode.UNAVAILABLE)] * 1000
     lost = run(node, "token", "create", "ci", "--role", "read", "--timeout", "3")
     assert (lost.exit_code, lost.stdout) == (75, "")
-    assert "a token may have been made whose secret nobody has; see `lockd token list`" in lost.stderr
+    assert "a token may have been created, but its secret was not received; see `lockd token list`" in lost.stderr
 
 
 def test_tokens_are_listed(node: FakeNode) -> None:
-    assert (run(node, "token", "list").stdout, run(node, "token", "list").stderr) == ("", "no tokens were made\n")
+    assert (run(node, "token", "list").stdout, run(node, "token", "list").stderr) == (
+        "",
+        "no access tokens have been created\n",
+    )
     assert run(node, "token", "list", "-o", "json").stdout == '{"tokens": []}\n'
     run(node, "token", "create", "ci", "--role", "lock", "--prefix", "ci/", "--prefix", "db/")
     run(node, "token", "create", "ops", "--role", "admin")
@@ -319,7 +325,7 @@ def test_revoking_asks_first(node: FakeNode) -> None:
     refused = run(node, "token", "revoke", "1")
     assert (refused.exit_code, refused.stdout) == (64, "")
     assert "ci    lock  (all names)  admin" in refused.stderr
-    assert "with --yes it does not ask" in refused.stderr
+    assert "pass --yes" in refused.stderr
     for answer, code, left in (("n\n", 1, 1), ("y\n", 0, 0)):
         mine, theirs = os.openpty()
         with open(theirs) as terminal, Process(node, "token", "revoke", "1", stdin=terminal) as process:
@@ -355,5 +361,5 @@ def test_a_name_given_for_an_id_is_told_where_ids_are_found(node: FakeNode) -> N
     refused = run(node, "token", "revoke", "ci", "--yes")
 
     assert refused.exit_code == 64
-    assert "'ci' is not a number; `lockd token list` shows the ids" in refused.stderr
+    assert "'ci' is not a number; `lockd token list` shows the IDs" in refused.stderr
     assert node.guard.access.requests == []

@@ -42,7 +42,7 @@ def test_it_says_what_to_do_next(data: Path):
     code, said, _ = restore(data, "--grace", "0")
     assert code == 0
     assert "start the node" in said
-    assert "begins" not in said.partition("Now:")[2]
+    assert "starts serving" not in said.partition("Next steps:")[2]
 
 
 def test_a_directory_in_use_is_refused_and_stays_as_it_is(data: Path):
@@ -87,7 +87,7 @@ def test_a_damaged_file_is_refused_by_name(data: Path, tmp_path: Path):
 def test_a_clock_that_lies_behind_the_backup_is_refused(data: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(time, "time", lambda: 1.0)
     code, _, why = restore(data)
-    assert (code, "set the clock first" in why, data.exists()) == (65, True, False)
+    assert (code, "Set the clock first" in why, data.exists()) == (65, True, False)
 
 
 def test_callers_tokens_can_be_left_out(data: Path):

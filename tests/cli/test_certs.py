@@ -221,7 +221,7 @@ def test_a_folder_gets_an_authority(folder: Path) -> None:
 
 @pytest.mark.parametrize("arguments", [(), ("own", "--cluster", "cluster.yml")])
 def test_init_takes_a_folder_or_a_cluster(folder: Path, arguments: tuple[str, ...]) -> None:
-    assert "Give either --cluster FILE or a folder" in refused(exits.USAGE, "init", *arguments)
+    assert "pass either --cluster FILE or a directory" in refused(exits.USAGE, "init", *arguments)
 
 
 def test_a_cluster_file_that_is_not_there(folder: Path) -> None:
@@ -346,9 +346,9 @@ def test_an_authority_that_has_expired(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("code", "arguments", "message"),
     [
-        (exits.USAGE, ("node", "--id", "1"), "Give either --cluster FILE or --ca DIR"),
-        (exits.USAGE, ("client", "a", "--ca", "x", "--cluster", "y"), "Give either --cluster FILE or --ca DIR"),
-        (exits.USAGE, ("node", "--ca", "pki", "--id", "1"), "Give the names and addresses under which the node is"),
+        (exits.USAGE, ("node", "--id", "1"), "pass either --cluster FILE or --ca DIR"),
+        (exits.USAGE, ("client", "a", "--ca", "x", "--cluster", "y"), "pass either --cluster FILE or --ca DIR"),
+        (exits.USAGE, ("node", "--ca", "pki", "--id", "1"), "pass each of the node's names and addresses"),
         (exits.USAGE, ("node", "--ca", "pki", "--id", "0", "--host", "a"), "--id is 0; it takes 1 to "),
         (exits.USAGE, ("node", "--ca", "pki", "--id", str(ID_MAX + 1), "--host", "a"), f"; it takes 1 to {ID_MAX}"),
         (exits.USAGE, ("client", "a", "--ca", "pki", "--days", "0"), "--days is 0; it takes 1 to 3650"),

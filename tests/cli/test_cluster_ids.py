@@ -100,7 +100,7 @@ def test_a_cluster_is_not_whole_until_it_has_the_id_that_it_is_about_to_get():
 def test_a_foreign_node_does_not_count_as_up():
     foreign = Problem(kind="foreign_node", node_id=3, message="")
     answers = tuple(Asked("", replace(status, problems=(foreign,))) for status in WELL)
-    assert health(answers).startswith("2 of 3 nodes are up; node 1 leads; if one more fails")
+    assert health(answers).startswith("2 of 3 nodes are up; node 1 is the leader; one more failure")
 
 
 def test_doctor_shows_the_id_of_a_healthy_cluster(nodes: list[Node]):

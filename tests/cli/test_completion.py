@@ -110,4 +110,4 @@ def test_one_command_installs_it(tmp_path: Path, shell: str, place: str) -> None
 
 def test_a_shell_that_is_not_known() -> None:
     refused = run(None, "completion", env={"SHELL": "/bin/tcsh"})
-    assert (refused.exit_code, refused.stderr.splitlines()[0]) == (64, "lockd: say for which shell: bash, zsh, fish")
+    assert (refused.exit_code, refused.stderr.splitlines()[0]) == (64, "lockd: specify a shell: bash, zsh, fish")

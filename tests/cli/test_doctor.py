@@ -54,24 +54,26 @@ def test_nodes_that_wait_to_be_let_in_are_told_apart_from_those_that_look_for_ot
         Member(node_id=id, part="votes" if id == 1 else "waits", address="", connected=True) for id in PLACES
     )
     new = [replace(status(id), role="joining", leader_id=0) for id in (2, 3)]
-    assert found(replace(WELL[0], members=members), *new) == ["nodes: nodes 2, 3 wait to be let into the cluster"]
+    assert found(replace(WELL[0], members=members), *new) == [
+        "nodes: nodes 2, 3 are waiting to be added to the cluster"
+    ]
 
 
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"role": "joining"}, "nodes: node 2 has joined nobody yet"),
-        ({"version": "1.1"}, "versions: the nodes run several versions of lockd: 1.0 on node 3, 1.1 on node 2"),
+        ({"role": "joining"}, "nodes: node 2 has not joined the cluster yet"),
+        ({"version": "1.1"}, "versions: the nodes run different versions of lockd: 1.0 on node 3, 1.1 on node 2"),
         ({"unix_time": 1034.0}, "clocks: the clock of node 2 is 34s ahead of that of node 1"),
-        ({"disk_free": GIB // 2}, "disks: node 2 has 512 MiB of 100 GiB left for its data"),
-        ({"write_time": 0.2}, "disks: writes of node 2 take 200 ms"),
-        ({"write_time_max": 4.0}, "disks: writes of node 2 take 2 ms, at most 4000 ms"),
-        ({"refused": {"waiters_per_name_max": 3, "NO_LEADER": 7}}, "limits: node 2 refused 3 calls since its start"),
+        ({"disk_free": GIB // 2}, "disks: node 2 has 512 MiB of 100 GiB free for its data"),
+        ({"write_time": 0.2}, "disks: writes on node 2 take 200 ms"),
+        ({"write_time_max": 4.0}, "disks: writes on node 2 take 2 ms, up to 4000 ms"),
+        ({"refused": {"waiters_per_name_max": 3, "NO_LEADER": 7}}, "limits: node 2 refused 3 calls since it started"),
         ({"state_bytes": 90}, "limits: node 2 uses 90 bytes of 100 bytes"),
         ({"peers": WELL[1].peers[:1]}, "files: node 1 knows the members 1, 2, 3 and node 2 knows the members 1, 2"),
         (
             {"peers": (WELL[1].peers[0], replace(WELL[1].peers[1], address="old:2080"))},
-            "files: node 3 is at db3:2080 for node 1 and at old:2080 for node 2",
+            "files: node 3 is at db3:2080 according to node 1 and at old:2080 according to node 2",
         ),
         (
             {"members_complaint": "cluster.yml names node 4, which is no member"},
@@ -79,7 +81,7 @@ def test_nodes_that_wait_to_be_let_in_are_told_apart_from_those_that_look_for_ot
         ),
         (
             {"peers": (replace(WELL[1].peers[0], connected=False), WELL[1].peers[1])},
-            "links: node 2 does not reach node 1",
+            "links: node 2 cannot reach node 1",
         ),
     ],
 )  # fmt: skip

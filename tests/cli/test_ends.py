@@ -18,10 +18,10 @@ from tests.client.fake_node import Fail, FakeNode
     ("step", "code", "text"),
     [
         (Fail(grpc.StatusCode.INVALID_ARGUMENT, "INVALID_ARGUMENT", "ttl_ms is 5; it takes 2000"), 65, "it takes 2000"),
-        (Fail(grpc.StatusCode.RESOURCE_EXHAUSTED, "LIMIT_REACHED"), 69, "a limit is reached"),
-        (Fail(grpc.StatusCode.PERMISSION_DENIED), 77, "not allowed"),
-        (Fail(grpc.StatusCode.UNAUTHENTICATED), 77, "does not know this caller"),
-        (Fail(grpc.StatusCode.INTERNAL, "INTERNAL"), 75, "may or may not have been done"),
+        (Fail(grpc.StatusCode.RESOURCE_EXHAUSTED, "LIMIT_REACHED"), 69, "a limit was reached"),
+        (Fail(grpc.StatusCode.PERMISSION_DENIED), 77, "permission denied"),
+        (Fail(grpc.StatusCode.UNAUTHENTICATED), 77, "not authenticated"),
+        (Fail(grpc.StatusCode.INTERNAL, "INTERNAL"), 75, "the outcome is unknown"),
         (Fail(grpc.StatusCode.UNIMPLEMENTED, "", "x\x1by"), 70, "x\\x1by"),
     ],
 )

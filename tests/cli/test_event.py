@@ -12,7 +12,7 @@ from lockd.cli import exits, main
 from lockd.cli.output import terminal
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import tables
-from lockd.workflows.serving import offers
+from lockd.workflows.serving.main import event_service
 from lockd_client.event import Conflict, EventClient
 from tests.cli.command import Process
 from tests.client.fake_node import FakeNode
@@ -23,7 +23,7 @@ from tests.workflows.serving.service import Service, started
 
 @pytest.fixture
 def service(tmp_path: Path, events: Events) -> Iterator[Service]:  # noqa: F811
-    with started(tmp_path, kind="event", make=offers.events(events)) as found:
+    with started(tmp_path, kind="event", make=event_service(events)) as found:
         yield found
 
 
@@ -59,7 +59,7 @@ def test_an_event_is_submitted_and_its_jobs_shown_and_deleted(service: Service) 
         (("new_assembly", "x", "--field", "event_id"), exits.USAGE, "NAME=VALUE"),
         (("new_assembly", "x", "--field", "at=[9007199254740993]"), exits.USAGE, "beyond 2^53"),
         (("new_assembly", "x", "--field", "share=NaN"), exits.DATA, "event.share"),
-        (("new_assembly", "x", "--field", "uri=mysql://u:s3cret@h/x"), exits.DATA, "has a password"),
+        (("new_assembly", "x", "--field", "uri=mysql://u:s3cret@h/x"), exits.DATA, "contains a password"),
     ],
 )
 def test_what_cannot_be_submitted_is_told_with_the_reason(
@@ -107,7 +107,7 @@ def test_jobs_that_others_made_are_listed_with_their_process(service: Service, h
     hive.say(f"INSERT INTO log_message (job_id, msg, message_class) VALUES ({id}, 'no\nspace', 'WORKER_ERROR')")
     assert f"dump_dna  {id}  " in run(service, "list", "dump_dna").stdout
     assert "failed: no\\nspace\n" in run(service, "get", "dump_dna", str(id)).stdout
-    assert "no such jobs" in run(service, "list").stderr
+    assert "no matching jobs" in run(service, "list").stderr
     assert "cannot be seen" in run(service, "list", "away").stderr
 
 

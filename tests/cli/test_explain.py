@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -80,7 +81,7 @@ def chain(cluster: Cluster) -> AbstractContextManager[None]:
 
 
 def test_a_free_lock(cluster: Cluster) -> None:
-    assert explained(cluster, "free") == (0, "", "free is free: nobody holds it, and nobody waits for it\n")
+    assert explained(cluster, "free") == (0, "", "free is free: it has no holder and no waiters\n")
 
 
 def test_who_holds_it_why_until_when_and_who_is_next(cluster: Cluster, client: LockdClient) -> None:
@@ -88,12 +89,12 @@ def test_who_holds_it_why_until_when_and_who_is_next(cluster: Cluster, client: L
     with people(cluster, ("bob", "", "db/a")):
         _, stdout, _ = explained(cluster, "db/a")
     client.unlock(held.token)
-    assert "db/a is held by ann: for " in stdout
+    assert "db/a is held by ann for " in stdout
     assert "reason: migration" in stdout
-    assert "a ttl of 1m40s, not renewed since the grant" in stdout
+    assert "TTL 1m40s, never renewed" in stdout
     assert "turn 1: bob, exclusive, for " in stdout
     assert f"ann releases it: lockd unlock db/a --token {held.token}" in stdout
-    assert "if ann does not renew it" in stdout
+    assert "unless ann renews it" in stdout
 
 
 def test_a_lease_that_was_renewed_says_when(cluster: Cluster, client: LockdClient) -> None:
@@ -113,12 +114,12 @@ def test_the_chain_of_waits_across_names(cluster: Cluster, client: LockdClient) 
         parsed = json.loads(explained(cluster, "db/a", "-o", "json")[1])
         found = client.explain("db/a")
     assert code == 0
-    assert "ann, who holds db/a, waits for db/b itself, for " in stdout
-    assert "bob, who holds db/b, waits for c itself, for " in stdout
+    assert re.search(r"ann, who holds db/a, has been waiting \S+ for db/b:", stdout)
+    assert re.search(r"bob, who holds db/b, has been waiting \S+ for c:", stdout)
     remedies = stdout.partition("What would free it:")[2]
-    assert "db/a: ann goes on once it has db/b" in remedies
-    assert "db/b: bob goes on once it has c" in remedies
-    assert "c: an admin takes it away: lockd break c --token" in remedies
+    assert "db/a: ann continues once it gets db/b" in remedies
+    assert "db/b: bob continues once it gets c" in remedies
+    assert "c: an admin breaks it: lockd break c --token" in remedies
     assert [(each["holder"]["owner"], each["waits"]["name"]) for each in parsed["chain"]] == [
         ("ann", "db/b"),
         ("bob", "c"),
@@ -132,14 +133,14 @@ def test_a_caller_who_may_not_see_all_names_is_told_so(cluster: Cluster) -> None
         code, stdout, _ = explained(cluster, "db/a", token="db")
     assert code == 0
     assert "db/a is held by ann" in stdout
-    assert "Not all waits could be looked at" in stdout
+    assert "Not all waiters could be checked" in stdout
     assert "carl" not in stdout
 
 
 def test_a_lock_delay(cluster: Cluster, client: LockdClient) -> None:
     client.break_hold(client.try_lock("delayed", ttl=30, lock_delay=30).token, reason="for the test")
     _, stdout, _ = explained(cluster, "delayed")
-    assert "delayed has a lock delay" in stdout
+    assert "delayed is blocked by a lock delay" in stdout
     assert "the end of its lock delay" in stdout
 
 
@@ -158,7 +159,7 @@ def test_list_shows_what_the_caller_may_see(cluster: Cluster, client: LockdClien
     for prefix in ("", "d"):
         code, stdout, stderr = answered(cluster, "list", prefix, "-o", "json", token="db")
         assert (code, [each["name"] for each in json.loads(stdout)["holders"]]) == (0, ["db/seen"])
-        assert stderr == "this token is for names that begin with db/: only those are shown\n"
+        assert stderr == "showing only the prefixes that your access token allows: db/\n"
     assert answered(cluster, "list", "uns", token="db")[0] == 77
     for token in tokens:
         client.unlock(token)

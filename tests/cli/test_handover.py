@@ -48,12 +48,12 @@ def test_a_handover_is_submitted_shown_and_deleted(service: Service, tmp_path: P
     token = submit(service, tmp_path)
     for what in (token, samples.CORE):
         shown = run(service, "get", what).stdout
-        assert re.search(rf"Token +{token}", shown)
+        assert re.search(rf"ID +{token}", shown)
         assert "new genes" in shown
     assert samples.CORE in run(service, "list").stdout
     assert run(service, "delete", token).exit_code == exits.USAGE  # nobody to ask
     assert run(service, "delete", token, "--yes").exit_code == 0
-    assert "no such handovers" in run(service, "list").stderr
+    assert "no matching handovers" in run(service, "list").stderr
     assert run(service, "get", token).exit_code == exits.ANSWER_IS_NO
 
 
@@ -66,7 +66,7 @@ def test_what_is_not_taken_in_is_told_with_the_reason(service: Service, tmp_path
 def test_a_password_does_not_stand_on_the_command_line(service: Service) -> None:
     result = run(service, "submit", f"mysql://ann:s3cret@127.0.0.1:1/{MOUSE}", *WHO)
     assert result.exit_code == exits.DATA
-    assert "give -p" in result.stderr
+    assert "pass -p" in result.stderr
     result = run(service, "submit", "-p", f"mysql://ann@127.0.0.1:1/{MOUSE}", *WHO, input="s3cret\n")
     assert result.exit_code == exits.DATA  # nobody answers there; it was asked
     assert "127.0.0.1:1" in result.stderr
@@ -82,7 +82,7 @@ def test_a_file_is_submitted_once_however_often_it_is_given(service: Service, tm
     ]
     file = tmp_path / "friday.txt"
     file.write_text("\n".join(lines))
-    for word in ("submitted", "there already"):
+    for word in ("submitted", "exists"):
         result = run(service, "bulk", str(file), "--contact", "ann@example.org")
         assert result.exit_code == exits.DATA
         assert [line.split("  ")[0].strip() for line in result.stdout.splitlines()] == [word, word]
@@ -96,15 +96,15 @@ def test_a_file_is_submitted_once_however_often_it_is_given(service: Service, tm
     [
         ("sqlite:////x", "line 2 has no comment"),
         ("Friday", "line 2 does not start with a URI"),
-        ("{", "line 2 is no JSON"),
-        ('{"uri": "x"}', "uri is no field"),
+        ("{", "line 2 is not valid JSON"),
+        ('{"uri": "x"}', "uri is not a handover field"),
     ],
 )
 def test_a_file_that_cannot_be_read_submits_nothing(service: Service, tmp_path: Path, line: str, said: str) -> None:
     text = f"sqlite:///{tmp_path}/{samples.CORE}.db new genes\n{line}\n"
     result = run(service, "bulk", "-", "--contact", "ann@example.org", input=text)
     assert (result.exit_code, said in result.stderr) == (exits.DATA, True)
-    assert "no such handovers" in run(service, "list").stderr
+    assert "no matching handovers" in run(service, "list").stderr
 
 
 def test_a_summary_has_the_last_handover_of_each_database(service: Service, tmp_path: Path) -> None:

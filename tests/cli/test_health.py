@@ -29,11 +29,15 @@ def asked(days: float, **fields: object) -> Asked:
             12.1,
             Path("/etc/my nodes.yml"),
             (
-                "the certificate of node 2 ends in 12d02h. On its host: "
+                "the certificate of node 2 expires in 12d02h. Run on its host: "
                 "lockd certs node --cluster '/etc/my nodes.yml' --id 2 --renew"
             ),
         ),
-        (-1, None, "the certificate of node 2 has ended. On its host: lockd certs node --cluster FILE --id 2 --renew"),
+        (
+            -1,
+            None,
+            ("the certificate of node 2 has expired. Run on its host: lockd certs node --cluster FILE --id 2 --renew"),
+        ),
     ],
 )
 def test_a_certificate_that_ends_soon_is_told_with_what_replaces_it(
@@ -78,5 +82,5 @@ def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None
     ],
 )
 def test_who_holds_newer_rules_back_is_told(answers: tuple[Asked, ...], who: str) -> None:
-    line = f"machine version 2 can take effect once {who} a newer lockd; until then the others can go back"
+    line = f"machine version 2 takes effect once {who} a newer lockd; until then, you can still downgrade"
     assert held_back(answers) == ([line] if who else [])

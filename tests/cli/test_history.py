@@ -31,12 +31,12 @@ def test_the_table_tells_who_had_it_and_why_that_ended(endpoint: str) -> None:
     result = run(endpoint, "history", "db/main")
     assert result.exit_code == 0, result.output
     heading, held, broken, waited = result.stdout.splitlines()
-    assert heading.split() == ["FROM", "HELD", "FOR", "WAITED", "TOKEN", "OWNER", "ENDED", "REASON"]
+    assert heading.split() == ["START", "HELD", "FOR", "WAITED", "TOKEN", "OWNER", "ENDED", "REASON"]
     assert "eve@web3" in held
-    assert held.endswith("holds it now")
+    assert held.endswith("still held")
     assert "broken by ann: hangs" in broken
     assert "bob@web2" in waited
-    assert waited.endswith("never got it: timed out")
+    assert waited.endswith("not granted: timed out")
     assert len(run(endpoint, "history", "db/", "--prefix").stdout.splitlines()) == 5
     assert len(run(endpoint, "history", "db/main", "-n", "1").stdout.splitlines()) == 2
 
@@ -66,7 +66,7 @@ def test_a_moment_can_be_asked_for(endpoint: str) -> None:
     assert (result.exit_code, result.stdout) == (0, "")
     assert "no history for db/main at that time" in result.stderr
     assert len(run(endpoint, "history", "db/main", "--since", "2h").stdout.splitlines()) == 4
-    assert "'noon' is no moment" in run(endpoint, "history", "db/main", "--at", "noon").stderr
+    assert "'noon' is not a valid time" in run(endpoint, "history", "db/main", "--at", "noon").stderr
 
 
 def test_moments_as_people_write_them(monkeypatch: pytest.MonkeyPatch) -> None:

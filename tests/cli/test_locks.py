@@ -68,21 +68,21 @@ def test_a_lock_that_is_held(node: FakeNode) -> None:
     node.clock_ms += 192_000
     refused = run(node, "lock", "a")
     assert (refused.exit_code, refused.stdout) == (1, "")
-    told = r"lockd: a is held by ann: for 3m12s, since .*\d\d:\d\d \S+, token 1, 1m00s remain, reason: tests\n"
+    told = r"lockd: a is held by ann for 3m12s \(since .*\d\d:\d\d \S+\): token 1, expires in 1m00s, reason: tests\n"
     assert re.fullmatch(told, refused.stderr)
 
 
 def test_a_hold_without_a_ttl(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
-    assert "a is held by ann: for 0s, token 1, until it is unlocked" in run(node, "lock", "a").stderr
-    assert "no ttl" in run(node, "list").stdout
+    assert "a is held by ann for 0s: token 1, no TTL" in run(node, "lock", "a").stderr
+    assert "no TTL" in run(node, "list").stdout
 
 
 def test_it_waits_for_its_turn(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann")
     with Process(node, "lock", "a", "--wait", "60", "--owner", "bob") as waiting:
         eventually(lambda: node.state.waiters, WITHIN_S)
-        assert "a: 1 waits" in run(node, "lock", "a").stderr
+        assert "a has 1 waiter" in run(node, "lock", "a").stderr
         node.lose(1)
         assert waiting.end() == (0, "2\n", "")
     assert node.holds["a"].owner == "bob"
@@ -118,7 +118,7 @@ def test_who_was_in_the_way_and_is_not_any_more(node: FakeNode) -> None:
     refused = run(node, "lock", "a")
     assert (refused.exit_code, refused.stderr) == (
         1,
-        "lockd: a: somebody was in the way, and is not any more; try again\n",
+        "lockd: a was held by someone else, but is free now; try again\n",
     )
 
 
@@ -146,7 +146,7 @@ def test_who_may_not_see_a_lock_is_told_how_to_release_what_is_theirs(node: Fake
     node.before.append(Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", "'a' is outside of the prefixes"))
     result = run(node, "unlock", "a")
     assert result.exit_code == 77
-    assert "'a' is outside of the prefixes. If you hold it, its token releases it all the same:\n" in result.stderr
+    assert "'a' is outside of the prefixes. If you hold the lock, you can still release it" in result.stderr
     assert "lockd unlock a --token TOKEN" in result.stderr
 
 
@@ -214,7 +214,7 @@ def test_break_shows_the_holder_and_says_why(node: FakeNode) -> None:
     run(node, "lock", "a", "--owner", "ann", "--reason", "tests")
     broken = run(node, "break", "a", "--token", "1", "--reason", "ann has gone", "--owner", "ops", "--yes")
     assert (broken.exit_code, broken.stdout) == (0, "")
-    assert broken.stderr == "a is held by ann: for 0s, token 1, until it is unlocked, reason: tests\n"
+    assert broken.stderr == "a is held by ann for 0s: token 1, no TTL, reason: tests\n"
     (request,) = node.calls(lockd_pb2.UnlockRequest)
     assert (request.force, request.token, request.reason, request.owner) == (True, 1, "ann has gone", "ops")
     assert not node.holds
@@ -266,7 +266,7 @@ def test_break_asks(node: FakeNode, typed: str, code: int, is_held: bool) -> Non
         with Process(node, "break", "a", "--token", "1", "--reason", "x", stdin=terminal) as process:
             ended, _, err = process.end()
     assert (ended, bool(node.holds)) == (code, is_held)
-    assert err.startswith("a is held by ann: for 0s, token 1, until it is unlocked\nTake it away from ann? [y/N]: ")
+    assert err.startswith("a is held by ann for 0s: token 1, no TTL\nBreak the lock of ann? [y/N]: ")
 
 
 def test_ctrl_c_at_the_question(node: FakeNode) -> None:

@@ -21,7 +21,7 @@ def waiter(name: str, place: int, owner: str, **more: object) -> lockd_pb2.Waite
 
 def test_an_empty_list_says_so_beside_the_output(node: FakeNode) -> None:
     assert (run(node, "list").stdout, run(node, "list").stderr) == ("", "no locks are held\n")
-    assert run(node, "list", "jobs/").stderr == "no such locks are held\n"
+    assert run(node, "list", "jobs/").stderr == "no matching locks are held\n"
     assert run(node, "list", "-o", "json").stdout == '{"holders": []}\n'
 
 
@@ -67,8 +67,8 @@ def test_columns_are_shown_where_there_is_something_in_them(node: FakeNode) -> N
     run(node, "lock", "東京", "--shared", "--owner", "bob", "--reason", "x")
     assert run(node, "list").stdout.splitlines() == [
         "NAME  MODE       TOKEN  OWNER  AGE  REMAINING  REASON",
-        "a     exclusive  1      ann    0s   no ttl",
-        "東京  shared     2      bob    0s   no ttl     x",
+        "a     exclusive  1      ann    0s   no TTL",
+        "東京  shared     2      bob    0s   no TTL     x",
     ]
 
 
@@ -79,8 +79,8 @@ def test_list_with_those_who_wait(node: FakeNode) -> None:
         listed = run(node, "list", "--waiters").stdout.splitlines()
         content = json.loads(run(node, "list", "--waiters", "-o", "json").stdout)
     assert [line.split() for line in listed] == [
-        ["NAME", "TURN", "TOKEN", "OWNER", "AGE", "REMAINING"],
-        ["a", "holds", "1", "ann", "0s", "no", "ttl"],
+        ["NAME", "POSITION", "TOKEN", "OWNER", "AGE", "REMAINING"],
+        ["a", "holder", "1", "ann", "0s", "no", "ttl"],
         ["a", "1", "bob", "0s"],
     ]
     assert [each["owner"] for each in content["holders"] + content["waiters"]] == ["ann", "bob"]
@@ -133,16 +133,16 @@ def test_info(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     shown = run(node, "info", "a")
     assert (shown.exit_code, shown.stderr) == (0, "only 2 of 7 are shown\n")
     assert shown.stdout.splitlines() == [
-        "a: held, 7 wait, lock delay for another 1.5s",
+        "a: held, 7 waiters, lock delay for another 1.5s",
         "",
-        "Held by",
+        "Holders",
         "  TOKEN  OWNER  AGE    REMAINING  SESSION  COUNT  LOCKS  METADATA",
         "  5      ann    3m12s  12s        9        2      3      job=17",
         "",
-        "Waiting",
-        "  TURN  MODE       OWNER  AGE   GIVES UP IN  REASON",
-        "  1     exclusive  bob    8.0s  30s",
-        "  2     shared     eve    8.0s               me",
+        "Waiters",
+        "  POSITION  MODE       OWNER  AGE   TIMEOUT IN  REASON",
+        "  1         exclusive  bob    8.0s  30s",
+        "  2         shared     eve    8.0s              me",
     ]
     content = json.loads(run(node, "info", "a", "-o", "json").stdout)
     assert (content["is_free"], content["delay_remaining"], content["holders"][0]["metadata"]) == (
@@ -151,10 +151,10 @@ def test_info(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
         {"job": "17"},
     )
     refused = run(node, "wait", "a", "--timeout", "0").stderr.splitlines()
-    assert refused[1].startswith("a is held by ann: for 3m12s, since ")
-    assert refused[1].endswith(", token 5, 12s remain unless its session is kept alive, one of 3 locks")
+    assert refused[1].startswith("a is held by ann for 3m12s (since ")
+    assert refused[1].endswith("): token 5, expires in 12s unless its session is kept alive, one of 3 locks")
     assert refused[2:] == [
-        "a has a lock delay: nobody gets it for another 1.5s",
+        "a is blocked by a lock delay for another 1.5s",
         "a: 7 wait",
     ]
 
@@ -163,15 +163,15 @@ def test_info_of_a_lock_that_many_hold(node: FakeNode, monkeypatch: pytest.Monke
     holders = [lockd_pb2.Holder(name="a", token=n, owner=f"r{n}", mode=lockd_pb2.SHARED) for n in range(1, 9)]
     answer = lockd_pb2.GetResponse(holders=holders, holders_count=8)
     monkeypatch.setattr(node, "_get", lambda _: answer)
-    assert run(node, "info", "a").stdout.startswith("a: held shared by 8, nobody waits\n")
+    assert run(node, "info", "a").stdout.startswith("a: held shared by 8, no waiters\n")
     said = run(node, "wait", "a", "--timeout", "0").stderr.splitlines()
-    assert said[1].startswith("a is held shared by r1: ")
+    assert said[1].startswith("a is held shared by r1 for ")
     assert said[-1] == "a is held by 3 more: lockd info a"
 
 
 def test_info_of_a_free_lock(node: FakeNode) -> None:
     free = run(node, "info", "a")
-    assert (free.exit_code, free.stdout, free.stderr) == (0, "", "a: not held, nobody waits\n")
+    assert (free.exit_code, free.stdout, free.stderr) == (0, "", "a: free, no waiters\n")
 
 
 # ---- wait
@@ -237,7 +237,7 @@ def test_status_of_a_cluster(node: FakeNode) -> None:
         options = [part for each in (node.endpoint, second.endpoint, NOWHERE) for part in ("--endpoint", each)]
         result = run(None, "status", *options)
     rows = [line.split() for line in result.stdout.splitlines()]
-    assert " ".join(rows[0]) == "NODE ADDRESS ROLE LEADER TERM APPLIED CLOCK LOCKS WAITS SESSIONS LINK"
+    assert " ".join(rows[0]) == "NODE ADDRESS ROLE LEADER TERM APPLIED CLOCK LOCKS WAITERS SESSIONS LINK"
     assert rows[1] == ["1", node.endpoint, "leader", "1", "3", "17", "16m40s", "0", "0", "0", "down", "to", "3"]
     assert rows[2] == ["2", second.endpoint, "follower", "1", "3", "17", "16m40s", "0", "0", "0", "-"]
     assert rows[3][:4] == ["?", NOWHERE, "no", "answer"]
@@ -257,5 +257,5 @@ def test_status_without_a_leader(node: FakeNode) -> None:
     result = run(node, "status")
     assert result.exit_code == 69
     assert "none" in result.stdout
-    assert result.stderr.startswith("lockd: no node knows a leader")
+    assert result.stderr.startswith("lockd: there is no leader")
     assert run(None, "status").exit_code == 69

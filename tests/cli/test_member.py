@@ -33,9 +33,9 @@ def test_a_list_for_people_and_one_for_programs(endpoint: str) -> None:
     ("arguments", "said"),
     [
         (("add", "9", "--wait", "0"), "nothing was changed: node 9 does not wait to be let in"),
-        (("remove", "9"), "node 9 is no member; 1 is"),
+        (("remove", "9"), "node 9 is not a member (members: 1)"),
         (("remove", "1"), "nothing was changed: node 1 is the last one"),
-        (("replace", "9"), "node 9 is no member: lockd member add 9"),
+        (("replace", "9"), "node 9 is not a member. To add it: lockd member add 9"),
         (("replace", "1", "--wait", "0"), "nothing was changed: node 1 is a member, and answers on its disk"),
     ],
 )

@@ -28,19 +28,19 @@ def test_the_command_that_was_meant(typed: tuple[str, ...], meant: str) -> None:
 @pytest.mark.parametrize(
     ("typed", "answer"),
     [
-        (("lock",), "lockd: lock needs NAME..."),
-        (("token", "create", "x"), "lockd: token create needs --role"),
-        (("lock", "x", "--ttl"), "lockd: --ttl takes a value, and nothing follows it"),
+        (("lock",), "lockd: lock requires NAME..."),
+        (("token", "create", "x"), "lockd: token create requires --role"),
+        (("lock", "x", "--ttl"), "lockd: --ttl requires a value"),
         (("lock", "x", "--ttl", "soon"), "lockd: --ttl: 'soon' is not a duration, such as 90 (seconds), 5m or 1h30m"),
         (("unlock", "x", "--token", "mine"), "lockd: --token: 'mine' is not a whole number"),
         (("list", "-o", "yaml"), "lockd: --output: 'yaml' is not one of 'text', 'json'"),
-        (("info", "my", "lock"), "lockd: info takes NAME alone, and there is also: lock"),
-        (("status", "x"), "lockd: status takes no name, and there is also: x"),
+        (("info", "my", "lock"), "lockd: info takes only NAME; unexpected: lock"),
+        (("status", "x"), "lockd: status takes no arguments; unexpected: x"),
         (("list", "--timeout", "0"), "lockd: --timeout: 0 is out of range; it must be more than 0 and at most 1d"),
         (("token", "revoke", "0"), "lockd: ID is 0; it must be between 1 and 9223372036854775807"),
         (("--wat",), "lockd: lockd has no option --wat"),
-        (("lock", "x", "-n", "-w", "3"), "lockd: --no-wait and --wait exclude each other"),
-        (("qwerty",), "lockd: there is no command qwerty"),
+        (("lock", "x", "-n", "-w", "3"), "lockd: --no-wait and --wait cannot be combined"),
+        (("qwerty",), "lockd: unknown command qwerty"),
     ],
 )
 def test_what_is_wrong_and_where_help_is(typed: tuple[str, ...], answer: str) -> None:

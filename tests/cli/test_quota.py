@@ -42,7 +42,7 @@ def test_what_is_set_is_listed_and_counts(endpoint: str) -> None:
     assert refused.exit_code == 69
     said = "lockd: refused, and nothing was changed: the quota of the prefix 'ci/' is used up: 1 of 1 locks are held. "
     assert refused.stderr.startswith(said)
-    assert "the quota of ci/ is used up: 1 of 1 holds" in run(endpoint, "status").stderr
+    assert "the quota for ci/ is used up: 1 of 1 holds" in run(endpoint, "status").stderr
     (finding,) = [
         each for each in json.loads(run(endpoint, "doctor", "--json").stdout)["findings"] if each["about"] == "quotas"
     ]
@@ -55,7 +55,7 @@ def test_one_below_the_use_says_so(endpoint: str) -> None:
     token = run(endpoint, "lock", "old/a").stdout.strip()
     done = run(endpoint, "quota", "set", "--prefix", "old/", "--holds", "0")
     assert done.exit_code == 0
-    assert done.stderr.startswith("old/ has more than the quota allows (holds: 1 of 0). What it has stays")
+    assert done.stderr.startswith("old/ is over its quota (holds: 1 of 0). Existing ones are kept")
     assert run(endpoint, "unlock", "old/a", "--token", token).exit_code == 0
 
 
@@ -63,18 +63,18 @@ def test_a_quota_that_is_removed_does_not_count(endpoint: str) -> None:
     run(endpoint, "quota", "set", "--prefix", "no/", "--holds", "0")
     assert run(endpoint, "quota", "remove", "--prefix", "no/").exit_code == 0
     again = run(endpoint, "quota", "remove", "--prefix", "no/")
-    assert (again.exit_code, "there is no quota of no/" in again.stderr) == (1, True)
+    assert (again.exit_code, "there is no quota for no/" in again.stderr) == (1, True)
     assert run(endpoint, "lock", "no/a", "--ttl", "2").exit_code == 0
 
 
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (("set", "--holds", "1"), "give --prefix or --identity, one of them"),
-        (("set", "--prefix", "a", "--identity", "b", "--holds", "1"), "give --prefix or --identity, one of them"),
-        (("set", "--prefix", "a"), "give --holds, --waiters or --sessions"),
-        (("set", "--prefix", "a", "--sessions", "1"), "--sessions takes --identity"),
-        (("remove",), "give --prefix or --identity, one of them"),
+        (("set", "--holds", "1"), "pass either --prefix or --identity"),
+        (("set", "--prefix", "a", "--identity", "b", "--holds", "1"), "pass either --prefix or --identity"),
+        (("set", "--prefix", "a"), "pass --holds, --waiters or --sessions"),
+        (("set", "--prefix", "a", "--sessions", "1"), "--sessions requires --identity"),
+        (("remove",), "pass either --prefix or --identity"),
     ],
 )
 def test_a_command_line_that_is_wrong_says_what_is_missing(

@@ -49,13 +49,13 @@ def test_names_that_work_everywhere(endpoint: str, name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("", "is empty. A name is 1 to 512 bytes of UTF-8 without control characters."),
+        ("", "is empty. A name must be 1 to 512 bytes of UTF-8 without control characters."),
         ("x" * 513, "name has 513 bytes; the bound is 512"),
         ("東" * 171, "name has 513 bytes; the bound is 512"),
         ("a\nb", "name has the control character U+000A at place 2"),
         ("\x7f", "name has the control character U+007F at place 1"),
         ("\x85", "name has the control character U+0085 at place 1"),
-        ("a\udcff", "A name is 1 to 512 bytes of UTF-8 without control characters."),
+        ("a\udcff", "A name must be 1 to 512 bytes of UTF-8 without control characters."),
     ],
 )
 @pytest.mark.parametrize(
@@ -83,9 +83,9 @@ def test_prefixes_that_are_refused(endpoint: str, command: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (("a", "--ttl", "0.5"), "--ttl 0.5 is too short: the cluster allows 2 to 86400 seconds. Type:"),
+        (("a", "--ttl", "0.5"), "--ttl 0.5 is too short: the cluster allows 2 to 86400 seconds. Try:"),
         (("a", "--ttl", "0.5"), "  lockd lock a --ttl 2\n"),
-        (("a", "--lock-delay", "61"), "--lock-delay 61 is too long: the cluster allows at most 60 seconds. Type:"),
+        (("a", "--lock-delay", "61"), "--lock-delay 61 is too long: the cluster allows at most 60 seconds. Try:"),
         (("a", "--reason", "x" * 513), "reason has 513 bytes; the bound is 512"),
         (("a", "--owner", "x" * 257), "owner has 257 bytes; the bound is 256"),
         (("a", "a"), "is there twice"),
@@ -105,14 +105,14 @@ def test_readers_together_writers_alone(endpoint: str) -> None:
     first = ok(endpoint, "lock", "db/a", "db/b", "--shared", "--owner", "r1").strip()
     second = ok(endpoint, "lock", "db/b", "--shared", "--owner", "r2", "--ttl", "60").strip()
     refused = run(endpoint, "lock", "db/b").stderr.splitlines()
-    assert refused[0].startswith("lockd: db/b is held shared by r1: ")
-    assert refused[0].endswith(f"token {first}, until it is unlocked, one of 2 locks")
-    assert refused[1].startswith("db/b is held shared by r2: ")
+    assert refused[0].startswith("lockd: db/b is held shared by r1 for ")
+    assert refused[0].endswith(f"token {first}, no TTL, one of 2 locks")
+    assert refused[1].startswith("db/b is held shared by r2 for ")
     assert len(json.loads(ok(endpoint, "list", "db/", "--mode", "shared", "-o", "json"))["holders"]) == 3
-    assert run(endpoint, "list", "db/", "--mode", "exclusive").stderr == "no such locks are held\n"
+    assert run(endpoint, "list", "db/", "--mode", "exclusive").stderr == "no matching locks are held\n"
     ok(endpoint, "unlock", "db/a", "--token", first)
     ok(endpoint, "unlock", "db/b", "--token", second)
-    assert run(endpoint, "list", "db/").stderr == "no such locks are held\n"
+    assert run(endpoint, "list", "db/").stderr == "no matching locks are held\n"
 
 
 def test_a_wait_that_is_over_says_who_holds_it(endpoint: str) -> None:
@@ -128,7 +128,7 @@ def test_a_broken_lock_has_its_delay(endpoint: str) -> None:
     ok(endpoint, "break", "press", "--token", token, "--reason", "its host is gone", "--yes")
     refused = run(endpoint, "lock", "press")
     assert (refused.exit_code, refused.stdout) == (1, "")
-    assert refused.stderr.startswith("lockd: press has a lock delay: nobody gets it for another ")
+    assert refused.stderr.startswith("lockd: press is blocked by a lock delay for another ")
     lock = json.loads(ok(endpoint, "info", "press", "-o", "json"))
     assert (lock["holders"], lock["is_free"], lock["delay_remaining"] > 0) == ([], False, True)
 

@@ -60,13 +60,17 @@ def test_the_commands_exit_code_is_passed_on(node: FakeNode, script: str, code: 
 @pytest.mark.parametrize(
     ("arguments", "code", "text"),
     [
-        (("a",), 64, "Say what to run"),
-        (("--", "true"), 64, "run needs NAME"),
-        (("a", "-n", "-w", "5", "--", "true"), 64, "exclude each other"),
-        (("a", "--ttl", "0", "--", "true"), 65, "--ttl is 0"),
-        (("a", "--ttl", "10", "--grace", "6", "--", "true"), 65, "--grace is 6; with a ttl of 10 it is at most 5"),
+        (("a",), 64, "Put `--` between"),
+        (("--", "true"), 64, "run requires NAME"),
+        (("a", "-n", "-w", "5", "--", "true"), 64, "cannot be combined"),
+        (("a", "--ttl", "0", "--", "true"), 65, "--ttl must be more than 0"),
+        (
+            ("a", "--ttl", "10", "--grace", "6", "--", "true"),
+            65,
+            "--grace is 6s, but it must be at most half of the TTL of 10s",
+        ),
         (("a", "--", "no-such-command"), 127, "no-such-command: not found"),
-        (("a", "--", "/"), 127, "/: not found, or not to be executed"),
+        (("a", "--", "/"), 127, "/: not found or not executable"),
     ],
 )
 def test_what_is_wrong_is_said_before_the_lock_is_taken(
@@ -190,8 +194,8 @@ def test_without_a_node_it_is_told_to_end_and_killed_in_time(node: FakeNode, tmp
         node.stop()
         assert process.popen.wait(WITHIN_S) == 75
         said = process.popen.communicate()[1]
-        assert re.search(rf"lockd: {STAMP}: no node has renewed a, which is lost in [\d.]+s: sh is told to end", said)
-        assert re.search(rf"lockd: {STAMP}: a was lost, since no node had renewed it; sh was killed\n$", said)
+        assert re.search(rf"lockd: {STAMP}: a could not be renewed and expires in [\d.]+s: sending SIGTERM to sh", said)
+        assert re.search(rf"lockd: {STAMP}: a was lost because it could not be renewed; sh was killed\n$", said)
         assert told.read_text() == "told\n"
         eventually(lambda: not is_alive(below), WITHIN_S)
 
@@ -200,7 +204,7 @@ def test_a_command_that_ends_when_it_is_told_to(node: FakeNode) -> None:
     with starts(node, ENDLESS, "--ttl", "2", "--grace", "1", "--timeout", "3", trap="'exit 0' TERM") as process:
         node.stop()
         assert process.popen.wait(WITHIN_S) == 75
-        assert "sh was told to end, since no node had renewed a, and has ended" in process.popen.communicate()[1]
+        assert "sh was terminated because a could not be renewed" in process.popen.communicate()[1]
 
 
 def test_what_the_command_has_started_does_not_outlive_the_lock(node: FakeNode) -> None:
@@ -249,7 +253,7 @@ def test_a_loss_that_is_seen_after_the_command_has_ended(node: FakeNode) -> None
         node.lose(node.holds["a"].token)
         _, stderr = process.popen.communicate("\n", timeout=WITHIN_S)
         assert process.popen.returncode == 75
-        assert re.fullmatch(rf"lockd: {STAMP}: the lock a was lost, before sh had ended\n", stderr)
+        assert re.fullmatch(rf"lockd: {STAMP}: the lock a was lost, before sh exited\n", stderr)
 
 
 # ---- the terminal

@@ -126,7 +126,7 @@ def test_a_time_that_no_node_takes_runs_nothing(lockd_server: InProcessLockd, lo
         code, stdout, stderr = process.end()
     assert (code, stdout) == (65, "")
     assert stderr == (
-        "lockd: --at-least 90000 is too long: the cluster allows 2 to 86400 seconds. Type:\n"
+        "lockd: --at-least 90000 is too long: the cluster allows 2 to 86400 seconds. Try:\n"
         "  lockd run --at-least 86400 job -- echo ran\n"
     )
     assert not hold(lockd_client)

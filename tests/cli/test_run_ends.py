@@ -207,10 +207,10 @@ def test_a_command_of_another_user_may_outlive_the_lock_but_not_end_well(node: F
         process.line()
         node.lose(node.holds["a"].token)
         assert process.popen.stderr is not None
-        assert "a is lost, and setpriv goes on without it" in process.popen.stderr.readline()
+        assert "a was lost. setpriv belongs to another user" in process.popen.stderr.readline()
         code, _, stderr = process.end()
         assert code == 75
-        assert "the lock a was lost; setpriv went on, and has ended by itself" in stderr
+        assert "the lock a was lost; setpriv kept running, and has now exited" in stderr
 
 
 def test_a_command_that_was_stopped_is_told_to_end_too(node: FakeNode) -> None:
@@ -220,7 +220,7 @@ def test_a_command_that_was_stopped_is_told_to_end_too(node: FakeNode) -> None:
         eventually(lambda: command.status() == psutil.STATUS_STOPPED, WITHIN_S)
         node.stop()
         assert process.popen.wait(WITHIN_S) == 75
-        assert "sh was told to end, since no node had renewed a, and has ended" in process.popen.communicate()[1]
+        assert "sh was terminated because a could not be renewed" in process.popen.communicate()[1]
 
 
 # ---- files that are closed, or cannot be written to

@@ -161,7 +161,7 @@ def test_lost_while_it_was_stopped_the_command_does_not_go_on(node: FakeNode, en
         command, _ = processes(end)
         eventually(went_on.exists, WITHIN_S)
         terminal.type(CTRL_Z)
-        terminal.sees("lockd: sh is stopped, and nobody renews a: it is lost at ")
+        terminal.sees("lockd: sh is stopped, so a is not being renewed and expires at ")
         terminal.sees("Stopped")
         eventually(lambda: is_stopped(command), WITHIN_S)
         before = went_on.read_text()

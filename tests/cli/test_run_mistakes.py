@@ -10,7 +10,7 @@ from tests.cli.command import run
 
 def typed(result: Result) -> str:
     """The command that it says to type."""
-    said, _, command = result.stderr.rpartition("Type:\n  ")
+    said, _, command = result.stderr.rpartition("Try:\n  ")
     assert said, result.stderr
     return command.splitlines()[0]
 
@@ -58,8 +58,8 @@ def test_the_commands_own_dashes_were_taken_for_those_after_the_names() -> None:
         ("-w 1e9", "--wait 1e9 is too long: the cluster allows at most 86400 seconds", "-w 86400"),
         ("-w1e9", "--wait 1e9 is too long", "--wait=86400"),
         ("--ttl 2d", "--ttl 2d is too long", "--ttl 86400"),
-        ("--ttl 0", "--ttl is 0", "--ttl 30"),
-        ("--ttl 10 --grace 6", "--grace is 6; with a ttl of 10 it is at most 5", "--ttl 10 --grace 5"),
+        ("--ttl 0", "--ttl must be more than 0", "--ttl 30"),
+        ("--ttl 10 --grace 6", "--grace is 6s, but it must be at most half of the TTL of 10s", "--ttl 10 --grace 5"),
     ],
 )
 def test_a_time_out_of_its_bounds(lockd_server: InProcessLockd, given: str, text: str, meant: str) -> None:

@@ -48,7 +48,7 @@ def says_what_it_waits_for(process: Started) -> str:
 def test_the_lock_is_held_until_the_last_of_it_has_ended(node: FakeNode, end: Path, script: str) -> None:
     with Started(node, *lockd_run(f"{script} exit 3", "--ttl", "3")) as process:
         said = says_what_it_waits_for(process)
-        assert said.startswith("lockd: sh has ended and left ")
+        assert said.startswith("lockd: sh exited and left ")
         assert "a is held until " in said
         assert "lockd run --close" in said
         assert str(rest(process)[0].pid) in said
@@ -79,7 +79,7 @@ def test_a_daemon_does_not_hold_the_lock(node: FakeNode, end: Path) -> None:
         end.touch()
         said = process.end()[2]
         assert f"(pid {daemon})" in said
-        assert " in a session apart, as daemons are" in said
+        assert " in a separate session, like a daemon" in said
 
 
 def test_what_ended_soon_after_the_command_is_not_told(node: FakeNode) -> None:
@@ -110,7 +110,7 @@ def test_signals_end_it(node: FakeNode, end: Path, number: signal.Signals) -> No
 
 def test_ctrl_c_ends_it(node: FakeNode, end: Path) -> None:
     with on_a_terminal(node, "env", f"END={end}", *lockd_run(f"({UNTIL_TOLD}) &")) as terminal:
-        terminal.sees("Ctrl-C ends")
+        terminal.sees("Ctrl-C stops")
         terminal.type("\x03")
         assert terminal.ends_with() == 130
     assert not node.holds
@@ -124,7 +124,7 @@ def test_a_lock_that_is_lost_ends_it(node: FakeNode, end: Path) -> None:
         assert len(left) >= 3
         node.lose(node.holds["a"].token)
         code, _, stderr = process.end()
-        assert (code, "the lock a was lost; what sh had started was killed" in stderr) == (75, True)
+        assert (code, "the lock a was lost; the background work of sh was killed" in stderr) == (75, True)
         eventually(lambda: all(has_ended(each) for each in left), WITHIN_S)
 
 
@@ -189,7 +189,7 @@ main()
 
 def test_without_a_proc_its_process_group_is_waited_for(node: FakeNode, end: Path) -> None:
     with Started(node, *run_of(("sh", "-c", f"({UNTIL_TOLD}) & exit 3"), code=WITHOUT_PROC)) as process:
-        assert "sh has ended and left the process group " in says_what_it_waits_for(process)
+        assert "sh exited and left the process group " in says_what_it_waits_for(process)
         assert "a" in node.holds
         end.touch()
         assert process.end() == (3, "", "")

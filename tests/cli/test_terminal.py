@@ -35,12 +35,12 @@ def read(endpoint: str, *arguments: str) -> tuple[int, str]:
 
 def test_a_lock_says_how_to_give_it_back(endpoint: str) -> None:
     code, text = read(endpoint, "lock", "report", "--ttl", "60")
-    held = r"(\d+)\nYou hold report for 1m00s, until .*\d\d:\d\d UTC. To give it back:\n"
+    held = r"(\d+)\nYou hold report for 1m00s, until .*\d\d:\d\d UTC. To release it:\n"
     found = re.fullmatch(held + r"(lockd unlock report --token \1)\n", text)
     assert (code, found is not None) == (0, True), text
     code, again = read(endpoint, "lock", "report")
     assert code == 1
-    assert again.endswith(f"To give it back:\n{found[2]}\n" if found else "")
+    assert again.endswith(f"To release it:\n{found[2]}\n" if found else "")
     assert read(endpoint, *text.splitlines()[-1].split()[1:]) == (0, "")
 
 
@@ -51,9 +51,9 @@ def test_who_waits_reads_for_whom_and_when_it_is_their_turn(endpoint: str) -> No
             bob.sees("waiting for crane, which is held by ann since ")
             bob.sees("(beams); you are next")
             with typed(endpoint, "lock", "crane", "--wait", "60") as eve:
-                eve.sees("1 before you")
+                eve.sees("1 ahead of you")
                 client.unlock(first.token)
-                bob.sees("You hold crane until it is unlocked")
+                bob.sees("You hold crane until you unlock it")
                 assert bob.ends_with() == 0
                 eve.sees("you are next")
                 client.unlock(client.holders("crane")[0].token)
@@ -98,9 +98,9 @@ def test_explain_does_not_break_words(endpoint: str) -> None:
 def test_a_break_asks_why(endpoint: str) -> None:
     token = run(endpoint, "lock", "saw", "--owner", "ann").stdout.strip()
     with typed(endpoint, "break", "saw", "--token", token, "--reason", "WHY") as terminal:
-        terminal.sees("Why do you take it away?")
+        terminal.sees("Reason for breaking it")
         terminal.type("ann has gone\n")
-        terminal.sees("Take it away from ann?")
+        terminal.sees("Break the lock of ann?")
         terminal.type("y\n")
         assert terminal.ends_with() == 0
     assert run(endpoint, "list", "saw").stdout == ""
@@ -108,7 +108,7 @@ def test_a_break_asks_why(endpoint: str) -> None:
 
 def test_a_watch_says_the_time_of_day(endpoint: str) -> None:
     with typed(endpoint, "watch", "drill") as terminal:
-        terminal.sees("Watching locks that begin with drill. Times are UTC. Ctrl-C ends it.")
+        terminal.sees("Watching locks that begin with drill. Times are UTC. Press Ctrl-C to stop.")
         token = run(endpoint, "lock", "drill", "--owner", "ann").stdout.strip()
         terminal.sees("granted")
         assert re.search(r"^\d+  \d\d:\d\d:\d\d  granted", terminal.text, re.MULTILINE)

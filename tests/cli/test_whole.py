@@ -15,12 +15,12 @@ def lacks(*statuses: object) -> list[str]:
 def test_a_node_that_waits_to_be_let_in_is_told_apart_from_one_that_learns():
     joining = replace(WELL[1], role="joining", leader_id=0)
     assert lacks(*WELL) == []
-    assert lacks(WELL[0], joining) == ["node 2 joins the cluster and does not vote yet"]
+    assert lacks(WELL[0], joining) == ["node 2 is still joining the cluster, and does not vote yet"]
     members = tuple(
         Member(node_id=id, part="votes" if id == 1 else "waits", address="", connected=True) for id in PLACES
     )
     leader = replace(WELL[0], members=members)
-    assert lacks(leader, joining) == ["node 2 waits to be let in: lockd member add 2"]
+    assert lacks(leader, joining) == ["node 2 is waiting to be added: lockd member add 2"]
 
 
 def test_followers_that_do_not_reach_each_other_are_waited_for():

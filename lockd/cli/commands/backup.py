@@ -34,22 +34,23 @@ TIMEOUT_S = 60.0
 STDIN = "-"
 
 
-@click.command("backup", short_help="Save all that the cluster keeps.")
+@click.command("backup", short_help="Save the cluster's state to a file.")
 @click.argument("file", type=click.Path(allow_dash=True, readable=False))
 @output_option
 @cluster_options_without_timeout
 @timeout_option(TIMEOUT_S, "How long to wait for a node to respond, or to send the next part of the backup.")
 def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> None:
-    """Save locks, waits, sessions and callers' tokens to FILE, as they are at one moment. The nodes go on serving.
+    """Save a consistent snapshot of the locks, waiters, sessions and access tokens to FILE. The nodes keep serving.
+    Requires the admin role.
 
-    The backup comes from the first node that reaches the leader, and requires the admin role. If no node does, the
-    backup may lack the latest changes: the command warns, and keeps the file that it would replace under another name.
+    The backup comes from the first node that can reach the leader. If none can, the backup may lack the latest changes.
+    The command then prints a warning, and keeps the previous FILE under another name.
 
     A regular file is replaced only once the new backup is verified and on disk. Symbolic links are followed. Pipes and
-    devices are written to directly, and - stands for stdout.
+    devices are written to directly, and - means stdout.
 
-    `lockd restore` makes a new cluster of it. `lockd restore --check FILE` says whether it is whole. The history of
-    locks is not in it, nor are cluster.yml, certificates and secrets: keep copies of those.
+    Use `lockd restore` to create a cluster from the backup, and `lockd restore --check FILE` to verify it. The backup
+    does not include lock history, cluster.yml, certificates or secrets.
 
     \b
     Examples:
@@ -91,7 +92,7 @@ def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, in
                 progress.set("records", part.records, part.records_all)
             verifier.finish()
         except BadBackup as error:
-            exits.fail(f"what the node sent {escaped(str(error))}", exits.SOFTWARE)
+            exits.fail(f"the data that the node sent {escaped(str(error))}", exits.SOFTWARE)
     return source.head, verifier.size
 
 
@@ -100,7 +101,7 @@ def _read(file: str, shown: str) -> "Backup":
     from lockd.backup.format import BadBackup, read_file
 
     if file == STDIN and (sys.stdin is None or terminal.is_terminal(sys.stdin)):
-        exits.fail("- stands for standard input: redirect it from a backup, or pipe one in", exits.USAGE)
+        exits.fail("- means standard input: redirect it from a backup, or pipe one in", exits.USAGE)
     try:
         with nullcontext(sys.stdin.buffer) if file == STDIN else open(file, "rb") as opened:
             return read_file(opened)
@@ -109,21 +110,23 @@ def _read(file: str, shown: str) -> "Backup":
     except OSError as error:
         exits.fail(f"{shown} cannot be read: {error.strerror}", exits.IO)
     except MemoryError:
-        exits.fail(f"{shown} cannot be read: it does not fit into memory", exits.IO)
+        exits.fail(f"{shown} cannot be read: it does not fit in memory", exits.IO)
 
 
-@click.command("restore", short_help="Make a new cluster from a backup.")
+@click.command("restore", short_help="Create a new cluster from a backup.")
 @click.argument("file", type=click.Path(allow_dash=True))
-@click.option("--cluster", type=click.Path(path_type=Path), metavar="FILE", help="cluster.yml. Default: one node.")
-@click.option("--id", type=int, metavar="N", help="Which of its nodes this is. Default: LOCKD_ID, else by address.")
-@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Its data directory, as for serve.")
+@click.option(
+    "--cluster", type=click.Path(path_type=Path), metavar="FILE", help="Cluster file. Default: a single node."
+)
+@click.option("--id", type=int, metavar="N", help="This node's ID. Default: LOCKD_ID, else found by address.")
+@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Data directory, as for serve.")
 @click.option(
     "--grace",
     type=DurationRange(max_days=7),
-    help="How long the new cluster waits when it is started first. Default: the longest TTL in the backup.",
+    help="How long the new cluster waits on its first start. Default: the longest TTL in the backup.",
 )
-@click.option("--without-tokens", is_flag=True, help="Leave out the callers' tokens that `lockd token` made.")
-@click.option("--check", is_flag=True, help="Only say what is in FILE, and whether it is whole.")
+@click.option("--without-tokens", is_flag=True, help="Do not restore the access tokens made with `lockd token create`.")
+@click.option("--check", is_flag=True, help="Only verify FILE and show what it contains.")
 @output_option
 def restore_command(
     file: str,
@@ -135,18 +138,17 @@ def restore_command(
     check: bool,
     output: str,
 ) -> None:
-    """Make the data directory of a node from a backup. The node brings what is in it into a new cluster.
+    """Create a node's data directory from a backup, to start a new cluster. With - as FILE, read the backup from stdin.
 
-    Do this on one node. All others start with empty data directories, and get everything from that node. The cluster
-    begins when all its nodes run. A directory that has something in it is refused, and so is a cluster that has locks.
+    Restore on one node only. The others start with empty data directories and copy the state from that node. The
+    cluster starts serving once all its nodes are running. A data directory that is not empty is refused, and so is a
+    cluster that already has locks.
 
-    Locks that were held at the backup are still held, by the same owners and with the same tokens. Each lease and
-    session begins anew. New tokens are far above all that the old cluster can have given out.
+    Locks that were held at the time of the backup are still held, with the same owners and fencing tokens. Every lease
+    and session starts afresh. New fencing tokens are far higher than any that the old cluster can have issued.
 
-    Locks that were taken after the backup are not in it. So the new cluster waits, when it is started first, for as
-    long as somebody may believe to hold one. If all who used the old cluster have been stopped, --grace 0 is right.
-
-    With - as FILE, the backup is read from standard input.
+    Locks acquired after the backup are not in it, so on its first start the new cluster waits until their leases would
+    have expired. If you have stopped all clients of the old cluster, skip the wait with --grace 0.
 
     \b
     Examples:
@@ -158,7 +160,7 @@ def restore_command(
     found = _read(file, shown)
     if check:
         said = {"file": str(Path(file)), **asdict(found.head)}
-        click.echo(as_json(said) if output == "json" else f"{shown} is whole: {_about(found)}")
+        click.echo(as_json(said) if output == "json" else f"{shown} is valid: {_about(found)}")
         return
     from lockd.backup.rebase import ClockBehind, go_ahead
     from lockd.backup.restore import NotEmpty, make_directory, refuse_if_used
@@ -181,8 +183,8 @@ def restore_command(
         exits.fail(escaped(str(error)), exits.IO)
     except ClockBehind:
         exits.fail(
-            f"the backup was taken at {found.head.taken}, and this host's clock says that this is yet to come. New "
-            "tokens depend on it: set the clock first",
+            f"the backup was taken at {found.head.taken}, which is in the future by this host's clock. Set the clock "
+            "first, because new fencing tokens depend on it",
             exits.DATA,
         )
     others = [node.id for node in config.nodes if node.id != config.me.id]
@@ -198,30 +200,30 @@ def restore_command(
 
 
 def _next_steps(found: "Backup", others: list[int], first_token: int, grace_s: float, without: bool) -> Iterator[str]:
-    yield f"What was held stays held, and each lease begins anew. New tokens begin at {first_token}."
+    yield f"Held locks stay held, and their leases restart. New fencing tokens start at {first_token}."
     if found.head.tokens and not without:
-        yield "Callers' tokens that were revoked after the backup are valid again: see `lockd token list`."
+        yield "Access tokens that were revoked after the backup are valid again: see `lockd token list`."
     yield ""
-    yield "Now:"
-    yield "  stop every node of the old cluster that still runs"
+    yield "Next steps:"
+    yield "  stop every node of the old cluster that is still running"
     if others:
         which = f"nodes {', '.join(map(str, others))}" if len(others) > 1 else f"node {others[0]}"
-        yield f"  empty the data director{'ies' if len(others) > 1 else 'y'} of {which}: do not restore there"
+        yield f"  empty the data director{'ies' if len(others) > 1 else 'y'} of {which}, and do not restore there"
     yield f"  start {'all nodes' if others else 'the node'}"
     if grace_s:
         yield (
-            f"The new cluster begins {duration(grace_s)} after that: until then, somebody may believe to hold a lock "
-            "that was taken after the backup. If all of them were stopped, restore with --grace 0."
+            f"The new cluster starts serving {duration(grace_s)} later. Until then, a client may still believe that it "
+            "holds a lock acquired after the backup. If you have stopped all clients, restore with --grace 0."
         )
 
 
 def _about(found: "Backup") -> str:
     head = found.head
-    missing = "" if head.is_complete else "; no leader answered then, so that the last changes may be missing"
+    missing = "" if head.is_complete else "; no leader was reachable, so the latest changes may be missing"
     return f"{_counts(head)}, as of {head.taken}, from node {head.node} of lockd {escaped(head.lockd)}{missing}"
 
 
 def _counts(head: "Head") -> str:
-    counts = {"lock": head.locks, "wait": head.waiters, "lease": head.leases, "token": head.tokens}
+    counts = {"lock": head.locks, "waiter": head.waiters, "lease": head.leases, "access token": head.tokens}
     said = [counted(count, noun) for noun, count in counts.items()]
     return f"{', '.join(said[:-1])} and {said[-1]}"

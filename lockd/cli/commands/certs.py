@@ -19,20 +19,23 @@ _DAYS_MAX = 3650
 _ID_MAX = 2**31  # validate.ID_MAX: importing it would load YAML for the client verbs too
 
 _ca_option = click.option(
-    "--ca", type=click.Path(path_type=Path), metavar="DIR", help="The folder of the authority's ca.crt and ca.key."
+    "--ca", type=click.Path(path_type=Path), metavar="DIR", help="Directory of the CA's ca.crt and ca.key."
 )
 _cluster_option = click.option(
-    "--cluster", type=click.Path(path_type=Path), metavar="FILE", help="cluster.yml, whose section tls names the files."
+    "--cluster",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Cluster file, whose tls section names the files.",
 )
 
 
 def _out_option(default: str) -> Callable[[Any], Any]:
     return click.option(
-        "--out", type=click.Path(path_type=Path), metavar="DIR", help=f"Where to write. Default: {default}."
+        "--out", type=click.Path(path_type=Path), metavar="DIR", help=f"Output directory. Default: {default}."
     )
 
 
-_renew_option = click.option("--renew", is_flag=True, help="Replace the certificate and key that are there.")
+_renew_option = click.option("--renew", is_flag=True, help="Replace the existing certificate and key.")
 
 
 def _days_option(default: int) -> Callable[[Any], Any]:
@@ -42,33 +45,32 @@ def _days_option(default: int) -> Callable[[Any], Any]:
         default=default,
         show_default=True,
         metavar="N",
-        help="How long it is valid; no longer than the authority.",
+        help="Validity in days. A certificate never outlasts its CA.",
     )
 
 
-@click.group("certs", cls=InOrder, short_help="Make certificates and secrets.")
+@click.group("certs", cls=InOrder, short_help="Create certificates and secrets.")
 def certs_command() -> None:
-    """Make the certificates and secrets of a cluster, with an authority of its own.
+    """Create the certificates and secrets of a cluster, with its own certificate authority (CA).
 
     \b
-    lockd certs init --cluster cluster.yml    all that cluster.yml names
+    lockd certs init --cluster cluster.yml    every file that cluster.yml names
     lockd certs node --cluster cluster.yml --id 2 --renew
     lockd certs client ci --cluster cluster.yml --out .
 
-    Files that exist are not overwritten, except with --renew. Keys and secrets
-    go to files that you alone can read. They are never printed.
+    Existing files are overwritten only with --renew. Keys and secrets are never printed, and only you can read their
+    files.
     """
 
 
-@certs_command.command("init", short_help="Make what is missing of a cluster's files.")
+@certs_command.command("init", short_help="Create a cluster's missing certificates and secrets.")
 @click.argument("folder", type=click.Path(path_type=Path), metavar="[DIR]", required=False)
 @_cluster_option
 def init_command(folder: Path | None, cluster: Path | None) -> None:
-    """Make the files that cluster.yml names and that do not exist yet.
+    """Create the files that cluster.yml names and that do not exist yet.
 
-    These are the authority, with its key beside tls.ca; a certificate and key
-    for every node; the peers' secret; and the secrets of tokens that have a
-    file. With DIR instead of --cluster, only an authority is made there.
+    These are the CA certificate (tls.ca) and its key, a certificate and key for every node, the peer secret, and the
+    secret of each access token that has a file. With DIR instead of --cluster, create only a CA in that directory.
 
     \b
     Examples:
@@ -76,7 +78,7 @@ def init_command(folder: Path | None, cluster: Path | None) -> None:
       lockd certs init /etc/lockd/pki
     """
     if (folder is None) == (cluster is None):
-        raise click.UsageError("Give either --cluster FILE or a folder.")
+        raise click.UsageError("pass either --cluster FILE or a directory")
     wrong: list[str] = []
     with _failures():
         if cluster is not None:
@@ -93,23 +95,22 @@ def init_command(folder: Path | None, cluster: Path | None) -> None:
         exits.fail("\n".join(map(escaped, wrong)), exits.CONFIG)
 
 
-@certs_command.command("node", short_help="Make or renew the certificate of one node.")
+@certs_command.command("node", short_help="Create or renew a node's certificate.")
 @_cluster_option
 @_ca_option
-@click.option("--id", type=click.IntRange(1, _ID_MAX), metavar="N", required=True, help="The node's id in cluster.yml.")
-@click.option("--host", "hosts", multiple=True, metavar="HOST", help="A name or address of the node; may be repeated.")
-@_out_option("where cluster.yml says, or beside the authority")
+@click.option("--id", type=click.IntRange(1, _ID_MAX), metavar="N", required=True, help="The node's ID in cluster.yml.")
+@click.option("--host", "hosts", multiple=True, metavar="HOST", help="Host name or address of the node. Repeatable.")
+@_out_option("the paths in cluster.yml, or the CA's directory")
 @_days_option(825)
 @_renew_option
 def node_command(
     cluster: Path | None, ca: Path | None, id: int, hosts: tuple[str, ...], out: Path | None, days: int, renew: bool
 ) -> None:
-    """Make a certificate and key for a node.
+    """Create a certificate and key for a node.
 
-    With --cluster they are written where cluster.yml says. The certificate is
-    then for the node's host in cluster.yml, and --host adds more names. With
-    --ca the files are node-N.crt and node-N.key. A running node notices a
-    renewed certificate by itself.
+    With --cluster, they are written to the paths in cluster.yml. The certificate covers the node's host, and --host
+    adds more names. With --ca, the files are node-N.crt and node-N.key. A running node picks up a renewed certificate
+    automatically.
 
     \b
     Examples:
@@ -129,7 +130,7 @@ def node_command(
         else:
             place = Place.named(authority.cert.parent, f"node-{id}")
         if not hosts:
-            raise click.UsageError("Give the names and addresses under which the node is reached: --host HOST.")
+            raise click.UsageError("pass each of the node's names and addresses with --host HOST")
         for host in hosts:
             check_host("--host", host, "")
         if out is not None:
@@ -137,17 +138,17 @@ def node_command(
         _say(issue_node(authority, place, id, tuple(dict.fromkeys(hosts)), days=days, renew=renew))
 
 
-@certs_command.command("client", short_help="Make or renew the certificate of a caller.")
+@certs_command.command("client", short_help="Create or renew a client certificate.")
 @click.argument("name")
 @_cluster_option
 @_ca_option
-@_out_option("beside the authority")
+@_out_option("the CA's directory")
 @_days_option(365)
 @_renew_option
 def client_command(name: str, cluster: Path | None, ca: Path | None, out: Path | None, days: int, renew: bool) -> None:
-    """Make a certificate and key for callers of this NAME: client-NAME.crt and client-NAME.key.
+    """Create a certificate and key for the client identity NAME, as client-NAME.crt and client-NAME.key.
 
-    What NAME may do is said in cluster.yml, by an entry of auth.certificates.
+    To give NAME a role, add an entry to auth.certificates in cluster.yml.
 
     \b
     Examples:
@@ -170,7 +171,7 @@ def _authority(cluster: Path | None, ca: Path | None) -> "Place":
     from lockd.pki.issuing import Place
 
     if (cluster is None) == (ca is None):
-        raise click.UsageError("Give either --cluster FILE or --ca DIR.")
+        raise click.UsageError("pass either --cluster FILE or --ca DIR")
     return (
         Place.of_authority(ca / _AUTHORITY) if ca is not None else ClusterCertificates(cast(Path, cluster)).authority()
     )

@@ -11,14 +11,14 @@ from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
 
-@click.command("completion", short_help="Have your shell complete commands and names of locks.")
+@click.command("completion", short_help="Set up shell completion.")
 @click.argument("shell", required=False, type=click.Choice(list(SCRIPTS)))
-@click.option("--install", is_flag=True, help="Put it where the shell finds it, for this user.")
+@click.option("--install", is_flag=True, help="Install the script for the current user.")
 def completion_command(shell: str | None, install: bool) -> None:
-    """Print what has SHELL (bash, zsh or fish) complete commands, options, and the names of locks that are held.
+    """Print the script with which SHELL (bash, zsh or fish) completes commands, options and the names of held locks.
 
-    Without SHELL it is the shell that you use. Names come from the node that the command would ask; where none answers
-    within a second there are none.
+    SHELL defaults to your login shell. Lock names come from the node that the command would connect to, if it responds
+    within a second.
 
     \b
     Examples:
@@ -27,7 +27,7 @@ def completion_command(shell: str | None, install: bool) -> None:
     """
     name = shell or os.path.basename(os.environ.get("SHELL", ""))
     if name not in SCRIPTS:
-        raise click.UsageError(f"say for which shell: {', '.join(SCRIPTS)}")
+        raise click.UsageError(f"specify a shell: {', '.join(SCRIPTS)}")
     if not install:
         click.echo(SCRIPTS[name], nl=False)
         return
@@ -35,7 +35,7 @@ def completion_command(shell: str | None, install: bool) -> None:
         path = _install(name)
     except OSError as error:
         exits.fail(f"{escaped(str(error.filename))}: {error.strerror}", exits.IO)
-    click.echo(f"New shells complete lockd. They read {escaped(str(path))}", err=True)
+    click.echo(f"Installed {escaped(str(path))}. Open a new shell to use it.", err=True)
 
 
 def _install(shell: str) -> Path:

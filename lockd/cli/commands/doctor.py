@@ -32,21 +32,23 @@ if TYPE_CHECKING:
 PROBES, PROBE_BYTES = 8, 4096
 
 
-@click.command("doctor", short_help="Find out what is wrong with a cluster.")
-@click.option("--json", "as_data", is_flag=True, help="The same as -o json.")
+@click.command("doctor", short_help="Check a cluster for problems.")
+@click.option("--json", "as_data", is_flag=True, help="Same as -o json.")
 @output_option
 @cluster_options
 def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float) -> None:
-    """Look at a cluster, and say what is wrong and what to do about it. It changes nothing.
+    """Check a cluster for problems, and suggest a fix for each. This command changes nothing.
 
     It shows the cluster ID, and reports nodes from another cluster, duplicate node IDs and replicas that have diverged.
 
-    It asks every node, and looks whether they reach each other, read the same cluster.yml, run one version, have room
-    and a fast disk, agree on the time, have certificates that last, and refused calls because of a limit. It names
-    quotas that are nearly used up. With --cluster it also looks at that file. On the host of a node it looks at what
-    the node finds there: names that lead to loopback, certificates, secrets, and the disk if the node is down.
+    It also checks that the nodes can reach each other, use the same cluster.yml and version, have enough disk space and
+    fast disks, agree on the time and have certificates that do not expire soon. It reports calls that were refused
+    because of a limit, and quotas that are nearly used up.
 
-    The exit code is 0 if nothing is wrong, else 1.
+    With --cluster, it validates that file too. On a node's host, this includes host names, certificates and secrets,
+    and the disk if the node is down.
+
+    The exit code is 1 if it finds a problem.
 
     \b
     Example:
@@ -76,8 +78,8 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
             click.echo(escaped(f"Cluster {id}: {', '.join(endpoints)}"))
         for each in found:
             print_wrapped(f"{each.about}: {each.what}", f"    {each.do}")
-        healthy = f"Nothing is wrong: {counted(len(answers), 'node')} looked at"
-        click.echo(f"{counted(len(found), 'thing')} to look at" if found else healthy)
+        healthy = f"No problems found on {counted(len(answers), 'node')}"
+        click.echo(f"{counted(len(found), 'problem')} found" if found else healthy)
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)
 
 
@@ -118,10 +120,10 @@ def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
             config, warnings = examined(Flags(cluster=file, id=node.id), hosts=hosts)
         except ConfigError as error:
             if "Permission denied" not in str(error):  # they are for the node's user
-                yield Finding("cluster.yml", escaped(str(error)), "Until it is mended, the node does not start.")
+                yield Finding("cluster.yml", escaped(str(error)), "The node cannot start until you fix this.")
             continue
         for warning in warnings:
-            yield Finding("cluster.yml", f"node {node.id}: {escaped(warning)}", "The node says so at each start, too.")
+            yield Finding("cluster.yml", f"node {node.id}: {escaped(warning)}", "The node also logs this at startup.")
         if node.id not in up:
             yield from _of_disk(config)
 
@@ -131,10 +133,10 @@ def _of_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
     from lockd.config.validate import is_loopback
 
     if error := hosts.failure(host):
-        yield Finding("names", f"{escaped(host)} is not known here: {error}", "Look at the DNS, or at /etc/hosts.")
+        yield Finding("names", f"{escaped(host)} does not resolve: {error}", "Check DNS and /etc/hosts.")
         return
     if not is_loopback(host) and all(map(is_loopback, hosts.addresses(host))):
-        yield Finding("names", f"{escaped(host)} leads to loopback here", "Correct /etc/hosts: it is another host.")
+        yield Finding("names", f"{escaped(host)} resolves to loopback", "It is another host, so fix /etc/hosts.")
 
 
 def _of_disk(config: "Config") -> Iterator[Finding]:
@@ -145,8 +147,8 @@ def _of_disk(config: "Config") -> Iterator[Finding]:
     room = os.statvfs(place)
     free, size = room.f_bavail * room.f_frsize, room.f_blocks * room.f_frsize
     if free < min(findings.LITTLE_BYTES, size // findings.LITTLE_PART):
-        left = f"{findings.amount(free)} of {findings.amount(size)} left"
-        yield Finding("disks", f"{escaped(str(place))} has {left}", "Make room there, and start the node.")
+        left = f"{findings.amount(free)} of {findings.amount(size)} free"
+        yield Finding("disks", f"{escaped(str(place))} has {left}", "Free up disk space, then start the node.")
     try:
         with tempfile.TemporaryFile(dir=place) as probe:
             began = time.monotonic()
@@ -157,9 +159,11 @@ def _of_disk(config: "Config") -> Iterator[Finding]:
             took_s = (time.monotonic() - began) / PROBES
     except OSError as error:
         yield Finding(
-            "disks", f"{escaped(str(place))} cannot be written: {error.strerror}", "The node cannot start so."
+            "disks",
+            f"{escaped(str(place))} cannot be written: {error.strerror}",
+            "The node cannot start until you fix this.",
         )
         return
     if took_s > findings.SLOW_WRITE_S:
         what = f"a synced write to {escaped(str(place))} takes {took_s * 1000:.0f} ms"
-        yield Finding("disks", what, "Every lock waits for it. Look who else writes there (iostat -x 1).")
+        yield Finding("disks", what, "Every lock waits for this disk. Check what else writes to it (iostat -x 1).")

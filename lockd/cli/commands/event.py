@@ -52,16 +52,16 @@ _LAST_RESORT = ("EVENT", "MESSAGE", "AGE", "GENOME")  # The ID can be a UUID, an
 _ENDS = ("succeeded", "failed", "cancelled")
 
 
-@click.group("event", cls=InOrder, short_help="Start what has to follow when data has changed.")
+@click.group("event", cls=InOrder, short_help="Run Ensembl pipelines on data events.")
 def event_command() -> None:
-    """Start what has to follow when data has changed, and follow it to its end.
+    """Run Ensembl pipelines in response to data events, and track their jobs.
 
     \b
-    lockd event serve                              the service, on this machine
-    lockd event submit new_assembly homo_sapiens   an event; prints its jobs
-    lockd event list                               the jobs of all events
-    lockd event get dump_dna 21                    one of them
-    lockd event retry dump_dna 21                  run it again after a failure
+    lockd event serve                              run the service locally
+    lockd event submit new_assembly homo_sapiens   submit an event
+    lockd event list                               list the jobs of all events
+    lockd event get dump_dna 21                    show one job
+    lockd event retry dump_dna 21                  retry a failed job
     """
 
 
@@ -71,10 +71,11 @@ def event_command() -> None:
 def serve_command(**given: Any) -> None:
     """Run the event service.
 
-    Without arguments: on 127.0.0.1, at 2190 for gRPC and 2191 for HTTP, with its state in a folder of this user. It
-    needs lockd (`lockd serve`), event_lookup.json with the processes that each type of event starts, and
-    process_lookup.json, which says what each process is. SIGTERM and Ctrl-C stop it. What is under way goes on at the
-    next start.
+    By default, it listens on 127.0.0.1, on port 2190 for gRPC and 2191 for HTTP, and keeps its state in your user's
+    data directory. It requires a running lockd (`lockd serve`) and two files: event_lookup.json maps each event type to
+    its processes, and process_lookup.json defines each process.
+
+    SIGTERM and Ctrl-C stop the service. Unfinished jobs resume at the next start.
 
     \b
     Example:
@@ -86,10 +87,10 @@ def serve_command(**given: Any) -> None:
 @event_command.command("worker", short_help="Run a worker on another machine.")
 @server_options
 def worker_command(**given: Any) -> None:
-    """Follow the jobs of events that a service elsewhere has taken in.
+    """Run the jobs of an event service that is on another machine.
 
-    The service and all workers need the same settings. Among them are jobs_uri, a PostgreSQL, MySQL or MariaDB
-    database, and broker_uri, a RabbitMQ.
+    The service and all its workers need the same settings, including jobs_uri (a PostgreSQL, MySQL or MariaDB database)
+    and broker_uri (RabbitMQ).
 
     \b
     Example:
@@ -98,16 +99,18 @@ def worker_command(**given: Any) -> None:
     run("event", "worker", **given)
 
 
-@event_command.command("submit", short_help="Say what has changed.")
+@event_command.command("submit", short_help="Submit an event.")
 @click.argument("type", type=TEXT)
 @click.argument("genome", type=TEXT)
-@click.option("--field", "fields", type=TEXT, multiple=True, metavar="NAME=VALUE", help="A further field of the event.")
+@click.option(
+    "--field", "fields", type=TEXT, multiple=True, metavar="NAME=VALUE", help="Extra event field. Repeatable."
+)
 @click.option(
     "--if-running",
     type=click.Choice(["wait", "refuse"]),
     default="wait",
     show_default=True,
-    help="What to do where one of its processes runs for GENOME.",
+    help="What to do if one of the processes is already running for GENOME.",
 )
 @follow_option
 @output_option
@@ -115,9 +118,10 @@ def worker_command(**given: Any) -> None:
 def submit_command(
     type: str, genome: str, fields: tuple[str, ...], if_running: str, follow: bool, output: str, access: Access
 ) -> None:
-    """Submit an event: GENOME has changed, and TYPE says how. It starts all processes that follow, or none.
+    """Submit an event of type TYPE for GENOME. This starts either all processes of that type or none.
 
-    Each line that is printed has a process and the id of its job. A VALUE is taken as JSON if it is that, else as text.
+    The output has one line for each job, with its process and its ID. A field's VALUE is parsed as JSON if possible,
+    and is a string otherwise.
 
     \b
     Examples:
@@ -139,14 +143,14 @@ def submit_command(
     for job in jobs:
         click.echo(f"{escaped(job.process)} {escaped(job.id)}")
     if not jobs:
-        say(f"nothing follows {escaped(type)}")
+        say(f"the event type {escaped(type)} starts no processes")
 
 
 def _field(text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals or not name:
-        raise click.UsageError(f"--field takes NAME=VALUE, and not {escaped(text)}")
-    refuse_password(f"--field {escaped(name)}", value, "Programs can send it: POST /jobs, see docs/workflows.md")
+        raise click.UsageError(f"--field requires NAME=VALUE, not {escaped(text)}")
+    refuse_password(f"--field {escaped(name)}", value, "Send it with POST /jobs instead; see docs/workflows.md")
     try:
         return name, json.loads(value, parse_int=partial(_exact_integer, name))
     except ValueError:
@@ -190,9 +194,9 @@ def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
                     progress.say(line)
                 said[key] = line
                 ended = sum(_state(job) in _ENDS for job in seen.values())
-                progress.set("jobs of this event", ended, len(seen))
+                progress.set("jobs finished", ended, len(seen))
     except KeyboardInterrupt:
-        say(f"\nThe jobs go on. To see them again:\n{command_line('event list')}")
+        say(f"\nThe jobs keep running. To list them:\n{command_line('event list')}")
         raise
     if bad := [job for job in seen.values() if _state(job) != "succeeded"]:
         exits.fail(f"{len(bad)} of {len(seen)} jobs did not succeed", exits.ANSWER_IS_NO)
@@ -210,14 +214,14 @@ def _watch(service: Connection, process: str, id: str, news: "queue.SimpleQueue[
         news.put(error)
 
 
-@event_command.command("get", short_help="Show one job of an event.")
+@event_command.command("get", short_help="Show one job.")
 @click.argument("process", type=TEXT)
 @click.argument("id", type=TEXT)
 @follow_option
 @output_option
 @service_options(EVENT)
 def get_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
-    """Show the job ID of PROCESS: how it stands, whom it waits for, and what came out.
+    """Show the job ID of PROCESS: its state, what it is waiting for, and its output.
 
     \b
     Example:
@@ -241,12 +245,12 @@ def _described(job: Any) -> Iterator[str]:
     facts = {
         "Job": escaped(f"{job.process} {job.id}"),
         "State": _how(job),
-        "Done": f"{job.progress_complete} of {job.progress_total}" if job.progress_total else "",
+        "Progress": f"{job.progress_complete} of {job.progress_total}" if job.progress_total else "",
         "Event": as_json(content["event"]) if content["event"] else "",
         "Output": as_json(content["output"]) if content["output"] else "",
         "Omitted": f"{', '.join(job.omitted)} (too large to send)" if job.omitted else "",
         "Submitted": timestamp(job.created_ms),
-        "Ended": timestamp(job.completed_ms),
+        "Finished": timestamp(job.completed_ms),
     }
     for name, value in facts.items():
         if value:
@@ -254,7 +258,7 @@ def _described(job: Any) -> Iterator[str]:
 
 
 def _how(job: Any) -> str:
-    waits = f", waits for {', '.join(job.waits_for)}" if job.waits_for else ""
+    waits = f", blocked by {', '.join(job.waits_for)}" if job.waits_for else ""
     message = f": {job.message}" if job.message else ""
     return escaped(f"{_state(job)}{waits}{message}")
 
@@ -266,9 +270,9 @@ def _state(job: Any) -> str:
     return _SHOWN_AS.get(name, name)
 
 
-@event_command.command("list", short_help="List the jobs of events, the newest first.")
+@event_command.command("list", short_help="List jobs, newest first.")
 @click.argument("process", type=TEXT, default="")
-@click.option("--genome", type=TEXT, default="", help="Only those of this genome.")
+@click.option("--genome", type=TEXT, default="", help="Show only the jobs of this genome.")
 @click.option(
     "--state",
     "states",
@@ -281,9 +285,10 @@ def _state(job: Any) -> str:
 @output_option
 @service_options(EVENT)
 def list_command(process: str, genome: str, states: tuple[str, ...], limit: int, output: str, access: Access) -> None:
-    """List the jobs of events, the newest first: all of them, or those of PROCESS.
+    """List the jobs of all events, or only those of PROCESS, newest first.
 
-    If PROCESS is an analysis of an eHive pipeline, the jobs follow that others have made there: the newest 100.
+    If PROCESS is an analysis of an eHive pipeline, the list ends with the newest 100 jobs that other tools created
+    there.
 
     \b
     Examples:
@@ -313,7 +318,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
         rows = list(map(_row, found))
         click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)))
     else:
-        say("no such jobs")
+        say("no matching jobs")
 
 
 def _row(job: Any) -> tuple[str, ...]:
@@ -325,7 +330,7 @@ def _row(job: Any) -> tuple[str, ...]:
         escaped(str(event.get("type", ""))),
         escaped(str(event.get("genome", ""))),
         duration(time.time() - job.created_ms / 1000) if job.created_ms else "",
-        escaped(f"waits for {', '.join(job.waits_for)}" if job.waits_for else job.message),
+        escaped(f"waiting for {', '.join(job.waits_for)}" if job.waits_for else job.message),
     )
 
 
@@ -336,7 +341,7 @@ def _row(job: Any) -> tuple[str, ...]:
 @output_option
 @service_options(EVENT)
 def retry_command(process: str, id: str, follow: bool, output: str, access: Access) -> None:
-    """Run the failed job ID of PROCESS again, under the same id. The other jobs of its event are not affected.
+    """Run the failed job ID of PROCESS again, under the same ID. The other jobs of its event are not affected.
 
     A command runs again from the start. In an eHive pipeline, the jobs that failed are reset, and finished work is
     kept. If the job has not failed, nothing changes and the exit code is 1.
@@ -356,16 +361,15 @@ def retry_command(process: str, id: str, follow: bool, output: str, access: Acce
     click.echo(as_json(as_content(job)) if output == "json" else f"{escaped(job.process)} {escaped(job.id)}")
 
 
-@event_command.command("delete", short_help="Delete one job; if it has not ended, it is not done any more.")
+@event_command.command("delete", short_help="Delete a job, and cancel it if it has not finished.")
 @click.argument("process", type=TEXT)
 @click.argument("id", type=TEXT)
 @yes_option
 @service_options(EVENT)
 def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
-    """Delete the job ID of PROCESS, and nothing else. If a worker of eHive has it at the moment, it stays, and the exit
-    code is 1.
+    """Delete the job ID of PROCESS. If an eHive worker is running the job, it is kept and the exit code is 1.
 
-    The command shows the job, and asks you first. Where there is no terminal to ask on, give --yes.
+    The command shows the job and asks for confirmation. In a script, pass --yes.
 
     \b
     Example:

@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 WAITERS_SAID = 5
 
 
-@click.command("explain", short_help="Say why a lock is not free, and what would free it.")
+@click.command("explain", short_help="Show why a lock is not free, and what would free it.")
 @click.argument("name", type=NAME)
 @output_option
 @cluster_options
 def explain_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
-    """Say why the lock NAME is not free, and what would free it.
+    """Show why the lock NAME is not free, and what would free it.
 
-    You read who holds the lock, since when, until when and why, and who waits for it. If its holders wait for other
-    locks themselves, you read the same of those.
+    The output lists the holders with their leases and reasons, and the waiters. If a holder is itself waiting for
+    another lock, that lock is explained too.
 
     \b
     Example:
@@ -48,7 +48,7 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
         ]
         click.echo(as_json({"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole}))
     elif is_free(found.lock):
-        click.echo(f"{escaped(name)} is free: nobody holds it, and nobody waits for it", err=True)
+        click.echo(f"{escaped(name)} is free: it has no holder and no waiters", err=True)
     else:
         print_wrapped(*_lines(found))
 
@@ -58,7 +58,7 @@ def _lines(found: "Explanation") -> list[str]:
     for each in found.chain:
         lines += ["", _chained(each), *_of_lock(each.lock)]
     if not found.is_whole:
-        lines += ["", "Not all waits could be looked at: there may be more behind these."]
+        lines += ["", "Not all waiters could be checked, so the chain may be longer."]
     return [*lines, "", "What would free it:", *(f"  {line}" for line in _remedies(found))]
 
 
@@ -69,15 +69,15 @@ def _of_lock(lock: "LockInfo") -> list[str]:
     lines += in_the_way(lock)[min(len(lock.holders), HOLDERS_SAID) :]
     for waiter in lock.waiters[:WAITERS_SAID]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
-        turn = f"  turn {waiter.position + 1}: {escaped(waiter.owner)}, {waiter.mode.lower()}"
-        lines.append(f"{turn}, for {duration(waiter.waited)}{why}")
+        turn = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {waiter.mode.lower()}"
+        lines.append(f"{turn}, waiting for {duration(waiter.waited)}{why}")
     return lines
 
 
 def _chained(each: "WaitingHolder") -> str:
     waits = each.waits
     who, what = escaped(each.holder.owner), escaped(waits.name)
-    return f"{who}, who holds {escaped(each.holder.name)}, waits for {what} itself, for {duration(waits.waited)}:"
+    return f"{who}, who holds {escaped(each.holder.name)}, has been waiting {duration(waits.waited)} for {what}:"
 
 
 def _remedies(found: "Explanation") -> list[str]:
@@ -90,7 +90,7 @@ def _remedies(found: "Explanation") -> list[str]:
                     lines.append(line)
     if not lines:
         delayed = found.lock.delayed_until_ms > 0
-        lines.append("the end of its lock delay" if delayed else "nothing is in the way: the first in line is next")
+        lines.append("the end of its lock delay" if delayed else "nothing is blocking it: the first waiter is next")
     return lines
 
 
@@ -102,11 +102,11 @@ def _remedy(holder: "Holder", behind: "list[WaitingHolder]") -> list[str]:
     name, who = escaped(holder.name), escaped(holder.owner)
     if behind:
         what = ", ".join(escaped(each.waits.name) for each in behind)
-        return [f"{name}: {who} goes on once it has {what}"]
+        return [f"{name}: {who} continues once it gets {what}"]
     lines = [f"{name}: {who} releases it"]
     if not holder.session_id:
         lines[0] += f": {unlock_line(holder.name, holder.token)}"
     if holder.ttl:
-        lines.append(f"{name}: its lease ends in {duration(holder.lease_remaining)} if {who} does not renew it")
-    lines.append(f"{name}: an admin takes it away: {break_line(holder.name, holder.token)}")
+        lines.append(f"{name}: its lease expires in {duration(holder.lease_remaining)} unless {who} renews it")
+    lines.append(f"{name}: an admin breaks it: {break_line(holder.name, holder.token)}")
     return lines

@@ -42,24 +42,22 @@ DRY_RUN_S = 3600.0  # a dry run includes the datachecks
 PAGE = 500
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
 
-_HEADINGS = ("DATABASE", "STATE", "DONE", "AGE", "CONTACT", "MESSAGE", "TOKEN")
+_HEADINGS = ("DATABASE", "STATE", "PROGRESS", "AGE", "CONTACT", "MESSAGE", "ID")
 _FLEXIBLE = ("DATABASE", "MESSAGE", "CONTACT")
-_SPARE = ("TOKEN", "CONTACT")
-_HOW_TO_GIVE = (
-    "Leave it out, with its colon, and give -p: then you are asked for it. `lockd handover bulk` reads URIs from a file"
-)
+_SPARE = ("ID", "CONTACT")
+_HOW_TO_GIVE = "Remove it and pass -p to be prompted for it, or put the URI in a file for `lockd handover bulk`"
 _ENDS = ("SUCCEEDED", "FAILED", "CANCELLED")
 
 
-@click.group("handover", cls=InOrder, short_help="Hand databases over: checked, copied and announced.")
+@click.group("handover", cls=InOrder, short_help="Check, copy and announce Ensembl databases.")
 def handover_command() -> None:
-    """Hand databases over to where the next ones work with them.
+    """Hand Ensembl databases over to the next team: check, copy and announce them.
 
     \b
-    lockd handover serve               the service, on this machine
+    lockd handover serve               run the service locally
     lockd handover submit URI --contact me@example.org --comment "new assembly"
-    lockd handover list                what was submitted, the newest first
-    lockd handover get DATABASE        one of them, with all reports
+    lockd handover list                list handovers, newest first
+    lockd handover get DATABASE        show one handover and its reports
     """
 
 
@@ -69,9 +67,11 @@ def handover_command() -> None:
 def serve_command(**given: Any) -> None:
     """Run the handover service.
 
-    Without arguments: on 127.0.0.1, at 2180 for gRPC and 2181 for HTTP, with its state in a folder of this user. It
-    needs lockd (`lockd serve`), whose locks keep handovers apart, and the setting staging_uri or a target for each
-    handover. SIGTERM and Ctrl-C stop it. What is under way goes on at the next start.
+    By default, it listens on 127.0.0.1, on port 2180 for gRPC and 2181 for HTTP, and keeps its state in your user's
+    data directory. It requires a running lockd (`lockd serve`), whose locks keep handovers from conflicting. Set
+    staging_uri, unless every handover names its own target.
+
+    SIGTERM and Ctrl-C stop the service. Unfinished handovers resume at the next start.
 
     \b
     Examples:
@@ -84,10 +84,10 @@ def serve_command(**given: Any) -> None:
 @handover_command.command("worker", short_help="Run a worker on another machine.")
 @server_options
 def worker_command(**given: Any) -> None:
-    """Work on handovers that a service elsewhere has taken in.
+    """Run the handovers of a service that is on another machine.
 
-    The service and all workers need the same settings. Among them are jobs_uri, a PostgreSQL, MySQL or MariaDB
-    database, and broker_uri, a RabbitMQ.
+    The service and all its workers need the same settings, including jobs_uri (a PostgreSQL, MySQL or MariaDB database)
+    and broker_uri (RabbitMQ).
 
     \b
     Example:
@@ -99,12 +99,12 @@ def worker_command(**given: Any) -> None:
 # ---- submit
 
 
-@handover_command.command("submit", short_help="Hand a database over.")
+@handover_command.command("submit", short_help="Submit a database for handover.")
 @click.argument("uri", type=TEXT)
-@click.option("--target", type=TEXT, default="", metavar="URI", help="Where it goes. Default: the staging server.")
-@click.option("--contact", type=TEXT, required=True, metavar="MAIL", help="Who is told if it fails.")
-@click.option("--comment", type=TEXT, required=True, help="What is new in it.")
-@click.option("-p", "--password", is_flag=True, help="Ask for the password of URI, or read it from a pipe.")
+@click.option("--target", type=TEXT, default="", metavar="URI", help="Destination. Default: the staging server.")
+@click.option("--contact", type=TEXT, required=True, metavar="EMAIL", help="Who to notify if it fails.")
+@click.option("--comment", type=TEXT, required=True, help="What has changed in the database.")
+@click.option("-p", "--password", is_flag=True, help="Prompt for the password of URI, or read it from a pipe.")
 @follow_option
 @click.option("--dry-run", is_flag=True, help="Run all checks and show what would change, without changing anything.")
 @output_option
@@ -120,13 +120,14 @@ def submit_command(
     output: str,
     access: Access,
 ) -> None:
-    """Hand over the database at URI, and print the token of the handover.
+    """Hand over the database at URI, and print the handover ID.
 
-    URI is mysql://USER@HOST:PORT/DATABASE, or sqlite:////PATH of a file. The service checks the database at once. If it
-    cannot be taken in, you read why, and the exit code is 65. The rest goes on without you.
+    URI is mysql://USER@HOST:PORT/DATABASE, or sqlite:////PATH for a file. The service validates the database
+    immediately. If it rejects the database, the reason is printed and the exit code is 65. Otherwise the handover
+    continues in the background.
 
     --dry-run also runs the datachecks and the checks before the copy, and lists what would be created, replaced and
-    dropped. It waits up to an hour unless you give --timeout. The exit code is 1 if the handover would fail.
+    dropped. It waits up to an hour unless you pass --timeout. The exit code is 1 if the handover would fail.
 
     \b
     Examples:
@@ -149,7 +150,7 @@ def submit_command(
         if not follow:
             click.echo(as_json(as_content(found)) if output == "json" else found.token)
             if output == "text" and terminal.is_terminal(sys.stderr):
-                say(f"{escaped(found.database)} is taken in. To follow it:\n{_follow_line(found.token)}")
+                say(f"{escaped(found.database)} was submitted. To follow its progress:\n{_follow_line(found.token)}")
             return
         _follow(service, found.token, output)
 
@@ -189,7 +190,7 @@ def _with_password(uri: str) -> str:
     scheme, _, rest = uri.partition("://")
     user, at, place = rest.rpartition("@")
     if not at:
-        exits.fail("URI names no user, so that there is no password to give: mysql://USER@HOST/DATABASE", exits.DATA)
+        exits.fail("-p requires a user in the URI: mysql://USER@HOST/DATABASE", exits.DATA)
     return f"{scheme}://{user}:{quote(secret, safe='')}@{place}"
 
 
@@ -220,18 +221,20 @@ def _follow(service: Connection, token: str, output: str, *, after: int = 0, exp
                         progress.say(_report_line(report))
                 progress.set(_going_on(seen), seen.progress_complete, seen.progress_total)
     except KeyboardInterrupt:
-        say(f"\nThe handover goes on. To follow it again:\n{_follow_line(token)}")
+        say(f"\nThe handover keeps running. To follow it again:\n{_follow_line(token)}")
         raise
     if seen is not None and _state(seen) != expected:
-        outcome = "was not handed over" if expected == "SUCCEEDED" else f"has {_state(seen).lower()} in the meantime"
+        outcome = (
+            "was not handed over" if expected == "SUCCEEDED" else f"{_state(seen).lower()} before it was cancelled"
+        )
         exits.fail(f"{escaped(seen.database)} {outcome}", exits.ANSWER_IS_NO)
 
 
 def _going_on(handover: Any) -> str:
     if handover.waits_for:
-        return f"waits for {escaped(', '.join(handover.waits_for))}"
+        return f"waiting for {escaped(', '.join(handover.waits_for))}"
     if _state(handover) == "QUEUED":
-        return escaped(handover.message or "in line")
+        return escaped(handover.message or "queued")
     return escaped(handover.step)
 
 
@@ -243,15 +246,15 @@ def _report_line(report: Any) -> str:
 # ---- looking
 
 
-@handover_command.command("get", short_help="Show one handover, with all reports.")
-@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@handover_command.command("get", short_help="Show one handover and its reports.")
+@click.argument("what", metavar="ID|DATABASE", type=TEXT)
 @follow_option
 @output_option
 @service_options(HANDOVER)
 def get_command(what: str, follow: bool, output: str, access: Access) -> None:
-    """Show a handover: how it stands, whom it waits for, and what was reported.
+    """Show a handover: its state, what it is waiting for, and its reports.
 
-    With the name of a database it is the last handover of that.
+    Pass a handover ID, or the name of a database to see its latest handover.
 
     \b
     Examples:
@@ -286,19 +289,19 @@ def _token_of(service: Connection, what: str) -> str:
 
 def _described(handover: Any) -> Iterator[str]:
     state = _state(handover)
-    waits = f", waits for {', '.join(handover.waits_for)}" if handover.waits_for else ""
+    waits = f", blocked by {', '.join(handover.waits_for)}" if handover.waits_for else ""
     step = f", step {handover.step}" if handover.step and state not in _ENDS else ""
     facts = {
         "Database": handover.database,
         "State": f"{state.lower()}{step}{waits}",
-        "Done": f"{handover.progress_complete} of {handover.progress_total}",
+        "Progress": f"{handover.progress_complete} of {handover.progress_total}",
         "From": handover.src_uri,
         "To": handover.tgt_uri,
         "Contact": handover.contact,
         "Comment": handover.comment,
         "Submitted": timestamp(handover.created_ms) + (f" by {handover.submitted_by}" if handover.submitted_by else ""),
-        "Ended": timestamp(handover.ended_ms),
-        "Token": handover.token,
+        "Finished": timestamp(handover.ended_ms),
+        "ID": handover.token,
     }
     for name, value in facts.items():
         if value:
@@ -311,17 +314,24 @@ def _state(handover: Any) -> str:
     return str(pb.State.Name(handover.state))
 
 
-@handover_command.command("list", short_help="List handovers, the newest first.")
-@click.option("--release", type=click.IntRange(min=1), metavar="N", help="Only those of this release, such as 100.")
-@click.option("--contact", type=TEXT, default="", metavar="MAIL", help="Only those of this person.")
-@click.option("--state", "states", type=click.Choice(STATES), multiple=True, help="Only those; may be repeated.")
+@handover_command.command("list", short_help="List handovers, newest first.")
+@click.option("--release", type=click.IntRange(min=1), metavar="N", help="Show only this Ensembl release, such as 100.")
+@click.option("--contact", type=TEXT, default="", metavar="EMAIL", help="Show only handovers with this contact.")
+@click.option(
+    "--state",
+    "states",
+    type=click.Choice(STATES),
+    multiple=True,
+    metavar="STATE",
+    help=f"Show only handovers in this state: {', '.join(STATES)}. Repeatable.",
+)
 @last_option
 @output_option
 @service_options(HANDOVER)
 def list_command(
     release: int | None, contact: str, states: tuple[str, ...], limit: int, output: str, access: Access
 ) -> None:
-    """List handovers, the newest first. DONE counts the stages that are over.
+    """List handovers, newest first. PROGRESS counts the finished stages.
 
     \b
     Examples:
@@ -354,7 +364,7 @@ def _show(found: Sequence[Any], output: str) -> None:
         click.echo(as_json({"handovers": list(map(as_content, found))}))
         return
     if not found:
-        say("no such handovers")
+        say("no matching handovers")
         return
     click.echo(
         "\n".join(aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE, spare=_SPARE))
@@ -368,20 +378,20 @@ def _row(handover: Any) -> tuple[str, ...]:
         f"{handover.progress_complete}/{handover.progress_total}",
         duration(time.time() - handover.created_ms / 1000),
         escaped(handover.contact),
-        escaped(f"waits for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
+        escaped(f"waiting for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
         escaped(handover.token),
     )
 
 
-@handover_command.command("summary", short_help="Show what became of somebody's databases.")
-@click.argument("contact", metavar="MAIL", type=TEXT)
-@click.option("--release", type=click.IntRange(min=1), metavar="N", help="Only those of this release, such as 100.")
+@handover_command.command("summary", short_help="Show the latest handover of each of a contact's databases.")
+@click.argument("contact", metavar="EMAIL", type=TEXT)
+@click.option("--release", type=click.IntRange(min=1), metavar="N", help="Show only this Ensembl release, such as 100.")
 @output_option
 @service_options(HANDOVER)
 def summary_command(contact: str, release: int | None, output: str, access: Access) -> None:
-    """Show the last handover of each database that MAIL has handed over.
+    """Show the latest handover of each database whose contact is EMAIL.
 
-    If one of them has failed or was cancelled, the exit code is 1.
+    The exit code is 1 if any of them failed or was cancelled.
 
     \b
     Example:
@@ -398,13 +408,13 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
 
 
 @handover_command.command("retry", short_help="Resume a failed or cancelled handover.")
-@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@click.argument("what", metavar="ID|DATABASE", type=TEXT)
 @click.option("--recheck", is_flag=True, help="Run the datachecks again, even if they have passed.")
 @follow_option
 @output_option
 @service_options(HANDOVER)
 def retry_command(what: str, recheck: bool, follow: bool, output: str, access: Access) -> None:
-    """Resume a failed or cancelled handover at the step that did not finish. It keeps its token and its reports.
+    """Resume a failed or cancelled handover at the step that did not finish. It keeps its ID and its reports.
 
     A copy that was rolled back is made again. The datachecks are repeated if the source has changed since they passed.
 
@@ -425,15 +435,15 @@ def retry_command(what: str, recheck: bool, follow: bool, output: str, access: A
             click.echo(as_json(as_content(found)) if output == "json" else found.token)
 
 
-@handover_command.command("cancel", short_help="Stop a handover and keep its record.")
-@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
-@click.option("-f", "--follow", is_flag=True, help="Wait until it has been rolled back.")
+@handover_command.command("cancel", short_help="Cancel a handover and keep its record.")
+@click.argument("what", metavar="ID|DATABASE", type=TEXT)
+@click.option("-f", "--follow", is_flag=True, help="Wait until the rollback has finished.")
 @output_option
 @service_options(HANDOVER)
 def cancel_command(what: str, follow: bool, output: str, access: Access) -> None:
-    """Stop a handover. Its record and reports are kept, and `lockd handover retry` resumes it.
+    """Cancel a handover. Its record and reports are kept, and `lockd handover retry` resumes it.
 
-    Unless its metadata are already loaded, the target gets its former content back.
+    The target is rolled back to its previous content, unless the metadata has already been loaded.
 
     \b
     Example:
@@ -458,15 +468,15 @@ def _last_report(service: Connection, token: str) -> int:
     return int(reports[-1].id) if reports else 0
 
 
-@handover_command.command("delete", short_help="Delete a handover; one that is under way is stopped.")
-@click.argument("what", metavar="TOKEN|DATABASE", type=TEXT)
+@handover_command.command("delete", short_help="Delete a handover, and stop it if it is running.")
+@click.argument("what", metavar="ID|DATABASE", type=TEXT)
 @yes_option
 @service_options(HANDOVER)
 def delete_command(what: str, yes: bool, access: Access) -> None:
-    """Delete a handover and its reports. One that is under way is stopped before its next step, and its target gets its
-    former content back. Databases that were handed over stay as they are.
+    """Delete a handover and its reports. A running handover stops before its next step, and its target is rolled back.
+    Databases that were already handed over are not affected.
 
-    The command shows the handover, and asks you first. Where there is no terminal to ask on, give --yes.
+    The command shows the handover and asks for confirmation. In a script, pass --yes.
 
     \b
     Example:
@@ -490,7 +500,7 @@ handover_command.add_command(bulk_command)
 def datachecks_command() -> None:
     """Print a starter file of datachecks for Ensembl's core schema.
 
-    It checks the required meta keys and the references between tables. Edit it, and name it in the setting dc_uri.
+    It checks the required meta keys and the references between tables. Edit it, and point the setting dc_uri at it.
 
     \b
     Example:

@@ -39,22 +39,22 @@ class Line(NamedTuple):
         return str(uuid.uuid5(_NAMESPACE, json.dumps(known, sort_keys=True)))
 
 
-@click.command("bulk", short_help="Hand over all databases that a file lists.")
+@click.command("bulk", short_help="Submit all the databases listed in a file.")
 @click.argument("file", type=click.Path(path_type=Path, allow_dash=True), metavar="FILE")
-@click.option("--contact", type=TEXT, default="", metavar="MAIL", help="Who is told, where a line does not say.")
-@click.option("--comment", type=TEXT, default="", help="What is new, where a line does not say.")
+@click.option("--contact", type=TEXT, default="", metavar="EMAIL", help="Contact for lines that have none.")
+@click.option("--comment", type=TEXT, default="", help="Comment for lines that have none.")
 @output_option
 @service_options(HANDOVER, CHECKS_S)
 def bulk_command(file: Path, contact: str, comment: str, output: str, access: Access) -> None:
-    """Hand over the databases that FILE lists, one a line. With - they are read from a pipe.
+    """Hand over the databases listed in FILE, one per line. With - as FILE, read stdin.
 
-    A line is a URI, which may have a password, and a comment after a space, tab, comma or semicolon. FILE may also hold
-    JSON objects, a JSON array, or a CSV table with a header row. Their fields are src_uri, and optionally tgt_uri,
-    contact and comment. Empty lines and lines that begin with # are skipped.
+    Each line has a URI, which may include a password, and optionally a comment after a space, tab, comma or semicolon.
+    FILE may instead contain JSON objects, a JSON array, or a CSV table with a header row. Their fields are src_uri, and
+    optionally tgt_uri, contact and comment. Empty lines and lines that begin with # are skipped.
 
-    After an interruption, type the same command again: nothing is submitted twice. Only what has since failed, or been
-    cancelled or deleted, is submitted again. To hand a database over once more, change its comment. If a line is
-    refused, the others are still submitted, and the exit code is 65.
+    It is safe to run the command again after an interruption: it resubmits only handovers that have since failed or
+    been cancelled or deleted. To repeat any other handover, change its comment. If a line is refused, the others are
+    still submitted, and the exit code is 65.
 
     \b
     Example:
@@ -97,8 +97,8 @@ def _tell(line: Line, found: Any, output: str, *, is_new: bool) -> None:
     if output == "json":
         click.echo(as_json({"line": line.number, "is_new": is_new, **as_content(found)}))
     else:
-        word = "submitted" if is_new else "there already"
-        click.echo(f"{word:13}  {escaped(found.token)}  {escaped(found.database)}")
+        word = "submitted" if is_new else "exists"
+        click.echo(f"{word:9}  {escaped(found.token)}  {escaped(found.database)}")
 
 
 # ---- the file
@@ -129,6 +129,6 @@ def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
                 if name != "src_uri" and "://" not in fields["src_uri"]:  # a title, or columns in another order
                     advice = "start it with # if it is a title"
                     exits.fail(f"line {number} does not start with a URI; {advice}. Nothing was submitted", exits.DATA)
-                option = f": give --{name}" if name in others else ""
+                option = f": pass --{name}" if name in others else ""
                 exits.fail(f"line {number} has no {name}{option}; nothing was submitted", exits.DATA)
         yield Line(number, fields)

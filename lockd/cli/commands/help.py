@@ -18,7 +18,8 @@ def _verbs(context: click.Context, _param: click.Parameter, incomplete: str) -> 
 @click.argument("verbs", metavar="[COMMAND]...", nargs=-1, shell_complete=_verbs)
 @click.pass_context
 def help_command(context: click.Context, verbs: tuple[str, ...]) -> None:
-    """Show the help of COMMAND, as `lockd COMMAND --help` does; without one, the list of all.
+    """Show the help of COMMAND, like `lockd COMMAND --help`. Without COMMAND, list all commands and the connection
+    options.
 
     \b
     Examples:

@@ -27,7 +27,7 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import History, HistoryEntry, LockdClient
 
-_HEADINGS = ("NAME", "FROM", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON")
+_HEADINGS = ("NAME", "START", "HELD FOR", "WAITED", "TOKEN", "MODE", "OWNER", "IDENTITY", "ENDED", "REASON")
 _FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON")
 _SPARE = ("IDENTITY", "REASON", "MODE")
 
@@ -45,8 +45,8 @@ class Moment(NumberType):
             return value
         found = moment(value, time.time())
         if found is None:
-            what = "it takes 90m, 2h or 3d for so long ago, a time of day as 03:00, or 2026-12-31 03:00"
-            exits.fail(f"{escaped(value)!r} is no moment: {what}", exits.DATA)
+            what = "use a duration before now (90m, 2h, 3d), a time of day (03:00), or a date (2026-12-31 03:00)"
+            exits.fail(f"{escaped(value)!r} is not a valid time: {what}", exits.DATA)
         return found
 
 
@@ -71,14 +71,12 @@ def _local(day: tuple[int, ...], then: time.struct_time) -> float:
     return time.mktime((day[0], day[1], day[2], then.tm_hour, then.tm_min, then.tm_sec, 0, 0, -1))
 
 
-@click.command("history", short_help="Show who held a lock, when, and why that ended.")
+@click.command("history", short_help="Show who held a lock, when, and how each hold ended.")
 @click.argument("name", type=NAME, required=False)
-@click.option("--prefix", is_flag=True, help="All locks whose names begin with NAME.")
+@click.option("--prefix", is_flag=True, help="Show all locks whose names begin with NAME.")
 @last_option
-@click.option(
-    "--at", "moment", type=Moment(), metavar="WHEN", help="Only who held it, or waited in vain, at that time."
-)
-@click.option("--since", type=Moment(), metavar="WHEN", help="Only what had not ended by then.")
+@click.option("--at", "moment", type=Moment(), metavar="WHEN", help="Show only entries that were active at WHEN.")
+@click.option("--since", type=Moment(), metavar="WHEN", help="Show only entries that were active at or after WHEN.")
 @output_option
 @cluster_options
 def history_command(
@@ -91,21 +89,24 @@ def history_command(
     cluster: Cluster,
     timeout: float,
 ) -> None:
-    """Show who held the lock NAME, since when and for how long, how long they had waited for it, and why they lost it.
-    The newest is first. Those who waited and never got it are there too.
+    """Show who held the lock NAME, when and for how long, how long they waited for it, and how each hold ended.
+    Requests that waited without getting the lock are included.
 
-    WHEN is 90m, 2h or 3d for so long ago, a time of day as 03:00, or 2026-12-31 03:00.
+    The newest entries come first. With --prefix, or without NAME, they are grouped by lock name.
 
-    The cluster forgets after 30 days, and sooner where much is locked.
+    WHEN is a duration before now (90m, 2h, 3d), a time of day (03:00), or a date and time ("2026-12-31 03:00").
+
+    History is kept for 30 days, or less on a busy cluster.
 
     \b
     Examples:
       lockd history nightly-report
       lockd history nightly-report --at 03:00
       lockd history db/ --prefix --since 2h
+      lockd history --since 1h
     """
     if moment is not None and since is not None:
-        exits.fail("--at and --since: one of them only", exits.USAGE)
+        exits.fail("--at and --since cannot be combined", exits.USAGE)
     begin, end = (moment, moment) if moment is not None else (since or 0, math.inf)
     with connected(cluster, timeout) as client:
         if name and not prefix:
@@ -125,10 +126,10 @@ def history_command(
         if name and name.endswith("/") and not prefix:
             say(f"To include all locks that begin with it:\n  {same_with('--prefix')}")
     if found.complete_since is not None and found.is_whole and begin < found.complete_since:
-        say(f"Of the time before {_time(found.complete_since)} some may be missing.")
+        say(f"Entries before {_time(found.complete_since)} may be missing.")
     if lines and is_terminal(sys.stdout):
         if not found.is_whole:
-            say(f"There is more: -n {10 * limit}")
+            say(f"There are more entries. To see them, pass -n {min(10 * limit, 100_000)}.")
         if any(CUT in line for line in lines):
             say(SHORTENED)
 
@@ -173,9 +174,9 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
 def _end(each: "HistoryEntry") -> str:
     """Why it ended, in words."""
     if each.end is None:
-        return "holds it now"
+        return "still held"
     if not each.token:
-        return f"never got it: {escaped(each.why)}"
+        return f"not granted: {escaped(each.why)}"
     word = str(each.end).lower()
     if each.by or each.by_identity:
         word += f" by {escaped(each.by or each.by_identity)}"

@@ -79,21 +79,21 @@ class Attempt:
     def refusal(self) -> str:
         what = self._what
         if self.ways == ():
-            return f"{what}: somebody was in the way, and is not any more; try again"
+            return f"{what} was held by someone else, but is free now; try again"
         lines = [line for info in self.ways or () for line in in_the_way(info)]
         return "\n".join(lines) or f"{what} was not acquired"
 
     def how_to_undo(self) -> str:
         """For somebody who did not get the token."""
         return (
-            f"lockd: {self._what} is held, and its token could not be printed. To release it:\n"
+            f"lockd: {self._what} is held, but its token could not be printed. To release it:\n"
             f"{unlock_line(self.names[0], self.token)}"
         )
 
     def how_to_give_back(self) -> str:
         """For somebody at a terminal who has just got it."""
-        until = f"for {duration(self.ttl)}, until {since(-self.remaining)}" if self.ttl else "until it is unlocked"
-        return f"You hold {self._what} {until}. To give it back:\n{unlock_line(self.names[0], self.token)}"
+        until = f"for {duration(self.ttl)}, until {since(-self.remaining)}" if self.ttl else "until you unlock it"
+        return f"You hold {self._what} {until}. To release it:\n{unlock_line(self.names[0], self.token)}"
 
     def what_next(self) -> str:
         """For somebody at a terminal who did not get it."""
@@ -101,7 +101,7 @@ class Attempt:
         yours = [hold for info in self.ways or () for hold in info.holders if hold.owner == own]
         if yours:
             return "\n".join(_how_to_free(yours[0], "unlock"))
-        return "" if self.wait else f"To wait for your turn:\n{same_with('--wait', 'forever')}"
+        return "" if self.wait else f"To wait for it:\n{same_with('--wait', 'forever')}"
 
     @property
     def _what(self) -> str:
@@ -120,31 +120,31 @@ class Attempt:
         }
 
 
-@click.command("lock", short_help="Take a lock, or several at once, and leave it held.")
+@click.command("lock", short_help="Acquire one or more locks and leave them held.")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True, type=NAME)
-@click.option("-s", "--shared", is_flag=True, help="Hold it beside others who hold it shared.")
+@click.option("-s", "--shared", is_flag=True, help="Acquire the lock in shared mode.")
 @click.option(
     "-w",
     "--wait",
     type=WAIT,
     default=0.0,
-    help="How long to wait in line, or `forever`. Default: not at all.",
+    help="How long to wait for the lock, or `forever`. Default: do not wait.",
 )
-@click.option("-n", "--no-wait", is_flag=True, help="Answer at once, as without --wait.")
+@click.option("-n", "--no-wait", is_flag=True, help="Do not wait. This is the default.")
 @click.option(
     "--ttl",
     type=DURATION,
     default=0.0,
-    help="How long the lock is held at most. Default: until it is unlocked.",
+    help="Let the lock expire after this long. Default: it never expires.",
 )
 @click.option(
     "--lock-delay",
     type=DURATION,
     default=0.0,
-    help="If the lock ends by its ttl or is broken, nobody gets it for so long, at most 60. Default: 0.",
+    help="If the lock expires or is broken, block new holders for this long, up to 60s. Default: 0.",
 )
-@click.option("--reason", type=TEXT, default="", help="Why you take the lock. Others read it while they wait.")
-@click.option("--owner", type=TEXT, help="Who holds the lock, for others to read. Default: user@host.")
+@click.option("--reason", type=TEXT, default="", help="Why you need the lock. Others can see this.")
+@click.option("--owner", type=TEXT, help="Owner label that others see. Default: user@host.")
 @output_option
 @cluster_options
 def lock_command(
@@ -160,20 +160,21 @@ def lock_command(
     cluster: Cluster,
     timeout: float,
 ) -> None:
-    """Take the lock NAME, leave it held, and print the token that unlocks it.
+    """Acquire the lock NAME, leave it held, and print its fencing token, which `lockd unlock` needs.
 
-    Several names are taken together or not at all, with one token. If somebody else holds the lock, the exit code is 1,
-    and stderr says who, since when and why. Nothing renews the lock: with a --ttl it ends when that has passed. To hold
-    it while a program runs, use `lockd run`.
+    Several names are acquired atomically, with one token. If someone else holds a lock, the exit code is 1, and stderr
+    shows the holder.
+
+    The lock is not renewed, so it expires after --ttl. To hold a lock while a program runs, use `lockd run`.
 
     \b
     Examples:
-      token=$(lockd lock nightly-report --ttl 300 --reason "night run")
+      token=$(lockd lock nightly-report --ttl 5m --reason "night run")
       lockd lock db/main --wait 60 --reason "migration 17"
       lockd lock disk/1 disk/2 --shared --wait forever
     """
     if no_wait and wait:
-        raise click.UsageError("--no-wait and --wait exclude each other.")
+        raise click.UsageError("--no-wait and --wait cannot be combined")
     attempt = Attempt(names, "SHARED" if shared else "EXCLUSIVE", ttl, wait)
     try:
         with connected(cluster, timeout) as client:
@@ -196,16 +197,16 @@ def lock_command(
         say(attempt.how_to_give_back())
 
 
-@click.command("unlock", short_help="Release what `lockd lock` took.")
+@click.command("unlock", short_help="Release a lock that `lockd lock` acquired.")
 @click.argument("name", type=NAME)
-@click.option("--token", type=TOKEN, metavar="TOKEN", help="What `lockd lock` printed.")
+@click.option("--token", type=TOKEN, metavar="TOKEN", help="The fencing token that `lockd lock` printed.")
 @output_option
 @cluster_options
 def unlock_command(name: str, token: int | None, output: str, cluster: Cluster, timeout: float) -> None:
-    """Release the lock NAME, and the locks that were taken together with it.
+    """Release the lock NAME, and any locks that were acquired together with it.
 
-    If the token does not hold the lock, nothing is changed and the exit code is 1. Without --token nothing is changed
-    either: stderr then says who holds the lock, and the complete command that releases it.
+    If the token does not hold the lock, nothing changes and the exit code is 1. Omitting --token is a usage error (64),
+    which shows the holder and the full command. To release someone else's lock, use `lockd break`.
 
     \b
     Example:
@@ -225,17 +226,15 @@ def _seen(client: "LockdClient", name: str) -> "LockInfo":
     try:
         return client.get(name)
     except PermissionDenied as error:
-        what = f"{escaped(error.last_error)}. If you hold it, its token releases it all the same:"
+        what = f"{escaped(error.last_error)}. If you hold the lock, you can still release it with its token:"
         exits.fail(f"{what}\n{command_line('unlock', name, '--token TOKEN')}", exits.NOPERM)
 
 
-@click.command("break", short_help="Take a lock away from whoever holds it.")
+@click.command("break", short_help="Force the release of someone else's lock.")
 @click.argument("name", type=NAME)
-@click.option(
-    "--token", type=TOKEN, metavar="TOKEN", help="The token of the hold. Without it you are told which it is."
-)
-@click.option("--reason", type=TEXT, default="", help="Why you take the lock away. Watchers and the audit log get it.")
-@click.option("--owner", type=TEXT, help="Who takes the lock away. Default: user@host.")
+@click.option("--token", type=TOKEN, metavar="TOKEN", help="The holder's fencing token. Omit it to look it up.")
+@click.option("--reason", type=TEXT, default="", help="Why you break the lock, for watchers and the audit log.")
+@click.option("--owner", type=TEXT, help="Who breaks the lock. Default: user@host.")
 @yes_option
 @output_option
 @cluster_options
@@ -249,11 +248,11 @@ def break_command(
     cluster: Cluster,
     timeout: float,
 ) -> None:
-    """Take the lock NAME away from its holder. The holder is not asked, and may go on working.
+    """Force the release of the lock NAME, and of any locks that were acquired together with it. The holder may keep
+    working until it notices.
 
-    The command shows who holds the lock, and asks you first. Where there is no terminal to ask on, give --yes. The
-    locks that were taken together with NAME are freed too. If the token does not hold the lock, or if you say no,
-    nothing is changed and the exit code is 1. Without --token you read the complete command to type.
+    The command shows the holder and asks for confirmation. In a script, pass --yes. If the token does not hold the
+    lock, or if you decline, nothing changes and the exit code is 1. Without --token, it prints the full command to run.
 
     \b
     Example:
@@ -268,13 +267,13 @@ def break_command(
         if hold is None:
             exits.fail(_not_its_token(name, token, info.holders), exits.ANSWER_IS_NO)
         if not reason.strip() and not may_ask:
-            exits.fail("--reason is missing: say why you take the lock away, for those who read it later", exits.USAGE)
+            exits.fail("break requires --reason, which is recorded in the lock's history", exits.USAGE)
         click.echo(held_line(hold), err=True)
         if not reason.strip() or (reason == WHY and may_ask):
-            reason = click.prompt("Why do you take it away? Others will read this", err=True)
+            reason = click.prompt("Reason for breaking it (others will see this)", err=True)
         if not yes:
-            what = f"its {hold.names} locks" if hold.names > 1 else "it"
-            confirm(f"Take {what} away from {escaped(hold.owner)}?")
+            what = f"all {hold.names} locks" if hold.names > 1 else "the lock"
+            confirm(f"Break {what} of {escaped(hold.owner)}?")
         answer = client.break_hold(token, reason=reason, owner=without_process() if owner is None else owner)
     _show_freed(name, token, answer, output)
 
@@ -308,8 +307,8 @@ def _which_hold(verb: str, name: str, info: "LockInfo", reason: str = "") -> str
 def _how_to_free(holder: "Holder", verb: str, reason: str = "") -> list[str]:
     """The complete command to type."""
     if verb == "unlock" and holder.owner == without_process():
-        return ["To give it back:", unlock_line(holder.name, holder.token)]
+        return ["To release it:", unlock_line(holder.name, holder.token)]
     return [
-        f"To take it away from {escaped(holder.owner)}:",
+        "To break it:",
         break_line(holder.name, holder.token, reason or WHY),
     ]

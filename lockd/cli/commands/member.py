@@ -1,7 +1,7 @@
 """member: which nodes the cluster counts."""
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -40,16 +40,16 @@ wait_option = click.option(
     "wait_s",
     type=DurationRange(),
     default=_SETTLE_S,
-    help="How long to wait until the change has settled. Default: 120.",
+    help="How long to wait for the change to complete. Default: 120s.",
 )
 
 
-@click.group("member", cls=InOrder, short_help="Show and change which nodes the cluster counts.")
+@click.group("member", cls=InOrder, short_help="Show and change the cluster's members.")
 def member_command() -> None:
-    """Show and change which nodes are members. More than half of the members that vote decide about every lock.
+    """Show and change the cluster's members. Every lock is decided by a quorum: more than half of the voters.
 
-    A new node learns the locks before it votes. To change members, you need the token of an admin that is for all
-    names.
+    A new node joins as a learner, and becomes a voter once it has caught up. Changing members requires an unrestricted
+    admin token.
 
     \b
     lockd member list
@@ -58,14 +58,14 @@ def member_command() -> None:
     """
 
 
-@member_command.command("list", short_help="List the members, and who waits to be one.")
+@member_command.command("list", short_help="List the members and the waiting nodes.")
 @output_option
 @cluster_options
 def list_command(output: str, cluster: Cluster, timeout: float) -> None:
-    """List the members, and the nodes that wait to be one.
+    """List the members, and the nodes that are waiting to be added.
 
-    PART is `votes`, `learns` (the node gets everything and does not vote yet) or `waits` (`lockd member add` lets the
-    node in). LINK says whether the node that answered reaches this one.
+    ROLE is `voter`, `learner` (replicates the log but does not vote) or `waiting` (needs `lockd member add`). LINK
+    shows whether the responding node can reach this one.
     """
     with connected(cluster, timeout) as client:
         status = _status(client)
@@ -78,18 +78,19 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
         say(f"node {status.node_id}: {escaped(status.members_complaint)}")
 
 
-@member_command.command("add", short_help="Let waiting nodes in.")
+@member_command.command("add", short_help="Add waiting nodes to the cluster.")
 @click.argument("nodes", type=_NODE, nargs=-1, required=True, metavar="NODE...")
 @wait_option
 @cluster_options
 def add_command(nodes: tuple[int, ...], wait_s: float, cluster: Cluster, timeout: float) -> None:
-    """Let nodes in that wait to be members. The command ends when they vote.
+    """Add waiting nodes to the cluster, and wait until they are voters.
 
-    First name the new nodes in the cluster.yml of all nodes, restart the members one after another, and start the new
-    nodes with empty data directories. They wait then, and `lockd member list` shows them.
+    First add the new nodes to cluster.yml on every host, and reload the existing members (systemctl reload lockd, or
+    SIGHUP). Only a single node that has no peers yet must be restarted instead. Then start the new nodes with empty
+    data directories. `lockd member list` shows them as waiting.
 
-    The number of members that vote is kept odd, because an even number bears no more failures. If you add one node to
-    three, it learns and stands by. It votes as soon as another one comes or a member goes.
+    lockd keeps the number of voters odd, because an even number tolerates no more failures. So a fourth node stays a
+    learner until you add a fifth or remove a voter.
 
     \b
     Example, from one node to three:
@@ -100,23 +101,23 @@ def add_command(nodes: tuple[int, ...], wait_s: float, cluster: Cluster, timeout
         for node in nodes:
             if not _is_member(_status(client), node):
                 _change(client, node, until, _came(node), lets_in=True)
-        _await(client, until, lambda status: _have_come(status, nodes), f"they may still learn; {see('member list')}")
+        _await(client, until, lambda status: _have_come(status, nodes), f"still catching up; {see('member list')}")
         status = _status(client)
     for node in nodes:
         if _part(status, node) == "learns":
-            say(f"node {node} stands by: it votes when there is another new node, or when a member goes")
+            say(f"node {node} stays a learner until you add another node or remove a voter")
     _warn_of_two(status)
 
 
-@member_command.command("replace", short_help="Put a new disk into a member's place.")
+@member_command.command("replace", short_help="Replace a member's lost data directory.")
 @click.argument("node", type=_NODE)
 @wait_option
 @cluster_options
 def replace_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -> None:
-    """Put a new disk into the place of the one that the member NODE had.
+    """Accept a new, empty data directory for the member NODE, in place of the one that it lost.
 
-    Start the node first with an empty data directory, on the same host or on another one. The cluster does this by
-    itself after 10 seconds in which the old disk is silent. This command does not wait for that.
+    First start the node with an empty data directory, on the same host or another. The cluster makes this change
+    automatically once the old one has been silent for 10 seconds. This command skips that delay.
 
     \b
     Example:
@@ -125,9 +126,11 @@ def replace_command(node: int, wait_s: float, cluster: Cluster, timeout: float) 
     with connected(cluster, timeout) as client:
         status, until = _status(client), time.monotonic() + wait_s
         if not _is_member(status, node):
-            exits.fail(f"node {node} is no member: {command_line('member add', str(node))}", exits.ANSWER_IS_NO)
+            exits.fail(
+                f"node {node} is not a member. To add it: {command_line('member add', str(node))}", exits.ANSWER_IS_NO
+            )
         _change(client, node, until, lambda status: _part(status, node) == "learns", lets_in=True)
-        _await(client, until, lambda status: _have_come(status, (node,)), f"node {node} may still learn")
+        _await(client, until, lambda status: _have_come(status, (node,)), f"node {node} is still catching up")
         _warn_of_two(_status(client))
 
 
@@ -136,10 +139,10 @@ def replace_command(node: int, wait_s: float, cluster: Cluster, timeout: float) 
 @wait_option
 @cluster_options
 def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -> None:
-    """Remove the member NODE. It stops by itself, and its data directory is of no use any more.
+    """Remove the member NODE. The node then stops, and its data directory cannot be used again.
 
-    The command ends when the others do not need the node any more. Do not switch its host off before. If its host is
-    gone already, that is no hindrance. The removal is refused if too few of the others answer.
+    Keep its host running until the command returns, because the other members may still need its vote. You can also
+    remove a node whose host is already gone. The removal is refused if too few of the other members respond.
 
     \b
     Example:
@@ -148,8 +151,8 @@ def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -
     with connected(cluster, timeout) as client:
         status, until = _status(client), time.monotonic() + wait_s
         if not _is_member(status, node):
-            known = _named(member.node_id for member in status.members if member.part != "waits")
-            exits.fail(f"node {node} is no member; {known}", exits.ANSWER_IS_NO)
+            known = ", ".join(str(member.node_id) for member in status.members if member.part != "waits")
+            exits.fail(f"node {node} is not a member (members: {known})", exits.ANSWER_IS_NO)
         _ask_to_leave(client, status, node, until)
         if _is_member(_status(client), node):
             _change(client, node, until, lambda status: not _is_member(status, node), lets_in=False)
@@ -180,8 +183,8 @@ def _status(client: "LockdClient") -> "Status":
             status = leader if leader.members else status
     if not status.members:
         exits.fail(
-            "no node that answers knows who is a member: they are new and wait for others, or run a lockd that is too "
-            f"old for this command; {see('status')}",
+            "no responding node knows the members. The nodes are new and waiting for their peers, or their version of "
+            f"lockd is too old for this command; {see('status')}",
             exits.ANSWER_IS_NO,
         )
     return status
@@ -231,9 +234,7 @@ def _ask(client: "LockdClient", node: int, *, lets_in: bool) -> "MemberChange":
     except CallFailed as error:
         if "UNIMPLEMENTED" not in error.last_error:
             raise
-        exits.fail(
-            "nothing was changed: a node runs a lockd that does not know this: upgrade it first", exits.ANSWER_IS_NO
-        )
+        exits.fail("nothing was changed: a node is too old for this command; upgrade it first", exits.ANSWER_IS_NO)
 
 
 def _await(client: "LockdClient", until: float, is_done: "Callable[[Status], bool]", or_else: str) -> None:
@@ -273,12 +274,7 @@ def _row(member: "Member") -> tuple[str, ...]:
     )
 
 
-def _named(nodes: Iterable[int]) -> str:
-    *most, last = map(str, nodes)
-    return f"{', '.join(most)} and {last} are" if most else f"{last} is"
-
-
 def _warn_of_two(status: "Status") -> None:
     voting = [member for member in status.members if member.part == "votes"]
     if len(voting) == 2:
-        say("two members vote: both are needed, and neither may lose its disk")
+        say("warning: with two voters, the cluster tolerates no failure and no lost disk")

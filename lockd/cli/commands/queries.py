@@ -37,17 +37,17 @@ NODE_TIMEOUT_MIN_S = 1.0  # a wait that is shorter still gives a node so long to
 _FREE_NOTHING = ("GRANTED", "WAITING")  # kinds of events after which a lock is no freer than before
 
 
-@click.command("list", short_help="List the locks that are held.")
+@click.command("list", short_help="List held locks.")
 @click.argument("prefix", default="", type=TEXT, shell_complete=candidates.names)
 @click.option(
     "--owner",
     type=TEXT,
     default="",
     shell_complete=candidates.owners,
-    help="Only the locks of this user (ann), user on a host (ann@web1), process (ann@web1:812) or host (@web1).",
+    help="Show only the locks of this user (ann), user on a host (ann@web1), process (ann@web1:812) or host (@web1).",
 )
-@click.option("--mode", type=click.Choice(["exclusive", "shared"]), help="Only the locks that are held in this mode.")
-@click.option("--waiters", is_flag=True, help="Show also who waits, in the order of their turns.")
+@click.option("--mode", type=click.Choice(["exclusive", "shared"]), help="Show only locks in this mode.")
+@click.option("--waiters", is_flag=True, help="Also show waiters, in queue order.")
 @output_option
 @cluster_options
 def list_command(
@@ -59,10 +59,11 @@ def list_command(
     cluster: Cluster,
     timeout: float,
 ) -> None:
-    """List the locks that are held: all of them, or those whose names begin with PREFIX.
+    """List all held locks, or those whose names begin with PREFIX. PREFIX is plain text, not a pattern: use ci/, not
+    'ci/*'.
 
-    If your token is for some names only, you see the locks with those names. On a terminal long texts are shortened so
-    that the table fits. In a pipe they are whole.
+    An access token that is restricted to prefixes shows only the locks under them. On a terminal, long values are
+    shortened to fit. Piped output is complete.
 
     \b
     Examples:
@@ -90,19 +91,19 @@ def list_command(
         if is_terminal(sys.stdout) and any(CUT in line for line in lines):
             say(SHORTENED)
     else:
-        click.echo("no such locks are held" if prefix or owner or mode else "no locks are held", err=True)
+        click.echo("no matching locks are held" if prefix or owner or mode else "no locks are held", err=True)
     if not held and not waiting:
         note_wildcard(prefix, "list")
 
 
-@click.command("info", short_help="Show one lock: who holds it, who waits.")
+@click.command("info", short_help="Show the holders and waiters of one lock.")
 @click.argument("name", type=NAME)
 @output_option
 @cluster_options
 def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> None:
-    """Show who holds the lock NAME, and who waits for it, in the order of their turns.
+    """Show the holders of the lock NAME, and its waiters in queue order.
 
-    AGE is how long somebody has held the lock, or has waited for it.
+    AGE is how long each has held the lock or waited for it.
 
     \b
     Example:
@@ -117,30 +118,30 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
         return
     click.echo(state_line(info), err=is_free(info))
     if info.holders:
-        click.echo("\nHeld by")
+        click.echo("\nHolders")
         click.echo("\n".join(holders_table(info.holders)))
     if info.waiters:
-        click.echo("\nWaiting")
+        click.echo("\nWaiters")
         click.echo("\n".join(waiters_table(info.waiters, info.clock_ms)))
     for count, shown in ((info.holders_count, len(info.holders)), (info.waiters_count, len(info.waiters))):
         if count > shown:
             click.echo(f"only {shown} of {count} are shown", err=True)
 
 
-@click.command("wait", short_help="Wait until a lock is free, without taking it.")
+@click.command("wait", short_help="Wait until a lock is free, without acquiring it.")
 @click.argument("name", type=NAME)
 @click.option(
     "--timeout",
     type=WAIT,
     default=math.inf,
-    help="How long to wait; 0 only looks. If the lock is not free then, the exit code is 1. Default: forever.",
+    help="Exit with 1 if the lock is not free after this long. 0 checks once. Default: forever.",
 )
 @output_option
 @cluster_options_without_timeout
 def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> None:
-    """Wait until the lock NAME is free: nobody holds it, nobody waits for it, and it has no lock delay.
+    """Wait until the lock NAME is free: it has no holder, no waiters and no lock delay.
 
-    The lock is not taken. To wait for your turn and take it, use `lockd lock NAME --wait forever`.
+    This does not acquire the lock. To wait and then acquire it, use `lockd lock NAME --wait forever`.
 
     \b
     Example:

@@ -34,17 +34,17 @@ _MOST = click.IntRange(min=0, max=2**32 - 1)
 
 def _whose(command: Callable[..., Any]) -> Callable[..., Any]:
     """--prefix and --identity."""
-    prefix = click.option("--prefix", type=TEXT, default="", metavar="P", help="Of locks whose names begin so.")
-    identity = click.option("--identity", type=TEXT, default="", metavar="NAME", help="Of the caller with this name.")
+    prefix = click.option("--prefix", type=TEXT, default="", metavar="PREFIX", help="Apply to locks under this prefix.")
+    identity = click.option("--identity", type=TEXT, default="", metavar="NAME", help="Apply to this identity.")
     return prefix(identity(command))
 
 
-@click.group("quota", cls=InOrder, short_help="Bound how much teams and callers may take.")
+@click.group("quota", cls=InOrder, short_help="Manage quotas.")
 def quota_command() -> None:
-    """Show and change quotas: how many locks may be held and waited for under a prefix, or by one caller.
+    """Manage quotas, which limit the holds and waiters under a prefix or of one identity.
 
-    A quota counts in the whole cluster, and takes effect at once. A request beyond it is refused. What is held already
-    stays. To change quotas, you need the token of an admin that is for all names.
+    A quota applies to the whole cluster and takes effect immediately. Requests that exceed it are refused, but existing
+    holds are kept. Changing quotas requires an unrestricted admin token.
 
     \b
     lockd quota set --prefix ci/ --holds 500 --waiters 200
@@ -56,9 +56,9 @@ def quota_command() -> None:
 
 @quota_command.command("set", short_help="Set or change a quota.")
 @_whose
-@click.option("--holds", type=_MOST, metavar="N", help="So many locks may be held. 0: no new ones.")
-@click.option("--waiters", type=_MOST, metavar="N", help="So many may wait.")
-@click.option("--sessions", type=_MOST, metavar="N", help="So many sessions may be open. Only with --identity.")
+@click.option("--holds", type=_MOST, metavar="N", help="Maximum number of held locks. 0 allows no new ones.")
+@click.option("--waiters", type=_MOST, metavar="N", help="Maximum number of waiters.")
+@click.option("--sessions", type=_MOST, metavar="N", help="Maximum number of open sessions. Requires --identity.")
 @cluster_options
 def set_command(
     prefix: str,
@@ -69,13 +69,14 @@ def set_command(
     cluster: Cluster,
     timeout: float,
 ) -> None:
-    """Bound what may be held and waited for under a prefix, or by a caller. What you do not name stays as it was.
+    """Set the quota of a prefix or an identity. Limits that you omit keep their values.
 
     A lock counts once for each request that holds it or waits for it. So a set of three locks counts three times, and a
-    lock that two share counts twice. If more is held than the new quota allows, it stays held, and the command says so.
+    lock with two shared holders counts twice. If more locks are held than the new quota allows, they stay held and the
+    command prints a warning.
 
-    The quota is looked at when a request arrives. A request that waits gets its lock when its turn comes, even if the
-    quota of holds is used up by then.
+    Quotas are checked when a request arrives. A request that is already waiting gets its lock even if the quota of
+    holds is used up by then.
 
     \b
     Examples:
@@ -84,9 +85,9 @@ def set_command(
     """
     _check_whose(prefix, identity)
     if holds is waiters is sessions is None:
-        raise click.UsageError("give --holds, --waiters or --sessions")
+        raise click.UsageError("pass --holds, --waiters or --sessions")
     if prefix and sessions is not None:
-        raise click.UsageError("--sessions takes --identity: a session belongs to a caller, not to names")
+        raise click.UsageError("--sessions requires --identity, because sessions do not belong to a prefix")
     note_wildcard(prefix)
     with connected(cluster, timeout) as client, _older_nodes():
         quota = client.set_quota(prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions)
@@ -94,11 +95,11 @@ def set_command(
         say(line)
 
 
-@quota_command.command("list", short_help="List the quotas, and how much of them is used.")
+@quota_command.command("list", short_help="List the quotas and their usage.")
 @output_option
 @cluster_options
 def list_command(output: str, cluster: Cluster, timeout: float) -> None:
-    """List the quotas that you may see, and how much of them is used: `12 of 500`."""
+    """List the quotas that you may see, with their usage, such as `12 of 500`."""
     with connected(cluster, timeout) as client, _older_nodes():
         quotas = client.list_quotas()
     if output == "json":
@@ -114,7 +115,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
 @_whose
 @cluster_options
 def remove_command(prefix: str, identity: str, cluster: Cluster, timeout: float) -> None:
-    """Remove all bounds of a prefix or of a caller. If there are none, the exit code is 1.
+    """Remove the quota of a prefix or an identity. If there is none, the exit code is 1.
 
     \b
     Example:
@@ -124,12 +125,12 @@ def remove_command(prefix: str, identity: str, cluster: Cluster, timeout: float)
     with connected(cluster, timeout) as client, _older_nodes():
         was_there = client.remove_quota(prefix=prefix, identity=identity)
     if not was_there:
-        exits.fail(f"there is no quota of {escaped(prefix or identity)}; {see('quota list')}", exits.ANSWER_IS_NO)
+        exits.fail(f"there is no quota for {escaped(prefix or identity)}; {see('quota list')}", exits.ANSWER_IS_NO)
 
 
 def _check_whose(prefix: str, identity: str) -> None:
     if bool(prefix) == bool(identity):
-        raise click.UsageError("give --prefix or --identity, one of them")
+        raise click.UsageError("pass either --prefix or --identity")
 
 
 @contextmanager
@@ -143,7 +144,7 @@ def _older_nodes() -> Iterator[None]:
         if error.reason == "OLDER_NODES":
             why = error.last_error.partition("OLDER_NODES: ")[2]
         elif error.reason == "UNIMPLEMENTED":
-            why = f"{error.endpoints[-1]} runs an older lockd, which does not know quotas: upgrade all nodes first"
+            why = f"{error.endpoints[-1]} runs a version of lockd without quotas; upgrade all nodes first"
         else:
             raise
         exits.fail(f"nothing was changed: {escaped(why)}", exits.ANSWER_IS_NO)
@@ -165,6 +166,6 @@ def _beyond(quota: "Quota") -> Iterator[str]:
         bound = getattr(quota, field)
         if bound and bound.used > bound.most:
             yield (
-                f"{whose} has more than the quota allows ({field}: {bound.used} of {bound.most}). What it has stays; "
-                "new ones are refused until there is room"
+                f"{whose} is over its quota ({field}: {bound.used} of {bound.most}). Existing ones are kept, "
+                "and new ones are refused until usage drops"
             )

@@ -52,24 +52,24 @@ class _WithCommand(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.UsageError as error:  # often of an option that is the command's
-            raise click.UsageError(f"{error.format_message()} {self.without_dashes(ctx)}", ctx) from None
+            raise click.UsageError(f"{error.format_message().rstrip('.')}. {self.without_dashes(ctx)}", ctx) from None
 
     def without_dashes(self, ctx: click.Context) -> str:
         meant = hints.with_dashes(self, ctx, hints.arguments_of(ctx))
-        return f"Say what to run after `--`, which ends the names. Type:\n  {meant}"
+        return f"Put `--` between the lock names and the command. Try:\n  {meant}"
 
 
-@click.command("run", cls=_WithCommand, short_help="Run a command while a lock is held.")
+@click.command("run", cls=_WithCommand, short_help="Run a command while holding a lock.")
 @click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, required=True, type=NAME)
-@click.option("-s", "--shared", is_flag=True, help="Hold it beside others who hold it shared.")
+@click.option("-s", "--shared", is_flag=True, help="Acquire the lock in shared mode.")
 @click.option(
     "-w",
     "--wait",
     type=WAIT,
     default=math.inf,
-    help="How long to wait in the queue. Default: as long as it takes; with --at-least not at all.",
+    help="How long to wait for the lock (--timeout does not limit this). Default: forever, or 0 with --at-least.",
 )
-@click.option("-n", "--no-wait", is_flag=True, help="Do not wait at all.")
+@click.option("-n", "--no-wait", is_flag=True, help="Do not wait for the lock.")
 @click.option(
     "-E",
     "--conflict-exit-code",
@@ -77,42 +77,42 @@ class _WithCommand(click.Command):
     type=click.IntRange(0, 255),
     default=exits.ANSWER_IS_NO,
     metavar="CODE",
-    help="What to end with where the lock was not acquired. Default: 1.",
+    help="Exit code if the lock is not acquired. Default: 1.",
 )
-@click.option("-q", "--quiet", is_flag=True, help="Do not say that the lock was not acquired.")
+@click.option("-q", "--quiet", is_flag=True, help="Print nothing if the lock is not acquired.")
 @click.option(
     "--at-least",
     type=DURATION,
     default=0.0,
-    help="Keep the lock for so long after it was acquired, however soon COMMAND is done: another host whose clock is "
-    "late does not run it again.",
+    help="Hold the lock for at least this long, even if COMMAND finishes sooner. This keeps a host whose clock is "
+    "behind from running the same job again.",
 )
 @click.option(
     "-o",
     "--close",
     is_flag=True,
-    help="Release the lock when COMMAND itself has ended. Default: when the processes that it leaves running, other "
-    "than daemons, have ended too.",
+    help="Release the lock as soon as COMMAND exits. By default, lockd also waits for the background processes that "
+    "it leaves, except daemons.",
 )
 @click.option(
     "--ttl",
     type=DURATION,
-    help="It is renewed as long as COMMAND runs; after so long without, others get it. Default: 30; with a shorter "
-    "--at-least that time, but no less than 10.",
+    help="Lease length. The lock is renewed while COMMAND runs, and expires this long after the last renewal. "
+    "Default: 30s, or --at-least if that is shorter, but at least 10s.",
 )
 @click.option(
     "--grace",
     type=DURATION,
-    help="How long the command has to end where the lock cannot be renewed. Default: a sixth of the ttl, at most 10.",
+    help="Time between SIGTERM and SIGKILL if the lock cannot be renewed. Default: a sixth of the TTL, up to 10s.",
 )
 @click.option(
     "--lock-delay",
     type=DURATION,
     default=0.0,
-    help="After a loss, or a break, keep others out for so long, at most 60. Default: 0.",
+    help="If the lock expires or is broken, block new holders for this long, up to 60s. Default: 0.",
 )
-@click.option("--reason", type=TEXT, help="Why it is held, for people to read. Default: the command's name.")
-@click.option("--owner", type=TEXT, help="Who holds it, for people to read. Default: user@host:pid.")
+@click.option("--reason", type=TEXT, help="Why you need the lock. Others can see this. Default: the command's name.")
+@click.option("--owner", type=TEXT, help="Owner label that others see. Default: user@host:pid.")
 @cluster_options
 def run_command(
     names: tuple[str, ...],
@@ -131,18 +131,19 @@ def run_command(
     cluster: Cluster,
     timeout: float,
 ) -> int:
-    """Take the lock NAME, run COMMAND, and release the lock when it ends, with COMMAND's exit code.
+    """Acquire the lock NAME, run COMMAND, and release the lock when COMMAND exits. The exit code is that of COMMAND, or
+    128 + N if signal N killed it.
 
-    Several names are taken together or not at all. COMMAND has stdin, the terminal and its signals, and finds the name
-    in LOCKD_NAME and the fencing token in LOCKD_FENCE. Ended by a signal: exit code 128 and the signal's number.
+    Several names are acquired atomically. COMMAND gets stdin, the terminal and signals. Its environment has the lock
+    name in LOCKD_NAME and the fencing token in LOCKD_FENCE.
 
-    If the lock cannot be renewed, COMMAND and what it started get SIGTERM, and SIGKILL before another can have the
-    lock; then the exit code is 75.
+    If the lock cannot be renewed, COMMAND and its children get SIGTERM, and then SIGKILL before anyone else can acquire
+    the lock. The exit code is then 75.
 
     \b
     Examples:
       lockd run nightly-report -- make report
-      lockd run -w 60 db/main -- pg_dump main -f main.sql
+      lockd run --wait 5m db/main -- pg_dump main -f main.sql
       lockd run --at-least 50 cron/mail -- send-mail
     """
     ctx = click.get_current_context()
@@ -152,7 +153,7 @@ def run_command(
         raise click.UsageError(ctx.command.without_dashes(ctx))
     arguments = hints.arguments_of(ctx)
     if no_wait and not math.isinf(wait):
-        raise click.UsageError("--no-wait and --wait exclude each other.")
+        raise click.UsageError("--no-wait and --wait cannot be combined")
     if at_least and not hints.is_given("wait"):
         no_wait = True  # who waited would run it again
     if any(pair in (("-o", "json"), ("-o", "text")) for pair in pairwise(arguments[: arguments.index("--")])):
@@ -205,21 +206,21 @@ def _reason(command: list[str], at_least: float) -> str:
 
 
 def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -> str:
-    text = f"{escaped(command[0])}: not found, or not to be executed"
+    text = f"{escaped(command[0])}: not found or not executable"
     if any(shutil.which(name) for name in names[1:]):  # its own `--` was taken for ours
         meant = hints.with_dashes(ctx.command, ctx, hints.arguments_of(ctx))
-        text += f". If that `--` is the command's own, another stands before the command. Type:\n  {meant}"
+        text += f". If that `--` belongs to the command, put another before the command. Try:\n  {meant}"
     return text
 
 
 def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
     if ttl == 0:
-        text = "--ttl is 0: a lock that outlives this host is taken with `lockd lock`"
+        text = "--ttl must be more than 0. For a lock that never expires, use `lockd lock`"
         exits.fail(f"{text}. {hints.instead(hints.arguments_of(ctx), '--ttl', TTL_S)}", exits.DATA)
     if grace is None:
         return min(GRACE_MAX_S, ttl / GRACE_PART)
     if grace > ttl / 2:
-        text = f"--grace is {grace:g}; with a ttl of {ttl:g} it is at most {ttl / 2:g}"
+        text = f"--grace is {grace:g}s, but it must be at most half of the TTL of {ttl:g}s"
         exits.fail(f"{text}. {hints.instead(hints.arguments_of(ctx), '--grace', ttl / 2)}", exits.DATA)
     return grace
 
@@ -288,7 +289,7 @@ class _AtLeast:
             return False
         leaves = self.may_expire and left >= self.lock.remaining()
         if is_terminal(sys.stderr):
-            how = "" if leaves else "; Ctrl-C leaves it until its ttl has passed"
+            how = "" if leaves else "; press Ctrl-C to exit and let it expire"
             say(f"lockd: --at-least keeps the lock for another {duration(left)}, until {clock(left)}{how}")
         while not leaves and (left := self.left()) and self.lock.remaining() > 0:
             self.signals.sleep(min(left, 1.0))
@@ -317,12 +318,12 @@ def _end(client: "LockdClient", holding: Holding, least: _AtLeast, token: int, w
     except LockLost:
         if was_held:
             how = how_it_ended(client, names, token)
-            say(f"lockd: {stamp()}: {how}, before --at-least was over: others may have it now")
+            say(f"lockd: {stamp()}: {how}, before --at-least was over. Someone else may hold it now")
         elif why is None:
             how = how_it_ended(client, names, token)
-            exits.fail(f"{stamp()}: {how}, before {holding.what} had ended", exits.TEMPFAIL)
+            exits.fail(f"{stamp()}: {how}, before {holding.what} exited", exits.TEMPFAIL)
     except LockdError as error:
-        say(f"lockd: {stamp()}: {holding.names()} was not released and ends with its ttl: {escaped(error.last_error)}")
+        say(f"lockd: {stamp()}: {holding.names()} was not released, and will expire: {escaped(error.last_error)}")
     if why is not None:
         how = holding.names() if why.is_cut_off else how_it_ended(client, names, token)
         exits.fail(why.told(how), exits.TEMPFAIL)

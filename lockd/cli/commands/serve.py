@@ -26,20 +26,25 @@ DNS_RETRY_S = 1.0
 
 
 @click.command("serve")
-@click.option("--cluster", type=click.Path(path_type=Path), metavar="FILE", help="cluster.yml. Default: one node.")
-@click.option("--id", type=int, metavar="N", help="Which of its nodes this is. Default: LOCKD_ID, else by address.")
-@click.option("--listen", metavar="HOST:PORT", help="Where to serve clients. Default: what the file says.")
 @click.option(
-    "--peer-listen", metavar="HOST:PORT", help="Where to listen to the other nodes. Default: what the file says."
+    "--cluster", type=click.Path(path_type=Path), metavar="FILE", help="Cluster file. Default: a single node."
 )
+@click.option("--id", type=int, metavar="N", help="This node's ID. Default: LOCKD_ID, else found by address.")
+@click.option("--listen", metavar="HOST:PORT", help="gRPC address for clients. Default: from the cluster file.")
+@click.option("--peer-listen", metavar="HOST:PORT", help="Address for the other nodes. Default: from the cluster file.")
 @click.option(
     "--http",
     metavar="HOST:PORT",
-    help="Where to serve HTTP: the console, REST and metrics. off: nowhere. Default: what the file says.",
+    help="HTTP address for the console, the REST API and metrics, or `off`. Default: from the cluster file.",
 )
-@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Where to keep log and locks.")
-@click.option("--persistence", type=click.Choice(["leveldb", "memory"]), default="leveldb", show_default=True)
-@click.option("--insecure", is_flag=True, help="Listen beyond loopback without TLS, or with it for everybody.")
+@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Directory for the log and the state.")
+@click.option(
+    "--persistence",
+    type=click.Choice(["leveldb", "memory"]),
+    default="leveldb",
+    help="Storage backend. With memory, the node loses its state when it stops. Default: leveldb.",
+)
+@click.option("--insecure", is_flag=True, help="Allow listening beyond loopback without TLS or without authentication.")
 @log_options
 def serve_command(
     cluster: Path | None,
@@ -55,10 +60,12 @@ def serve_command(
 ) -> None:
     """Run a node.
 
-    Without arguments: one durable node on 127.0.0.1:2080 that keeps its data in a directory of this user.
+    Without options, this runs a single durable node on 127.0.0.1:2080, which keeps its state in your user's data
+    directory.
 
-    SIGTERM and Ctrl-C stop it: it hands over the lead and answers what is under way first. SIGHUP reloads
-    cluster.yml: it applies tokens, certificates, the other nodes and http_origins, and logs any other change.
+    SIGTERM and Ctrl-C stop the node after it has transferred leadership and finished the calls in progress. SIGHUP
+    reloads cluster.yml: it applies changes to access tokens, certificates, the other nodes and http_origins, and logs
+    any other change.
     """
     import structlog
 

@@ -39,7 +39,7 @@ _HEADINGS = (
     "APPLIED",
     "CLOCK",
     "LOCKS",
-    "WAITS",
+    "WAITERS",
     "SESSIONS",
     "LINK",
     "CLUSTER",
@@ -48,29 +48,29 @@ WAIT_S, WAIT_PAUSE_S = 60.0, 0.2
 _DEFAULT = ("127.0.0.1:2080",)  # where a client goes that was told nothing
 
 
-@click.command("status", short_help="Show how the nodes are.")
+@click.command("status", short_help="Show the status of the nodes.")
 @click.option(
     "--wait",
     type=DurationRange(),
     is_flag=False,
     flag_value=WAIT_S,
     metavar="[DURATION]",
-    help="Return once all nodes are up and caught up, and one leads. Default: within 60.",
+    help="Wait up to this long (60s if omitted) until all nodes are up and caught up, and there is a leader.",
 )
 @output_option
 @cluster_options
 def status_command(wait: float | None, output: str, cluster: Cluster, timeout: float) -> None:
-    """Show which nodes are up, which of them leads, and whether the locks work.
+    """Show which nodes are up, which is the leader, and whether the cluster can grant locks.
 
-    It asks the nodes of --endpoint, --cluster or LOCKD_ENDPOINTS. Without these it asks 127.0.0.1:2080 and the other
-    nodes of its cluster. LINK says whether a node reaches the others, and CLUSTER is its cluster ID. Problems that
-    the nodes have noticed, such as a node from another cluster, are printed on stderr.
+    The command queries the nodes given by --endpoint, --cluster or LOCKD_ENDPOINTS. By default, it queries
+    127.0.0.1:2080 and that node's peers. LINK shows whether a node can reach its peers, and CLUSTER is its cluster ID.
+    Problems that the nodes have noticed, such as a node from another cluster, are printed on stderr.
 
-    If no node knows a leader, the exit code is 69. That is so while no more than half of the nodes are up: then no lock
-    is granted, and none is released.
+    The exit code is 69 if no node knows a leader. That is the case without a quorum (more than half of the voters),
+    when no lock can be granted or released.
 
-    With --wait it returns when the cluster is whole: after a node was restarted, that is the time for the next one. If
-    that takes longer, the exit code is 1, and a message says what is missing.
+    Use --wait between the steps of a rolling restart. If the cluster is not ready in time, the exit code is 1, and
+    stderr shows what is missing.
 
     \b
     Examples:
@@ -106,7 +106,7 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     for line in (*silent, *expiring(answers, cluster.cluster), *held_back(answers), *used_up):
         click.echo(f"lockd: {line}", err=True)
     if lacking:
-        exits.fail("\n".join([f"the cluster is not whole after {duration(wait or 0)}:", *lacking]), exits.ANSWER_IS_NO)
+        exits.fail("\n".join([f"the cluster is not ready after {duration(wait or 0)}:", *lacking]), exits.ANSWER_IS_NO)
     if output == "text" and terminal.is_terminal(sys.stdout):
         ids = list(clusters_of(answers))
         if len(ids) < 2:  # A narrow terminal has no CLUSTER column.

@@ -40,18 +40,18 @@ class _Id(click.IntRange):
         try:
             number = int(value)
         except ValueError:
-            self.fail(f"'{escaped(str(value))}' is not a number; `lockd token list` shows the ids", param, ctx)
+            self.fail(f"'{escaped(str(value))}' is not a number; `lockd token list` shows the IDs", param, ctx)
         return super().convert(number, param, ctx)
 
 
 _ID = _Id(min=1, max=_ID_MAX)
 
 
-@click.group("token", cls=InOrder, short_help="Make, list and revoke tokens of callers.")
+@click.group("token", cls=InOrder, short_help="Create, list and revoke access tokens.")
 def token_command() -> None:
-    """Make, list and revoke tokens. A caller shows a token to say who calls.
+    """Create, list and revoke access tokens, with which clients authenticate.
 
-    You need the token of an admin that is for all names.
+    These commands require an unrestricted admin token.
 
     \b
     lockd token create ci --role lock --prefix ci/ --out ci.token
@@ -60,36 +60,36 @@ def token_command() -> None:
     """
 
 
-@token_command.command("create", short_help="Let a caller in.")
+@token_command.command("create", short_help="Create an access token.")
 @click.argument("name", type=TEXT)
 @click.option(
     "--role",
     type=click.Choice(["read", "lock", "admin"]),
     required=True,
-    help="read: look. lock: also take locks. admin: also break the locks of others.",
+    help="read can inspect locks, lock can also acquire them, and admin can also break them.",
 )
 @click.option(
     "--prefix",
     "prefixes",
     multiple=True,
     type=TEXT,
-    metavar="P",
-    help="The token is for locks whose names begin so; may be repeated. Default: all names.",
+    metavar="PREFIX",
+    help="Restrict the token to lock names with this prefix. Repeatable. Default: all names.",
 )
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Write the secret to this new file, which you alone can read, instead of printing it.",
+    help="Write the secret to this new file, which only you can read, instead of printing it.",
 )
 @cluster_options
 def create_command(
     name: str, role: str, prefixes: tuple[str, ...], out: Path | None, cluster: Cluster, timeout: float
 ) -> None:
-    """Make a token for the caller NAME, and print its secret.
+    """Create an access token for the identity NAME, and print its secret.
 
-    The secret is printed this once: the cluster keeps only its hash. The secret alone is on stdout. The token's id is
-    on stderr. Several tokens with one NAME are one caller, so a new token can replace an old one without a pause.
+    The secret is shown only once, because the cluster stores only its hash. The secret goes to stdout, and the token's
+    ID to stderr. Tokens with the same NAME share one identity, so you can rotate a token without downtime.
 
     \b
     Examples:
@@ -105,7 +105,7 @@ def create_command(
             made = client.create_token(name, role, prefixes)
         except OutcomeUnknown as error:
             exits.fail(
-                f"a token may have been made whose secret nobody has; {see('token list')}, and revoke it: "
+                f"a token may have been created, but its secret was not received; {see('token list')}, and revoke it: "
                 f"{escaped(error.last_error)}",
                 exits.TEMPFAIL,
             )
@@ -113,7 +113,7 @@ def create_command(
             write(made.secret)
         except (OSError, KeyboardInterrupt):
             click.echo(
-                f"lockd: token {made.id} was made, and its secret could not be written. To revoke it:\n"
+                f"lockd: token {made.id} was created, but its secret could not be written. To revoke it:\n"
                 f"{command_line('token revoke', str(made.id))}",
                 err=True,
             )
@@ -121,12 +121,12 @@ def create_command(
     click.echo(_how_to_use(made, out), err=True)
 
 
-@token_command.command("list", short_help="List the tokens that were made.")
+@token_command.command("list", short_help="List access tokens.")
 @output_option
 @cluster_options
 def list_command(output: str, cluster: Cluster, timeout: float) -> None:
-    """List the tokens that `lockd token create` made, without their secrets. Tokens that cluster.yml declares are not
-    among them.
+    """List the access tokens that `lockd token create` made, without their secrets. Tokens that are declared in
+    cluster.yml are not included.
     """
     with connected(cluster, timeout) as client:
         tokens = client.list_tokens()
@@ -137,19 +137,20 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
             "\n".join(aligned(_HEADINGS, [_row(token) for token in tokens], terminal.width(), flexible=_FLEXIBLE))
         )
     else:
-        click.echo("no tokens were made", err=True)
+        click.echo("no access tokens have been created", err=True)
 
 
-@token_command.command("revoke", short_help="Let a caller in no more.")
+@token_command.command("revoke", short_help="Revoke an access token.")
 @click.argument("id", type=_ID)
 @yes_option
 @cluster_options
 def revoke_command(id: int, yes: bool, cluster: Cluster, timeout: float) -> None:
-    """Revoke the token with this ID. `lockd token list` shows the ids. From then on no node accepts the token.
+    """Revoke the access token with this ID, on all nodes. `lockd token list` shows the IDs.
 
-    The command shows whose token it is, and asks you first. Where there is no terminal to ask on, give --yes. Locks
-    that its owner holds stay held until their leases end; `lockd break` frees them at once. If there is no such token,
-    or if you say no, nothing is changed and the exit code is 1.
+    The command shows the token and asks for confirmation. In a script, pass --yes. If there is no such token, or if you
+    decline, nothing changes and the exit code is 1.
+
+    Locks acquired with the token stay held until their leases expire. Use `lockd break` to release them sooner.
 
     \b
     Example:
@@ -210,9 +211,9 @@ def _destination(out: Path | None) -> Iterator[_Secret]:
 
 def _how_to_use(made: "NewToken", out: Path | None) -> str:
     names = ", ".join(map(escaped, made.prefixes)) or "all names"
-    is_made = f"token {made.id} lets {escaped(made.name)} in (role {made.role}, {names})"
+    is_made = f"created token {made.id} for {escaped(made.name)} (role {made.role}, {names})"
     if out is None:
-        return f"{is_made}. Whoever has it sets LOCKD_TOKEN to it. It is not shown again."
+        return f"{is_made}. To use it, set LOCKD_TOKEN to the secret, which is not shown again."
     return f"{is_made}. To use it:\nexport LOCKD_TOKEN_FILE={shell_word(str(out.absolute()))}"
 
 

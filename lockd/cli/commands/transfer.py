@@ -20,17 +20,17 @@ if TYPE_CHECKING:
 PAUSE_S = 0.1
 
 
-@click.command("transfer", short_help="Have another node lead.")
-@click.option("--to", type=click.IntRange(min=1), metavar="N", help="The node that is to lead. Default: any other.")
+@click.command("transfer", short_help="Transfer leadership to another node.")
+@click.option("--to", type=click.IntRange(min=1), metavar="N", help="ID of the new leader. Default: any other voter.")
 @output_option
 @cluster_options
 def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: float) -> None:
-    """Have another node lead the cluster. No lock is lost, and no call fails: some take a moment longer.
+    """Transfer leadership to another node, for example before maintenance. Requires the admin role.
 
-    A node that is stopped hands over by itself. This is for the times before: when a host is about to be slow, or to
-    choose who leads. It takes the role admin.
+    No lock is lost and no call fails, although some calls take a moment longer. You do not need this before stopping a
+    node, because a leader transfers leadership when it shuts down.
 
-    If the node that is to lead is down or lags behind, the exit code is 1, and the leader goes on.
+    If the target is down or lagging, the leader does not change and the exit code is 1.
 
     \b
     Example:
@@ -41,9 +41,9 @@ def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: flo
     if output == "json":
         click.echo(as_json({"before": before, "leader": after}))
     elif before == after:
-        click.echo(f"node {after} leads already")
+        click.echo(f"node {after} is already the leader")
     else:
-        click.echo(f"node {after} leads; before it was node {before}")
+        click.echo(f"node {after} is now the leader (was node {before})")
 
 
 def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:

@@ -29,25 +29,25 @@ if TYPE_CHECKING:
 _KIND_WIDTH = len("delay ended")
 
 
-@click.command("watch", short_help="Print what happens to locks, as it happens.")
+@click.command("watch", short_help="Print lock events as they happen.")
 @click.argument("prefix", default="", type=TEXT, shell_complete=candidates.names)
 @click.option(
     "--from",
     "revision",
     type=click.IntRange(min=1),
     metavar="REVISION",
-    help="Begin with this revision, which may be in the past. Default: from now on.",
+    help="Start at this revision, which may be in the past. Default: only new events.",
 )
 @output_option
 @cluster_options
 def watch_command(prefix: str, revision: int | None, output: str, cluster: Cluster, timeout: float) -> None:
-    """Print a line for each thing that happens to locks whose names begin with PREFIX. Ctrl-C ends it.
+    """Print the events of all locks, or of those whose names begin with PREFIX, until you press Ctrl-C.
 
-    A line has the event's revision, the time, what happened, to which locks, and to whom. On a terminal the time is the
-    time of day. In a pipe it is in seconds on the cluster's clock. With -o json each line is one object.
+    Each line has the revision, the time, the kind of event, the locks and the owner. The time is the local time of day
+    on a terminal, and seconds on the cluster clock in a pipe. With -o json, each line is one object.
 
-    If a node fails, the watch goes on through another one, without a gap. To go on later, use --from with the last
-    revision plus 1. A node keeps the last events only. If the ones that you ask for are gone, the exit code is 65.
+    If a node fails, the watch continues on another without missing events. To resume later, pass the last revision plus
+    1 to --from. Nodes keep only recent events, and the exit code is 65 if the ones you ask for are gone.
 
     \b
     Examples:
@@ -63,7 +63,7 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
                 status = client.status()
                 show, revision = _for_people(status), revision or status.revision + 1
                 what = f"locks that begin with {escaped(watched)}" if watched else "all locks"
-                say(f"Watching {what}. Times are {time.strftime('%Z')}. Ctrl-C ends it.")
+                say(f"Watching {what}. Times are {time.strftime('%Z')}. Press Ctrl-C to stop.")
             for event in client.watch(watched, revision or 0):
                 click.echo(show(event))
     except KeyboardInterrupt:
@@ -76,7 +76,7 @@ def _one_prefix(client: "LockdClient", prefix: str) -> str:
     seen = seen_prefixes(client, prefix)
     if len(seen) > 1:
         lines = [command_line("watch", each) for each in seen]
-        exits.fail("\n".join(["one watch is for names with one beginning. Type one of these:", *lines]), exits.NOPERM)
+        exits.fail("\n".join(["a watch covers only one prefix. Try one of these:", *lines]), exits.NOPERM)
     return seen[0]
 
 

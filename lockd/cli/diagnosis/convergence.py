@@ -27,13 +27,13 @@ class Whole:
         lacking += [escaped(problem.message) for problem in problems_of(known.values())]
         leader = next((status for status in known.values() if status.leader_id == status.node_id), None)
         if leader is None:
-            return [*lacking, "no node leads"]
+            return [*lacking, "there is no leader"]
         self._goal = self._goal or leader.commit_index
         for peer in leader.peers:
             if not peer.connected:
-                lacking.append(f"node {peer.node_id} is not connected to node {leader.node_id}, which leads")
+                lacking.append(f"node {peer.node_id} is not connected to the leader, node {leader.node_id}")
             elif peer.match_index < self._goal:
-                lacking.append(f"node {peer.node_id} lacks {self._goal - peer.match_index} entries of the log")
+                lacking.append(f"node {peer.node_id} is {self._goal - peer.match_index} log entries behind")
         lacking += [each for status in known.values() if (each := self._of(status, leader))]
         return lacking or [  # the next step may leave these two alone
             f"node {status.node_id} is not connected to node {peer.node_id}"
@@ -44,13 +44,13 @@ class Whole:
 
     def _of(self, status: "Status", leader: "Status") -> str:
         if status.role == "joining" and status.node_id in waiting_in([leader]):
-            return f"node {status.node_id} waits to be let in: {command_line('member add', str(status.node_id))}"
+            return f"node {status.node_id} is waiting to be added: {command_line('member add', str(status.node_id))}"
         if status.role == "joining":
-            return f"node {status.node_id} joins the cluster and does not vote yet"
+            return f"node {status.node_id} is still joining the cluster, and does not vote yet"
         if status.leader_id != leader.node_id:
-            return f"node {status.node_id} does not know yet that node {leader.node_id} leads"
+            return f"node {status.node_id} does not know yet that node {leader.node_id} is the leader"
         if status.applied_index < self._goal:
-            return f"node {status.node_id} has {self._goal - status.applied_index} entries of the log to apply"
+            return f"node {status.node_id} has {self._goal - status.applied_index} log entries left to apply"
         if not status.cluster_id and _all_know_cluster_ids(leader):
             return f"node {status.node_id} does not have the cluster ID yet"
         return ""

@@ -47,9 +47,9 @@ def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
     known = [answer.status for answer in answers if answer.status]
     waiting = waiting_in(known)
     if ids := [str(status.node_id) for status in known if status.role == "joining" and status.node_id in waiting]:
-        what = f"node {ids[0]} waits" if len(ids) == 1 else f"nodes {', '.join(ids)} wait"
+        what = f"node {ids[0]} is" if len(ids) == 1 else f"nodes {', '.join(ids)} are"
         add = command_line("member add", options=" ".join(ids))
-        yield Finding("nodes", f"{what} to be let into the cluster", f"To do so: {add}")
+        yield Finding("nodes", f"{what} waiting to be added to the cluster", f"Run: {add}")
     for answer in answers:
         if answer.status is None:
             error = escaped(plainly(answer.error))
@@ -57,26 +57,26 @@ def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
         elif answer.status.role == "joining" and answer.status.node_id not in waiting:
             yield Finding(
                 "nodes",
-                f"node {answer.status.node_id} has joined nobody yet, and grants nothing",
-                "Start all other nodes: it asks each of them first. Its log names those that are missing.",
+                f"node {answer.status.node_id} has not joined the cluster yet, and grants no locks",
+                "Start all other nodes, because it must hear from each of them. Its log lists the missing ones.",
             )
     if any(answer.status for answer in answers) and not any(
         answer.status and answer.status.leader_id for answer in answers
     ):
-        do = "Start the nodes that are down. No lock is lost meanwhile."
+        do = "Start the nodes that are down. No lock is lost in the meantime."
         if all(answer.status for answer in answers):
-            do = "If that lasts, the network between them is slow, or cut: the log of each node says what it sees."
+            do = "If this persists, the network between the nodes is slow or partitioned. Check their logs."
         yield Finding("nodes", why_no_leader(answers), do)
 
 
 def _why_silent(error: str) -> str:
     if "refused" in error:
-        return "Does lockd run on that host (systemctl status lockd), and does it listen at this address?"
+        return "Check that lockd is running on that host (systemctl status lockd) and listening on this address."
     if "TLS" in error or "cacert" in error or "certificate" in error:
-        return "Give the ca.crt of this cluster: --cacert, or --cluster FILE."
+        return "Pass this cluster's CA certificate with --cacert, or use --cluster FILE."
     if "resol" in error.lower() or "DNS" in error:
-        return "The name of the host is not known here: look at the DNS, or /etc/hosts."
-    return "Is the host up, and does the firewall let its client port (2080) through?"
+        return "The host name does not resolve. Check DNS and /etc/hosts."
+    return "Check that the host is up, and that no firewall blocks its client port (2080 by default)."
 
 
 def links(known: Known) -> Iterator[Finding]:
@@ -89,14 +89,14 @@ def links(known: Known) -> Iterator[Finding]:
             if peer.node_id in up and not peer.connected:
                 yield Finding(
                     "links",
-                    f"node {status.node_id} does not reach node {peer.node_id}, and both are up",
-                    "Open the peer port (2082) between their hosts. The log of either says `peer not reached` and why.",
+                    f"node {status.node_id} cannot reach node {peer.node_id}, although both are up",
+                    "Open the peer port (2082 by default) between their hosts. Both nodes log the reason.",
                 )
             elif peer.connected and 0 < peer.match_index < status.commit_index - LAG_ENTRIES:
                 yield Finding(
                     "links",
-                    f"node {peer.node_id} lacks {status.commit_index - peer.match_index} entries of the log",
-                    "It does not count for the majority until it has them. Look at its disk and its network.",
+                    f"node {peer.node_id} is {status.commit_index - peer.match_index} log entries behind",
+                    "It does not count towards the quorum until it catches up. Check its disk and its network.",
                 )
 
 
@@ -104,22 +104,22 @@ def files(known: Known) -> Iterator[Finding]:
     """What the nodes read in cluster.yml, each in its own copy."""
     waiting = waiting_in(known)
     members = {status.node_id: _members(status) for status in known if status.node_id not in waiting}
-    do = "Put the same file on all nodes, and restart those that had another one."
+    do = "Put the same cluster.yml on all nodes, and restart the nodes whose file changed."
     for one, other in combinations(sorted(members), 2):
         if members[one] != members[other]:
-            lists = [f"node {id} knows the members {', '.join(map(str, members[id]))}" for id in (one, other)]
+            lists = [f"node {id} has the members {', '.join(map(str, members[id]))}" for id in (one, other)]
             yield Finding("files", " and ".join(lists), do)
     for status in known:
         if status.members_complaint:
             what = f"node {status.node_id}: {escaped(status.members_complaint)}"
-            yield Finding("files", what, "Correct that file, and have the node read it again (systemctl reload lockd).")
+            yield Finding("files", what, "Fix that file, and reload the node (systemctl reload lockd).")
     places: dict[int, dict[str, int]] = {}
     for status in known:
         for peer in status.peers:
             places.setdefault(peer.node_id, {}).setdefault(peer.address, status.node_id)
     for id, found in sorted(places.items()):
         if len(found) > 1:
-            said = " and ".join(f"at {escaped(place)} for node {by}" for place, by in found.items())
+            said = " and ".join(f"at {escaped(place)} according to node {by}" for place, by in found.items())
             yield Finding("files", f"node {id} is {said}", do)
 
 
@@ -134,7 +134,7 @@ def versions(known: Known) -> Iterator[Finding]:
     found = {status.version: status.node_id for status in known}
     if len(found) > 1:
         said = ", ".join(f"{escaped(version)} on node {id}" for version, id in sorted(found.items()))
-        yield Finding("versions", f"the nodes run several versions of lockd: {said}", "Upgrade the others, too.")
+        yield Finding("versions", f"the nodes run different versions of lockd: {said}", "Upgrade the older nodes.")
 
 
 def clocks(answers: tuple[Asked, ...]) -> Iterator[Finding]:
@@ -146,8 +146,8 @@ def clocks(answers: tuple[Asked, ...]) -> Iterator[Finding]:
         yield Finding(
             "clocks",
             f"the clock of node {first} is {duration(apart)} ahead of that of node {last}",
-            "Set the clocks by NTP (timedatectl status). Locks do not depend on them; the times in histories and logs, "
-            "and certificates, do.",
+            "Synchronise the clocks with NTP (timedatectl status). Locks do not depend on them, but certificates and "
+            "the times in history and logs do.",
         )
 
 
@@ -156,15 +156,15 @@ def disks(known: Known) -> Iterator[Finding]:
         if status.disk_free < min(LITTLE_BYTES, status.disk_size // LITTLE_PART):
             yield Finding(
                 "disks",
-                f"node {status.node_id} has {amount(status.disk_free)} of {amount(status.disk_size)} left for its data",
-                "Make room on the file system of its data directory, before the node stops.",
+                f"node {status.node_id} has {amount(status.disk_free)} of {amount(status.disk_size)} free for its data",
+                "Free up space on the file system of its data directory. The node stops when it is full.",
             )
         if status.write_time > SLOW_WRITE_S or status.write_time_max > LONG_WRITE_S:
             yield Finding(
                 "disks",
-                f"writes of node {status.node_id} take {_ms(status.write_time)}, at most {_ms(status.write_time_max)}",
-                "Every lock waits for the disks of the leader and of a majority. Look who else writes there (iostat -x "
-                "1). If this node leads, lockd transfer has another one lead.",
+                f"writes on node {status.node_id} take {_ms(status.write_time)}, up to {_ms(status.write_time_max)}",
+                "Every lock waits for the disks of the leader and a quorum. Check what else writes to this disk "
+                f"(iostat -x 1). If this node is the leader, transfer leadership: {command_line('transfer')}",
             )
 
 
@@ -174,9 +174,9 @@ def limits(known: Known) -> Iterator[Finding]:
             if not limit.isupper():
                 yield Finding(
                     "limits",
-                    f"node {status.node_id} refused {counted(count, 'call')} since its start because of "
+                    f"node {status.node_id} refused {counted(count, 'call')} since it started, because of "
                     f"{escaped(limit)}",
-                    f"Find the caller: it was told LIMIT_REACHED. If it needs more, raise limits.{escaped(limit)} in "
+                    f"Find the client that got LIMIT_REACHED. If it needs more, raise limits.{escaped(limit)} in "
                     "cluster.yml.",
                 )
         if status.state_bytes_max and status.state_bytes > STATE_PART * status.state_bytes_max:
@@ -184,8 +184,8 @@ def limits(known: Known) -> Iterator[Finding]:
             yield Finding(
                 "limits",
                 f"node {status.node_id} uses {used} of {most} of memory for locks",
-                "From there on nobody gets a new lock. Find out who takes so many (lockd list), or raise "
-                "limits.state_bytes_max.",
+                "At the limit, new locks are refused. Raise limits.state_bytes_max, or find out who holds so many: "
+                f"{command_line('list')}",
             )
 
 
@@ -200,8 +200,8 @@ def quotas(known: Known) -> Iterator[Finding]:
                 command = command_line("quota set", options=f"{option} {shell_word(prefix or identity)} --{field} N")
                 yield Finding(
                     "quotas",
-                    f"the quota of {whose} {what}: {bound.used} of {bound.most} {field}",
-                    f"Find out who takes so many ({command_line('list', prefix)}), or raise it: {command}",
+                    f"the quota for {whose} {what}: {bound.used} of {bound.most} {field}",
+                    f"Find out who uses it ({command_line('list', prefix)}), or raise it: {command}",
                 )
 
 

@@ -80,16 +80,16 @@ def no_majority(up: int, of: int) -> str:
         return ""
     needed = of // 2 + 1
     return (
-        f"no majority: {_are_up(up, of)}, and it takes {needed}. Until {needed - up} more "
-        f"{'is' if needed - up == 1 else 'are'} up, the locks stay as they are: none is granted, none is released"
+        f"no quorum: {_are_up(up, of)}, but {needed} are required. No lock can be granted or released until "
+        f"{needed - up} more {'is' if needed - up == 1 else 'are'} up"
     )
 
 
 def why_no_leader(answers: tuple[Asked, ...]) -> str:
     up, of = _count(answers)
     if not of:
-        return "no node answered: look whether lockd runs there, and whether these are its addresses"
-    return no_majority(up, of) or f"no node knows a leader, and {_are_up(up, of)}: they elect one within seconds"
+        return "no node answered: check that lockd is running, and that the addresses are right"
+    return no_majority(up, of) or f"there is no leader, but {_are_up(up, of)}: they should elect one within seconds"
 
 
 def health(answers: tuple[Asked, ...]) -> str:
@@ -100,10 +100,10 @@ def health(answers: tuple[Asked, ...]) -> str:
     leader = next(answer.status.leader_id for answer in answers if answer.status and answer.status.leader_id)
     spare = up - (of // 2 + 1)
     if spare:
-        bears = f"; the locks work while at most {spare} more {'fails' if spare == 1 else 'fail'}"
+        bears = f"; the cluster tolerates {counted(spare, 'failure')}"
     else:
-        bears = "; if one more fails, no lock is granted until it is back" if of > 1 else ""
-    return f"{_are_up(up, of)}; node {leader} leads{bears}"
+        bears = "; one more failure would lose the quorum" if of > 1 else ""
+    return f"{_are_up(up, of)}; node {leader} is the leader{bears}"
 
 
 def expiring(answers: tuple[Asked, ...], cluster: Path | None) -> list[str]:
@@ -112,9 +112,9 @@ def expiring(answers: tuple[Asked, ...], cluster: Path | None) -> list[str]:
     for status in (answer.status for answer in answers if answer.status is not None):
         left = status.certificate_expires - time.time()
         if status.certificate_expires and left < EXPIRES_SOON_S:
-            ends = f"ends in {duration(left)}" if left > 0 else "has ended"
+            ends = f"expires in {duration(left)}" if left > 0 else "has expired"
             found.append(
-                f"the certificate of node {status.node_id} {ends}. On its host: "
+                f"the certificate of node {status.node_id} {ends}. Run on its host: "
                 f"lockd certs node --cluster {file} --id {status.node_id} --renew"
             )
     return found
@@ -133,7 +133,7 @@ def held_back(answers: tuple[Asked, ...]) -> list[str]:
     if not behind:
         return []  # it takes effect within moments
     whom = f"node {behind[0]} runs" if len(behind) == 1 else f"nodes {', '.join(behind)} run"
-    return [f"machine version {newest} can take effect once {whom} a newer lockd; until then the others can go back"]
+    return [f"machine version {newest} takes effect once {whom} a newer lockd; until then, you can still downgrade"]
 
 
 def _are_up(up: int, of: int) -> str:

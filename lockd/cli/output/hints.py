@@ -169,7 +169,7 @@ def within_bounds(
 
 def instead(arguments: Sequence[str], option: str, value: float, *, verb: str = "run") -> str:
     """The command with another value for this option."""
-    return f"Type:\n  {typed(_replaced(arguments, option, _number(value)), verb=verb)}"
+    return f"Try:\n  {typed(_replaced(arguments, option, _number(value)), verb=verb)}"
 
 
 def typed(arguments: Sequence[str], *, verb: str = "run") -> str:

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.hints import command_line
-from lockd.cli.output.text import duration, since
+from lockd.cli.output.text import counted, duration, since
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -27,22 +27,21 @@ SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
 def held_line(holder: "Holder") -> str:
     """Who holds a lock, since when, until when and why."""
     shared = " shared" if holder.mode == SHARED else ""
-    parts = [f"for {duration(holder.age)}", f"token {holder.token}", _until(holder)]
-    if holder.age >= MINUTE_S:
-        parts.insert(1, f"since {since(holder.age)}")
+    age = duration(holder.age) + (f" (since {since(holder.age)})" if holder.age >= MINUTE_S else "")
+    parts = [f"token {holder.token}", _until(holder)]
     if holder.identity:
         parts.append(f"identity {escaped(holder.identity)}")
     if holder.names > 1:
         parts.append(f"one of {holder.names} locks")
     if holder.reason:
         parts.append(f"reason: {escaped(holder.reason)}")
-    return f"{escaped(holder.name)} is held{shared} by {escaped(holder.owner)}: {', '.join(parts)}"
+    return f"{escaped(holder.name)} is held{shared} by {escaped(holder.owner)} for {age}: {', '.join(parts)}"
 
 
 def _until(holder: "Holder") -> str:
     if not holder.ttl:
-        return "until it is unlocked"
-    remain = f"{duration(holder.lease_remaining)} remain"
+        return "no TTL"
+    remain = f"expires in {duration(holder.lease_remaining)}"
     return f"{remain} unless its session is kept alive" if holder.session_id else remain
 
 
@@ -50,10 +49,10 @@ def renewals(holder: "Holder") -> list[str]:
     """When its lease was renewed last."""
     since = max(0.0, holder.ttl - holder.lease_remaining)
     if not holder.ttl:
-        return ["no lease: it outlives whoever took it"]
+        return ["it never expires, even if its holder dies"]
     if holder.age - since < RENEWED_S:
-        return [f"a ttl of {duration(holder.ttl)}, not renewed since the grant"]
-    return [f"a ttl of {duration(holder.ttl)}, renewed {duration(since)} ago"]
+        return [f"TTL {duration(holder.ttl)}, never renewed"]
+    return [f"TTL {duration(holder.ttl)}, renewed {duration(since)} ago"]
 
 
 def in_the_way(info: "LockInfo") -> list[str]:
@@ -63,14 +62,10 @@ def in_the_way(info: "LockInfo") -> list[str]:
     if more > 0:
         lines.append(f"{escaped(info.name)} is held by {more} more: {command_line('info', info.name)}")
     if info.delayed_until_ms:
-        lines.append(f"{escaped(info.name)} has a lock delay: nobody gets it for another {duration(delay(info))}")
+        lines.append(f"{escaped(info.name)} is blocked by a lock delay for another {duration(delay(info))}")
     if info.waiters_count:
-        lines.append(f"{escaped(info.name)}: {waiting(info.waiters_count)}")
+        lines.append(f"{escaped(info.name)} has {counted(info.waiters_count, 'waiter')}")
     return lines
-
-
-def waiting(count: int) -> str:
-    return "1 waits" if count == 1 else f"{count} wait"
 
 
 def delay(info: "LockInfo") -> float:
@@ -90,8 +85,8 @@ def state_line(info: "LockInfo") -> str:
         shared = info.holders[0].mode == SHARED
         parts.append(f"held shared by {info.holders_count}" if shared else "held")
     else:
-        parts.append("not held")
-    parts.append(waiting(info.waiters_count) if info.waiters_count else "nobody waits")
+        parts.append("free" if is_free(info) else "not held")
+    parts.append(counted(info.waiters_count, "waiter") if info.waiters_count else "no waiters")
     if info.delayed_until_ms:
         parts.append(f"lock delay for another {duration(delay(info))}")
     return f"{escaped(info.name)}: {', '.join(parts)}"

@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from lockd_client import Holder, Waiter
 
 
-_LISTED = ("NAME", "TURN", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON")
+_LISTED = ("NAME", "POSITION", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON")
 _HELD = ("TOKEN", "MODE", "OWNER", "IDENTITY", "AGE", "REMAINING", "SESSION", "COUNT", "LOCKS", "REASON", "METADATA")
-_WAITING = ("TURN", "MODE", "OWNER", "IDENTITY", "AGE", "GIVES UP IN", "SESSION", "REASON", "METADATA")
+_WAITING = ("POSITION", "MODE", "OWNER", "IDENTITY", "AGE", "TIMEOUT IN", "SESSION", "REASON", "METADATA")
 _FLEXIBLE = ("NAME", "OWNER", "IDENTITY", "REASON", "METADATA")  # what callers chose, and may be long
 
 INDENT = "  "
@@ -29,7 +29,7 @@ def listed(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> lis
             (each.name, 0, each.token),
             (
                 escaped(each.name),
-                "holds" if waiters else "",
+                "holder" if waiters else "",
                 _mode(each, shared),
                 str(each.token),
                 escaped(each.owner),
@@ -124,7 +124,7 @@ def _mode(each: "Holder | Waiter", is_shown: bool) -> str:
 
 
 def _remaining(holder: "Holder") -> str:
-    return duration(holder.lease_remaining) if holder.ttl else "no ttl"
+    return duration(holder.lease_remaining) if holder.ttl else "no TTL"
 
 
 def _metadata(each: "Holder | Waiter") -> str:

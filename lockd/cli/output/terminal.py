@@ -85,6 +85,6 @@ def give_up(stream: TextIO | None) -> None:
 def confirm(question: str) -> None:
     """Asks a yes-or-no question, and exits unless the user agrees. Without a terminal, it exits with a usage error."""
     if not is_terminal(sys.stdin):
-        exits.fail("there is no terminal to ask on; with --yes it does not ask", exits.USAGE)
+        exits.fail("cannot ask for confirmation without a terminal; pass --yes", exits.USAGE)
     if not click.confirm(question, err=True):
         exits.fail("nothing was changed", exits.ANSWER_IS_NO)

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.locks import delay, is_free, waiting
+from lockd.cli.output.locks import delay, is_free
 from lockd.cli.output.terminal import say
-from lockd.cli.output.text import duration, since
+from lockd.cli.output.text import counted, duration, since
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class _Telling:
         try:
             infos = [self._client.get(name) for name in self._names]
         except LockdError as error:
-            return type(error), f"still waiting, and the cluster gives no answer: {escaped(error.last_error)}"
+            return type(error), f"still waiting, but the cluster is not responding: {escaped(error.last_error)}"
         in_the_way = [info for info in infos if not is_free(info)]
         info = next((each for each in in_the_way if each.holders), in_the_way[0] if in_the_way else infos[0])
         before = self._before(info)
@@ -70,7 +70,11 @@ class Change:
     def tell(self, info: "LockInfo") -> None:
         now = _state(info, info.waiters_count)
         if now != self._last and not is_free(info):
-            say(f"{_line(info, None)}; {waiting(info.waiters_count)}" if info.waiters_count else _line(info, None))
+            say(
+                f"{_line(info, None)}; {counted(info.waiters_count, 'waiter')}"
+                if info.waiters_count
+                else _line(info, None)
+            )
         self._last = now
 
 
@@ -85,7 +89,7 @@ def _line(info: "LockInfo", before: int | None) -> str:
         held = ", ".join(map(_holder, info.holders[:HOLDERS_SAID])) + (f", and {more} more" if more > 0 else "")
         line = f"waiting for {name}, which is held by {held}"
     elif info.delayed_until_ms:
-        line = f"waiting for {name}, which nobody gets for another {duration(delay(info))} (its lock delay)"
+        line = f"waiting for {name}, which is blocked by a lock delay for another {duration(delay(info))}"
     else:
         line = f"waiting for {name}"
     return f"{line}; {_turn(before)}" if before is not None else line
@@ -97,4 +101,4 @@ def _holder(holder: "Holder") -> str:
 
 
 def _turn(before: int) -> str:
-    return "you are next" if before == 0 else f"{before} before you"
+    return "you are next" if before == 0 else f"{before} ahead of you"

@@ -55,9 +55,9 @@ def _ending(client: "LockdClient", name: str, token: int) -> str:
 def _said_of(event: "Event", ago: float) -> str:
     when = f" at {clock(-ago)}, {duration(ago)} ago" if ago >= 1 else ""
     if event.kind == "EXPIRED":
-        return f"lost{when}: no renewal had reached a node in time"
+        return f"lost{when}: it was not renewed in time"
     who = f" by {escaped(event.by)}" if event.by else ""
     if event.by_identity:
         who += f" (identity {escaped(event.by_identity)})"
     why = f": {escaped(event.reason)}" if event.reason else ""
-    return f"broken{who}{when}{why}" if event.kind == "BROKEN" else f"released{when} by its token"
+    return f"broken{who}{when}{why}" if event.kind == "BROKEN" else f"released{when} by someone with its token"

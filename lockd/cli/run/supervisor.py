@@ -41,12 +41,12 @@ class Why:
 
     def told(self, how: str) -> str:
         """how: the lock's name where this is cut off, else how the hold has ended."""
-        end = f"{self.what} was killed" if self.is_killed else f"{self.what} went on, and has ended by itself"
+        end = f"{self.what} was killed" if self.is_killed else f"{self.what} kept running, and has now exited"
         if not self.is_cut_off:
             return f"{self.at}: {how}; {end}"
         if self.is_lost:
-            return f"{self.at}: {how} was lost, since no node had renewed it; {end}"
-        return f"{self.at}: {self.what} was told to end, since no node had renewed {how}, and has ended"
+            return f"{self.at}: {how} was lost because it could not be renewed; {end}"
+        return f"{self.at}: {self.what} was terminated because {how} could not be renewed"
 
 
 @dataclass(slots=True)
@@ -81,16 +81,16 @@ class Holding:
                 if why is None or not why.is_lost:
                     why = Why(self._who_runs(), stamp(), is_lost=True, is_cut_off=why is not None, is_killed=is_killed)
                     if not is_killed:
-                        what = f"{why.what} goes on without it: it is another user's, and may not be ended by this one"
-                        say(f"lockd: {why.at}: {self.names()} is lost, and {what}. Others may have the lock now")
+                        what = f"{why.what} belongs to another user, so it cannot be killed and keeps running"
+                        say(f"lockd: {why.at}: {self.names()} was lost. {what}. Someone else may hold the lock now")
                 self._sleep(LOOK_S)
             elif left > self.grace or why:
                 self._sleep(left if why else left - self.grace)
             else:
                 why = Why(self._who_runs(), stamp(), is_lost=False, is_cut_off=True)
                 say(
-                    f"lockd: {why.at}: no node has renewed {self.names()}, which is lost in {duration(left)}: "
-                    f"{why.what} is told to end, and killed then"
+                    f"lockd: {why.at}: {self.names()} could not be renewed and expires in {duration(left)}: "
+                    f"sending SIGTERM to {why.what}, then SIGKILL"
                 )
                 self.child.end(signal.SIGTERM)
                 self.child.end(signal.SIGCONT)
@@ -105,10 +105,10 @@ class Holding:
         """Which go on without the lock."""
         daemons = self.child.daemons() if self.waits_for_rest and os.getpid() != 1 else []
         if daemons:
-            more, go = (f" and {len(daemons) - 1} more", "they go") if len(daemons) > 1 else ("", "it goes")
+            more, go = (f" and {len(daemons) - 1} more", "They keep") if len(daemons) > 1 else ("", "It keeps")
             say(
-                f"lockd: {self.what} has started {daemons[0].described()}{more} in a session apart, as daemons are: "
-                f"{go} on without {self.names()}. `lockd run --close` does not say so."
+                f"lockd: {self.what} started {daemons[0].described()}{more} in a separate session, like a daemon. "
+                f"{go} running without the lock {self.names()}. Pass --close to hide this message."
             )
 
     def end(self, *, releases: bool) -> None:
@@ -127,7 +127,7 @@ class Holding:
         return escaped(", ".join(name for name, _ in self.lock.names))
 
     def _who_runs(self) -> str:
-        return self.what if self.child.code is None else f"what {self.what} had started"
+        return self.what if self.child.code is None else f"the background work of {self.what}"
 
     def _has_died(self) -> bool:
         """Kills the command and what it has started. Whether all of that is gone in time."""
@@ -171,14 +171,14 @@ class Holding:
 
     def _left(self, rest: list[Process]) -> list[str]:
         first = rest[0].described()
-        processes = first if len(rest) == 1 else f"{len(rest)} processes, as {first}"
-        until = "it has" if len(rest) == 1 else "they have"
-        how = "Ctrl-C ends it" if is_terminal(sys.stderr) else "a signal to `lockd run` is passed on to it"
+        processes = first if len(rest) == 1 else f"{len(rest)} processes, including {first}"
+        until = "it exits" if len(rest) == 1 else "they exit"
+        how = "Ctrl-C stops it" if is_terminal(sys.stderr) else "`lockd run` forwards signals to it"
         if len(rest) > 1:
             how = how.replace(" it", " them")
         return [
-            f"lockd: {self.what} has ended and left {processes}. {self.names()} is held until {until} ended; {how}.",
-            "lockd: Where the lock is not to wait for such processes: lockd run --close",
+            f"lockd: {self.what} exited and left {processes} running. {self.names()} is held until {until}; {how}.",
+            "lockd: To release the lock without waiting for background processes, use `lockd run --close`.",
         ]
 
     # ---- job control
@@ -205,8 +205,8 @@ class Holding:
         if left > 0:
             what = self._who_runs()
             say(
-                f"lockd: {what} is stopped, and nobody renews {self.names()}: it is lost at {clock(left)}, in "
-                f"{duration(left)}. `fg` before then goes on; `fg` later kills {what}."
+                f"lockd: {what} is stopped, so {self.names()} is not being renewed and expires at {clock(left)}, in "
+                f"{duration(left)}. `fg` resumes {what} until then, and kills it afterwards."
             )
 
     def _stop_command(self) -> bool:
