@@ -1,4 +1,7 @@
-"""`lockd`, the command. Client verbs load neither the daemon nor its packages; grpc stays inside lockd_client."""
+"""This package implements the `lockd` command.
+
+Commands import the daemon, the client and gRPC only when they run, so that help and shell completion start quickly.
+"""
 
 from lockd.cli.root import main
 

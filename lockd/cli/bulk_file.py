@@ -9,7 +9,7 @@ from typing import Any
 FIELDS = ("src_uri", "tgt_uri", "contact", "comment")
 
 Entry = tuple[int, dict[str, str]]
-"""A line number, and the fields of the handover that starts on that line."""
+"""An entry is a line number and the fields of the handover that starts on that line."""
 
 _ALIASES = {"source": "src_uri", "target": "tgt_uri", "srcuri": "src_uri", "tgturi": "tgt_uri"}
 _DELIMITERS = "\t;,"
@@ -25,15 +25,20 @@ _USE_A_HEADER = f"to give a target or a contact, start the file with a header ro
 
 
 class BadLine(ValueError):
-    """The file cannot be read. The message names the line and never quotes a value, which may hold a password."""
+    """Reports a line that cannot be parsed. The message never quotes a value, because it may contain a password."""
 
 
 def entries(text: str) -> Iterator[Entry]:
-    """Yields the handovers in a file whose lines end with \\n. Raises BadLine."""
+    """Yields the handovers in the text of a bulk file, which must have Unix line endings.
+
+    A line that cannot be parsed raises `BadLine`.
+    """
     return _Parser(text).entries()
 
 
 class _Parser:
+    """Parses a bulk file, and tracks the position and the line number in its text."""
+
     def __init__(self, text: str) -> None:
         self._text = text
         self._position = 0
@@ -65,7 +70,7 @@ class _Parser:
         return next(self._lines(self._position)).rstrip("\n")
 
     def _lines(self, position: int) -> Iterator[str]:
-        """Yields lines. Unlike str.splitlines(), this does not split at U+2028, which a comment may contain."""
+        """Yields the lines from `position` on. Unlike str.splitlines(), this does not split a comment at U+2028."""
         while position < len(self._text):
             end = self._text.find("\n", position) + 1 or len(self._text)
             yield self._text[position:end]
@@ -79,7 +84,7 @@ class _Parser:
         return BadLine(f"line {self._number}{problem}")
 
     def _json(self, line: str) -> list[dict[str, str]]:
-        """Reads an object or an array of objects, which may span several lines."""
+        """Parses a JSON object or an array of objects, which may span several lines."""
         start = self._position + len(line) - len(line.lstrip())
         try:
             value, end = json.JSONDecoder(object_pairs_hook=self._object).raw_decode(self._text, start)
@@ -114,7 +119,7 @@ class _Parser:
         return names
 
     def _read_header(self, line: str) -> bool:
-        """Consumes the line if it is a header row."""
+        """Consumes the line if it is a table's header row, and returns whether it was."""
         delimiter = next((each for each in _DELIMITERS if each in line), ",")
         cells = [cell.strip().strip("\"'") for cell in line.rstrip(f" {delimiter}").split(delimiter)]
         if "://" in line or "src_uri" not in map(_field_name, cells):

@@ -1,4 +1,4 @@
-"""The options that client verbs share, and their way to the cluster."""
+"""Connects a command to the cluster, and turns the client's errors into messages and exit codes."""
 
 import os
 from collections.abc import Iterator
@@ -25,8 +25,9 @@ PERMISSION_HINT = "use an access token that allows this (LOCKD_TOKEN, --token-fi
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """What the command line says of where to go, and who goes there. What it does not say is for lockd_client to find:
-    in the environment, and in client.toml.
+    """Holds the connection options that were given on the command line.
+
+    For any that are missing, lockd_client falls back to the environment and to client.toml.
     """
 
     endpoints: tuple[str, ...] = ()
@@ -38,7 +39,7 @@ class Cluster:
     insecure: bool = False
 
     def with_its_file(self) -> "Cluster":
-        """What the options leave open, from --cluster. Ends the command where that cannot be read."""
+        """Returns these options with the missing ones taken from the --cluster file. Exits if that is invalid."""
         if self.cluster is None:
             return self
         found = _declared(self.cluster)
@@ -50,7 +51,7 @@ class Cluster:
         )
 
     def client(self, timeout: float) -> "LockdClient":
-        """Raises LockdError. What stands in --cluster has to be in its place (with_its_file)."""
+        """Creates a client with these options. It ignores --cluster, so call `with_cluster_file()` first."""
         from lockd_client import LockdClient
 
         return LockdClient(
@@ -66,8 +67,8 @@ class Cluster:
 
 @contextmanager
 def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdClient]":
-    """A client whose errors end the command with their exit code."""
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's core would write to stderr beside our messages
+    """Yields a client for the cluster. If the block raises a client error, the command exits with a matching code."""
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
     import lockd_client as client
 
     unknown = "not authenticated; pass an access token (LOCKD_TOKEN, --token-file) or a certificate (--cert)"
@@ -104,7 +105,7 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
         if isinstance(error, client.Unavailable) and error.reason != "NO_LEADER":
             what = f"no node answered, and {what}"
         message = f"{what}{tried}: {escaped(plainly(error.last_error))}"
-        if error.reason == "QUOTA_REACHED":  # it says all that there is to say
+        if error.reason == "QUOTA_REACHED":  # The node's message needs no additions.
             message = f"refused, and nothing was changed: {escaped(error.last_error.partition(': QUOTA_REACHED: ')[2])}"
         if isinstance(error, (client.OutcomeUnknown, client.Unavailable)):
             why = no_majority(error.reachable, error.members)
@@ -116,11 +117,11 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
         exits.fail(message, code)
 
 
-# ---- --cluster
-
-
 def _declared(path: Path) -> Cluster:
-    """What a cluster.yml says to clients on its host. Its paths are relative to its folder."""
+    """Reads the endpoints, the CA certificate and an admin token file from a cluster.yml.
+
+    Paths in that file are relative to its directory.
+    """
     from lockd.config.cluster_file import parse, read_cluster
     from lockd.config.values import ConfigError
 

@@ -1,4 +1,4 @@
-"""What the command's exit codes mean, and which error ends in which of them."""
+"""Defines the exit codes of `lockd`, and the exception that ends a command with one of them."""
 
 from typing import NoReturn
 
@@ -28,7 +28,7 @@ MEANINGS = {
     CONFIG: "invalid configuration",
     INTERRUPTED: "interrupted",
 }
-"""As they stand in --help, and with more words in docs/cli.md."""
+"""The meaning of each exit code, as `lockd help` and docs/cli.md show it."""
 
 
 class Failure(click.ClickException):

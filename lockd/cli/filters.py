@@ -1,4 +1,7 @@
-"""What a caller may see whose token is for some names alone."""
+"""Filters lists of locks by the prefixes that the caller may see, and by owner.
+
+An owner is a free-form label. By default, it is user@host:pid of the process that holds the lock.
+"""
 
 import re
 from typing import TYPE_CHECKING
@@ -14,8 +17,10 @@ _WITH_PROCESS = re.compile(r"@.*:\d+$")
 
 
 def own_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
-    """In the place of `prefix`: it alone, where the caller may see all names that begin so; else those prefixes of
-    theirs that begin so. Where there are none it is `prefix`, and the node's refusal is the answer.
+    """Narrows a prefix to the parts of it that the caller's access token may see.
+
+    If the token covers the whole prefix, the result is just that prefix. Otherwise it is the token's own prefixes that
+    lie under it. If there are none, the prefix is returned unchanged, so that the node's refusal reaches the user.
     """
     own = client.status().prefixes
     if not own or prefix.startswith(own):
@@ -26,7 +31,7 @@ def own_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
 
 
 def seen_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
-    """The same, with a word on stderr where it is not all that was asked for."""
+    """Returns `visible_prefixes()`, and prints a note on stderr if they cover less than the user asked for."""
     seen = own_prefixes(client, prefix)
     if seen != (prefix,):
         click.echo(f"showing only the prefixes that your access token allows: {escaped(', '.join(seen))}", err=True)
@@ -34,19 +39,22 @@ def seen_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
 
 
 def without_process() -> str:
-    """user@host: for what outlives the process that did it."""
+    """Returns user@host, the default owner for a lock that outlives the process that acquired it."""
     from lockd_client._rpc.calls import default_owner
 
     return default_owner().rpartition(":")[0]
 
 
 def is_whole(asked: str) -> bool:
-    """Whether no label but this one is meant."""
+    """Returns whether an --owner filter includes a process ID, and so matches only one label."""
     return _WITH_PROCESS.search(asked) is not None
 
 
 def is_of(owner: str, asked: str) -> bool:
-    """asked: a whole label, or what it begins with (a user, or user@host), or @host; empty: any."""
+    """Returns whether an owner label matches an --owner filter.
+
+    The filter is a full label, a user, user@host or @host. An empty filter matches every owner.
+    """
     if not asked:
         return True
     if asked.startswith("@"):

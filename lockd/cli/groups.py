@@ -1,4 +1,4 @@
-"""Verbs of one kind."""
+"""Provides the click group that `lockd` and its groups of subcommands use."""
 
 import click
 
@@ -6,7 +6,7 @@ from lockd.cli.usage_errors import NoSuchVerb
 
 
 class InOrder(click.Group):
-    """Lists its commands in the order of their use, which is that of their definitions."""
+    """A command group that lists its commands in the order of their definition, rather than alphabetically."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)

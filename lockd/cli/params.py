@@ -1,4 +1,4 @@
-"""The kinds of values that stand on the command line."""
+"""Defines the click parameter types for lock names, fencing tokens, durations and text."""
 
 import math
 import re
@@ -12,7 +12,7 @@ from lockd.cli.completion import candidates
 from lockd.escape import escaped
 
 TOKEN_MAX = 2**53 - 1
-SECONDS_MAX = 1e9  # what is far longer does not fit into a message to a node
+SECONDS_MAX = 1e9  # Much longer durations would overflow the protocol's fields.
 FOREVER = ("forever", "-1")
 
 _UNITS_S = {"d": 86400, "h": 3600, "min": 60, "ms": 0.001, "m": 60, "s": 1}  # "min" and "ms" must precede "m".
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     TextType = click.ParamType[str]
     NumberType = click.ParamType[float]
 else:
-    TextType = NumberType = click.ParamType  # click < 8.5 has no parameters here
+    TextType = NumberType = click.ParamType  # ParamType is not generic before click 8.5.
 
 
 def parse_units(text: str) -> float | None:
@@ -33,7 +33,7 @@ def parse_units(text: str) -> float | None:
 
 
 def _is_utf8(text: str) -> bool:
-    """Bytes of the command line that are no text come as surrogates."""
+    """Returns whether an argument was valid UTF-8. Python decodes invalid bytes in arguments as surrogates."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -42,11 +42,12 @@ def _is_utf8(text: str) -> bool:
 
 
 def _what(param: click.Parameter | None, ctx: click.Context | None) -> str:
+    """Returns the name by which an error message refers to a parameter."""
     return "a value" if param is None or ctx is None else param.get_error_hint(ctx)
 
 
 class Text(TextType):
-    """What goes to a node. Its length and its characters are bounded there; what is no UTF-8 cannot be sent."""
+    """Accepts any valid UTF-8, which is all that can be sent to a node. The node checks the length and characters."""
 
     name = "text"
 
@@ -57,7 +58,7 @@ class Text(TextType):
 
 
 class Name(TextType):
-    """A lock's. An empty one would mean another thing in some calls."""
+    """Parses a lock name. It refuses an empty one, which some calls give another meaning."""
 
     name = "name"
     bound = "A name must be 1 to 512 bytes of UTF-8 without control characters."
@@ -74,7 +75,7 @@ class Name(TextType):
 
 
 class Token(click.IntRange):
-    """Of a hold."""
+    """Parses a fencing token, and lets the shell complete it from the lock's current holders."""
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
         return candidates.tokens(ctx, param, incomplete)
@@ -115,7 +116,7 @@ class DurationRange(Duration):
 
 
 class Wait(Duration):
-    """The same, or for ever: infinity."""
+    """Parses a duration, or `forever` (also written -1), which becomes infinity."""
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if value == math.inf or value in FOREVER:

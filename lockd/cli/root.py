@@ -1,4 +1,4 @@
-"""The group that all verbs belong to, and how the command ends."""
+"""Defines the top-level `lockd` command, and turns errors into messages and exit codes."""
 
 import errno
 import io
@@ -41,11 +41,11 @@ from lockd.cli.usage_errors import explained
 from lockd.escape import escaped
 
 _HELP = getattr(click.exceptions, "NoArgsIsHelpError", ())
-"""What click raises where a group was typed without a command. Versions before 8.2 print the help themselves."""
+"""The error that click raises when a group is run without a command. Versions before 8.2 print the help instead."""
 
 
 class Root(InOrder):
-    """Ends with a message and one of our exit codes, never with a traceback for what a user can cause."""
+    """The top-level command group. It reports every error that a user can cause as a message, never a traceback."""
 
     def main(self, args: Sequence[str] | None = None, *rest: Any, **extra: Any) -> Any:
         if shells.VARIABLE in os.environ:
@@ -54,7 +54,7 @@ class Root(InOrder):
         extra |= {"standalone_mode": False, "prog_name": extra.get("prog_name") or "lockd"}
         extra["complete_var"] = shells.VARIABLE
         if isinstance(sys.stdout, io.TextIOWrapper):
-            sys.stdout.reconfigure(errors="backslashreplace")  # names that the terminal's encoding does not have
+            sys.stdout.reconfigure(errors="backslashreplace")  # Lock names may not fit the terminal's encoding.
         try:
             result = super().main(args, *rest, **extra)
         except click.UsageError as error:
@@ -66,11 +66,11 @@ class Root(InOrder):
         except exits.Failure as error:
             say(f"lockd: {error.message}")
             sys.exit(error.code)
-        except click.ClickException as error:  # a file that click opens
+        except click.ClickException as error:  # click could not open a file.
             tell(error.show)
             sys.exit(exits.IO)
         except click.Abort:
-            signal.signal(signal.SIGINT, signal.SIG_IGN)  # a second Ctrl-C must not interrupt the end
+            signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C must not interrupt the exit.
             say("lockd: interrupted")
             sys.exit(exits.INTERRUPTED)
         sys.exit(result if isinstance(result, int) else 0)
@@ -97,8 +97,9 @@ class Root(InOrder):
 
 @contextmanager
 def _ending_well() -> Iterator[None]:
-    """Before click sees it: it would end a broken pipe with 1, and a line on stderr whether that can be written to or
-    not.
+    """Handles I/O errors and Ctrl-C before click does.
+
+    click would exit with 1 on a broken pipe, and would write to stderr even if stderr is no longer writable.
     """
     try:
         yield
@@ -110,7 +111,8 @@ def _ending_well() -> Iterator[None]:
 
 
 def _end_of_io(error: OSError) -> int:
-    if error.errno != errno.EPIPE:  # whoever reads a pipe may have enough of it
+    """Reports an I/O error, discards the buffered output, and returns the exit code."""
+    if error.errno != errno.EPIPE:  # A reader such as `head` may close the pipe on purpose.
         say(f"lockd: {escaped(str(error))}")
     give_up(sys.stdout)
     return exits.IO

@@ -1,4 +1,4 @@
-"""What is said of a command line that is wrong: in the words that were typed, with the command that was meant."""
+"""Explains usage errors in terms of what the user typed, and suggests the command that they probably meant."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -31,18 +31,18 @@ _ELSEWHERE = {
     "health": "status",
     "version": "--version",
 }
-"""What other programs call our commands."""
+"""Maps the names that other tools use for a command to the name of ours."""
 
 _OPTION_SYNONYMS = {"--force": "--yes", "-f": "--yes", "--lease": "--ttl"}
-"""Options that a user may try, each with the option that does this job in the commands that lack it."""
+"""Maps options that users try from habit to the option of ours that does the same."""
 
-_INTEGER = re.compile("is not a valid integer( range)?")  # what click says
+_INTEGER = re.compile("is not a valid integer( range)?")  # These three patterns match click's own messages.
 _RANGE = re.compile(r"(\S+) is not in the range (\d+)<=x<=(\d+)\.")
 _EXTRA = re.compile(r"unexpected extra arguments? \((.*)\)")
 
 
 class NoSuchVerb(click.UsageError):
-    """verb: as it was typed."""
+    """Reports that the user typed a command that does not exist."""
 
     def __init__(self, verb: str, ctx: click.Context) -> None:
         super().__init__(f"unknown command {escaped(verb)}", ctx)
@@ -50,7 +50,7 @@ class NoSuchVerb(click.UsageError):
 
 
 def explained(error: click.UsageError, typed: Sequence[str], root: click.Group) -> str:
-    """typed: all that followed `lockd`."""
+    """Returns the full message for a usage error. `typed` holds all arguments after `lockd`."""
     command, path = _found(typed, root)
     verb = " ".join(path) or "lockd"
     lines = _said(error, command, verb, typed)
@@ -58,6 +58,7 @@ def explained(error: click.UsageError, typed: Sequence[str], root: click.Group) 
 
 
 def _said(error: click.UsageError, command: click.Command, verb: str, typed: Sequence[str]) -> list[str]:
+    """Returns the lines that describe a usage error, followed by a correction or an example if there is one."""
     match error:
         case NoSuchVerb():
             return [error.message, *_meant(typed, error.verb, _verbs_like(error.verb, command))]
@@ -98,7 +99,7 @@ def _said(error: click.UsageError, command: click.Command, verb: str, typed: Seq
 
 
 def _found(typed: Sequence[str], root: click.Group) -> tuple[click.Command, list[str]]:
-    """The command that was typed, and its words."""
+    """Returns the command that the arguments name, and the words that name it, such as `["token", "create"]`."""
     command: click.Command = root
     path: list[str] = []
     for word in typed:
@@ -111,13 +112,14 @@ def _found(typed: Sequence[str], root: click.Group) -> tuple[click.Command, list
 
 
 def _verbs_like(verb: str, group: click.Command) -> list[str]:
+    """Returns at most one command of the group that the user may have meant by an unknown name."""
     known = list(group.commands) if isinstance(group, click.Group) else []
     other = _ELSEWHERE.get(verb.lower())
     return [other] if other in (*known, "--version") else get_close_matches(verb.lower(), known, n=1)
 
 
 def _meant(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:
-    """The command line with another word in the place of a wrong one."""
+    """Returns lines that suggest the command line with `wrong` replaced by the first word of `right`, if any."""
     for word in right:
         words = list(typed)
         for place, each in enumerate(words):
@@ -129,7 +131,7 @@ def _meant(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:
 
 
 def _example(command: click.Command) -> list[str]:
-    """The first one of its help."""
+    """Returns lines that show the first example in the command's help, if it has one."""
     lines = (line.strip() for line in (command.help or "").splitlines())
     first = next((line for line in lines if line.startswith("lockd ")), "")
     return ["For example:", f"  {first}"] if first else []

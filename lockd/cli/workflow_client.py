@@ -1,4 +1,4 @@
-"""The way to a workflow service: the options that its verbs share, its calls, and what their errors end in."""
+"""Calls the handover and event services over gRPC, and turns their errors into messages and exit codes."""
 
 import json
 import os
@@ -18,18 +18,18 @@ from lockd.escape import escaped
 from lockd.workflows.passwords import has_password
 
 TRY_AGAIN_S = 0.5
-"""Before a service is asked again that did not answer."""
+"""The pause before a call to an unavailable service is retried."""
 
 BACK_S = 60.0
-"""How long somebody who follows a job waits for a service that was there: it may be started again."""
+"""How long `--follow` waits for a service that has gone away, because it may be restarting."""
 
 MISSING_S = 3.0
-"""How long somebody waits for a service that is not there: it may be starting."""
+"""How long a call waits for a service that refuses connections, because it may be starting."""
 
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """name: of the command. variable: of the environment, with the service's address."""
+    """Describes a workflow service: its command, default port, address variable and gRPC service name."""
 
     name: str
     port: int
@@ -47,7 +47,7 @@ EVENT = Service("event", 2190, "LOCKD_EVENT", "lockd.event.v1.EventService")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """What the command line says of where the service is, and who calls."""
+    """Holds the connection options for a workflow service that were given on the command line."""
 
     service: Service
     address: str | None = None
@@ -59,7 +59,7 @@ class Access:
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """Calls end the command where they fail."""
+    """An open channel to a workflow service. A call that fails makes the command exit with a matching code."""
 
     access: Access
     endpoint: str
@@ -67,8 +67,10 @@ class Connection:
     _credentials: Any = field(repr=False)
 
     def ask(self, call: str, message: Any, response: Any) -> Any:
-        """response: its class. A service that does not answer is asked again until the time is up: each call here does
-        twice what it does once.
+        """Makes a unary call, and decodes the reply as the message class `response`.
+
+        The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
+        idempotent.
         """
         began = time.monotonic()
         end = began + self.access.timeout
@@ -81,14 +83,18 @@ class Connection:
             except _rpc_error() as error:
                 failure = self._failure(error)
                 may_pass = failure.code == "UNAVAILABLE" and failure.patience and failure.reason != "OUTAGE"
-                if not failure.sent:  # nobody is there, or not yet
+                if not failure.sent:  # Nothing is listening, or not yet.
                     end = min(end, began + MISSING_S)
                 if not may_pass or time.monotonic() + TRY_AGAIN_S > end:
                     self._end(failure)
                 time.sleep(TRY_AGAIN_S)
 
     def watch(self, call: str, message: Any, response: Any) -> Iterator[Any]:
-        """Goes on from the beginning where the connection breaks: whoever reads it leaves out what it knows."""
+        """Yields the replies of a streaming call.
+
+        If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
+        has seen.
+        """
         from lockd_client._core.watch_cursor import as_lost_connection
 
         fails_since: float | None = None
@@ -120,7 +126,7 @@ class Connection:
         return failure_of(self.endpoint, error, self._credentials.pem)
 
     def _end(self, failure: Any) -> None:
-        """Ends the command."""
+        """Exits with the message and the exit code that belong to a failed call."""
         name, said = self.access.service.name, escaped(failure.details)
         match failure.code:
             case "NOT_FOUND":
@@ -149,6 +155,7 @@ class Connection:
 
 
 def _rpc_error() -> type[Exception]:
+    """Returns `grpc.RpcError`. It is imported here because loading gRPC is slow."""
     from lockd_client._rpc.channels import grpc
 
     found: type[Exception] = grpc.RpcError
@@ -157,7 +164,8 @@ def _rpc_error() -> type[Exception]:
 
 @contextmanager
 def connected(access: Access) -> Iterator[Connection]:
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's core would write to stderr beside our messages
+    """Yields a connection to the workflow service that the options or the environment name."""
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # Otherwise gRPC's C core logs to stderr among our messages.
     from lockd_client._config.credentials import Credentials
     from lockd_client._config.settings import Given, resolve
     from lockd_client._rpc.channels import grpc, make
@@ -182,7 +190,7 @@ def connected(access: Access) -> Iterator[Connection]:
 
 
 def refuse_password(name: str, text: str, instead: str) -> None:
-    """Ends the command where an argument has a password in a URI. instead: what to do."""
+    """Exits if the argument `name` contains a URI with a password. `instead` tells the user what to do."""
     if has_password(text):
         exits.fail(
             f"{name} contains a password, which other users could read in the process list, and which would stay in "
@@ -192,12 +200,14 @@ def refuse_password(name: str, text: str, instead: str) -> None:
 
 
 def new_id() -> str:
-    """For what is submitted: sent again, it is the same."""
+    """Returns a new ID for a request, by which the service recognises a retry of it."""
     return str(uuid.uuid4())
 
 
 def as_content(message: Any) -> Any:
-    """A message as what JSON can hold, with the names of its fields as they are. Numbers stay numbers."""
+    """Converts a protobuf message to a dict for JSON output. Unlike protobuf's own mapping, it keeps the field names
+    and writes 64-bit integers as numbers.
+    """
     found: dict[str, Any] = {}
     for each in message.DESCRIPTOR.fields:
         value = getattr(message, each.name)
@@ -213,7 +223,7 @@ def as_content(message: Any) -> Any:
 
 
 def _object(struct: Any) -> Any:
-    """All of its numbers are floats; whole ones are shown as such."""
+    """Converts a protobuf Struct to a dict. A Struct stores all numbers as floats, so whole ones become integers."""
     from google.protobuf import json_format
 
     text = json.dumps(json_format.MessageToDict(struct))

@@ -1,4 +1,4 @@
-"""serve and worker of the workflow services: their options, which are the same."""
+"""Defines the options of `serve` and `worker` that both workflow services share, and starts those processes."""
 
 import os
 import sys
@@ -40,7 +40,10 @@ _options = combined(
 
 
 def server_options(command: Command) -> Command:
-    """As one argument `options`: settings by their names, and data_dir."""
+    """Adds the options of `serve` and `worker`, and sets up logging.
+
+    The command receives the settings from --set and from its own options as one dict, `options`.
+    """
 
     @wraps(command)
     def gathered(
@@ -76,7 +79,10 @@ def listen_options(service: Service) -> Decorator:
 def run(
     kind: str, verb: str, config: Path | None, options: dict[str, Any], data_dir: Path | None, settings: bool
 ) -> None:
-    """Ends the process."""
+    """Runs the server or a worker (`command`) of the service `kind`, and exits with its exit code.
+
+    With `settings`, it prints a template of the settings instead.
+    """
     try:
         from lockd.workflows.serving import main
     except ModuleNotFoundError as error:
@@ -84,7 +90,7 @@ def run(
             raise
         exits.fail(f"{MISSING} ({error.name} is missing)", exits.CONFIG)
     if settings:
-        for name, help in main.names(kind).items():  # type: ignore[arg-type]  # one of its two
+        for name, help in main.names(kind).items():  # type: ignore[arg-type]  # kind is "handover" or "event"
             click.echo(f"# {help}\n#{name}:\n")
         return
     sys.exit(getattr(main, verb)(kind, config, options, data_dir))
@@ -98,6 +104,7 @@ def _set_up(level: "Level", format: "Format") -> None:
 
 
 def _pair(text: str) -> tuple[str, str]:
+    """Splits the argument of --set into a setting's name and its value."""
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise click.UsageError(f"--set requires NAME=VALUE, not {escaped(hidden(text))}")

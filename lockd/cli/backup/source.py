@@ -30,9 +30,10 @@ class Source(NamedTuple):
 
 
 def open_backup(client: LockdClient, timeout: float) -> Source:
-    """Start a backup on a node that reaches the leader or, if there is none, on the node with the newest data.
+    """Starts a backup on a node that reaches the leader or, if there is none, on the node with the newest data.
 
-    Raises LockdError, and BadBackup if a node sends something that this version cannot read.
+    It raises `LockdError` if no node can provide one, and `BadBackup` if a node sends data that this version cannot
+    read.
     """
     errors: list[LockdError] = []
     cut_off: dict[str, int] = {}  # the applied index of each
@@ -61,9 +62,9 @@ def open_backup(client: LockdClient, timeout: float) -> Source:
 
 
 def _statuses(client: LockdClient, errors: list[LockdError]) -> Iterator[list[Asked]]:
-    """Ask all endpoints at once. Yield the prompt answers together, and then each late one by itself.
+    """Queries all endpoints in parallel. Yields the prompt replies together, and then each late one by itself.
 
-    The failures are appended to `errors`.
+    Failures are appended to `errors`.
     """
     pool = ThreadPoolExecutor(len(client.endpoints), "lockd-status")
     asked = {pool.submit(client.status, endpoint): endpoint for endpoint in client.endpoints}
@@ -80,9 +81,9 @@ def _statuses(client: LockdClient, errors: list[LockdError]) -> Iterator[list[As
 
 
 def _of_one_cluster(batches: Iterable[list[Asked]], endpoints: int) -> Iterator[tuple[str, Status]]:
-    """Leave out the nodes of a stray cluster, whose backup would replace ours.
+    """Yields each endpoint with its status, but skips nodes of another cluster, whose backup would replace ours.
 
-    Raises ClusterMismatch if several clusters answer and none of them has most of the endpoints.
+    It raises `ClusterMismatch` if several clusters answer and none of them has most of the endpoints.
     """
     seen: list[Asked] = []
     for batch in batches:
@@ -105,7 +106,7 @@ def _start(client: LockdClient, endpoint: str, timeout: float) -> Source:
 
 
 def _most_telling(errors: list[LockdError]) -> LockdError:
-    """Return the last refusal, or else one error that names every endpoint that did not answer."""
+    """Returns the last refusal, or else one error that names every endpoint that did not answer."""
     if refusals := [error for error in errors if not isinstance(error, Unavailable)]:
         return refusals[-1]
     tried = dict.fromkeys(endpoint for error in errors for endpoint in error.endpoints)

@@ -1,4 +1,4 @@
-"""Writes a backup to wherever its name leads.
+"""Writes a backup to a file, a pipe, a device or stdout.
 
 A regular file is replaced in one step once the new one is on disk, and a symbolic link to it stays a link. Pipes,
 devices and open descriptors such as /dev/stdout cannot be replaced, so they get the bytes as they arrive.
@@ -30,7 +30,11 @@ NAME_BYTES_MAX = 200  # leaves room for a suffix within the usual limit of 255
 
 @dataclass(slots=True)
 class Target:
-    """An open destination. The caller sets `keeps_previous`, and finds `kept` set after the `with` block."""
+    """An open destination for a backup.
+
+    If the caller sets `keeps_previous`, the file that is replaced is kept under another name, which `kept` holds
+    afterwards.
+    """
 
     file: IO[bytes]
     is_stdout: bool = False
@@ -40,7 +44,7 @@ class Target:
 
 @contextmanager
 def open_target(name: str, timeout: float) -> Iterator[Target]:
-    """Open the destination of a backup. If it cannot be written, the command ends with a message that names it.
+    """Opens the destination of a backup. If it cannot be written, the command exits with a message that names it.
 
     `timeout` is how many seconds to wait for a program to open the other end of a named pipe.
     """
@@ -66,7 +70,7 @@ def _refuse_terminal(file: IO[bytes]) -> None:
 
 
 def _open_stream(name: str, timeout: float) -> int | None:
-    """Return a descriptor to write to, or None if the name leads to a regular file or to nothing yet."""
+    """Returns a descriptor to write to, or None if the name refers to a regular file or does not exist yet."""
     number = _descriptor_named(name)
     if number is not None:
         return os.dup(number)  # Opening it again would lose its position, and fails for a socket.
@@ -82,7 +86,7 @@ def _open_stream(name: str, timeout: float) -> int | None:
 
 
 def _descriptor_named(name: str) -> int | None:
-    """Return the number of this process's descriptor that a name such as /dev/stdout or /dev/fd/3 stands for."""
+    """Returns the file descriptor that a name such as /dev/stdout or /dev/fd/3 refers to, if any."""
     for _ in range(LINKS_MAX):
         folder, last = os.path.split(name)
         folder = os.path.realpath(folder)
@@ -127,7 +131,7 @@ def _is_stdout(descriptor: int) -> bool:
 
 
 def _sync(descriptor: int) -> None:
-    """Flush to disk, unless this kind of file cannot be flushed, like a pipe."""
+    """Flushes a file to disk, unless it is of a kind that cannot be flushed, such as a pipe."""
     try:
         os.fsync(descriptor)
     except OSError as error:
@@ -140,7 +144,7 @@ def _sync(descriptor: int) -> None:
 
 @contextmanager
 def _replacing(path: Path) -> Iterator[Target]:
-    """Write a new file beside `path` and then rename it. Only its owner may read it, since it has token hashes."""
+    """Writes a temporary file and then renames it to `path`. Only its owner may read it, as it has token hashes."""
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{_short_name(path)}.")
     try:
         with open(descriptor, "wb") as file:
@@ -163,7 +167,7 @@ def _replacing(path: Path) -> Iterator[Target]:
 
 
 def _keep(path: Path) -> Path:
-    """Give the file a second name that has the time of its last change, without overwriting any other file."""
+    """Gives a file a second name that includes its modification time, without overwriting any other file."""
     name = f"{_short_name(path)}.kept-{datetime.fromtimestamp(path.stat().st_mtime, UTC):%Y%m%dT%H%M%SZ}"
     candidates = (path.with_name(f"{name}-{number}" if number > 1 else name) for number in itertools.count(1))
     kept = next(candidate for candidate in candidates if not os.path.lexists(candidate))

@@ -1,1 +1,1 @@
-"""One module for each command, or group of commands, of `lockd`."""
+"""This package has one module for each `lockd` command or group of commands."""

@@ -1,4 +1,4 @@
-"""backup and restore: all that a cluster keeps, in a file, and a new cluster from it."""
+"""Implements `lockd backup`, which saves a cluster's state, and `lockd restore`, which starts a new cluster from it."""
 
 import sys
 import time
@@ -78,7 +78,7 @@ def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> 
 
 
 def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, int]":
-    """Copy a backup from the cluster into the file and verify its checksum. Return its header and its size."""
+    """Copies a backup from the cluster into the file, verifies its checksum, and returns its header and its size."""
     with connected(cluster, timeout) as client, Progress() as progress:
         from lockd.backup.format import BadBackup, Verifier
         from lockd.cli.backup.source import open_backup
@@ -97,7 +97,7 @@ def _fetch(file: IO[bytes], cluster: Cluster, timeout: float) -> "tuple[Head, in
 
 
 def _read(file: str, shown: str) -> "Backup":
-    """Read and verify the backup that `restore` was given, or end the command with the reason."""
+    """Reads and verifies the backup that `restore` was given. Exits with the reason if it is invalid."""
     from lockd.backup.format import BadBackup, read_file
 
     if file == STDIN and (sys.stdin is None or terminal.is_terminal(sys.stdin)):

@@ -1,4 +1,4 @@
-"""certs: the files that the sections tls and auth of cluster.yml name, and more certificates of the same authority."""
+"""Implements `lockd certs`, which creates the CA, certificates and secrets that cluster.yml refers to."""
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 _AUTHORITY = "ca.crt"
 _DAYS_MAX = 3650
-_ID_MAX = 2**31  # validate.ID_MAX: importing it would load YAML for the client verbs too
+_ID_MAX = 2**31  # A copy of validate.ID_MAX. Importing that would load YAML for every command.
 
 _ca_option = click.option(
     "--ca", type=click.Path(path_type=Path), metavar="DIR", help="Directory of the CA's ca.crt and ca.key."
@@ -167,6 +167,7 @@ def client_command(name: str, cluster: Path | None, ca: Path | None, out: Path |
 
 
 def _authority(cluster: Path | None, ca: Path | None) -> "Place":
+    """Returns the paths of the CA's certificate and key, from either --cluster or --ca."""
     from lockd.config.generate import ClusterCertificates
     from lockd.pki.issuing import Place
 
@@ -185,6 +186,7 @@ def _say(written: "Iterable[Written]") -> None:
 
 @contextmanager
 def _failures() -> Iterator[None]:
+    """Turns configuration and certificate errors into a message and exit code 78."""
     from lockd.config import ConfigError
     from lockd.pki.x509 import CannotIssue
 

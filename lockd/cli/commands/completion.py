@@ -1,4 +1,4 @@
-"""completion."""
+"""Implements `lockd completion`, which prints or installs a shell's completion script."""
 
 import os
 from pathlib import Path
@@ -39,7 +39,10 @@ def completion_command(shell: str | None, install: bool) -> None:
 
 
 def _install(shell: str) -> Path:
-    """Where each shell looks by itself; zsh has no such place, and reads it by a line in .zshrc."""
+    """Writes the completion script to where the shell loads it from, and returns the path.
+
+    zsh has no such directory, so a line that sources the script is added to .zshrc.
+    """
     data = _folder("XDG_DATA_HOME", ".local/share")
     path = {
         "bash": data / "bash-completion/completions/lockd",

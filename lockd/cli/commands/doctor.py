@@ -1,4 +1,4 @@
-"""doctor: what is wrong with a cluster, and what to do about it."""
+"""Implements `lockd doctor`, which checks a cluster and its cluster.yml for problems and suggests fixes."""
 
 import os
 import tempfile
@@ -84,6 +84,7 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
 
 
 def _of_answers(answers: tuple[Asked, ...], file: Path | None) -> Iterator[Finding]:
+    """Yields the problems that the nodes' status replies reveal."""
     yield from findings.identity(answers)
     answers = _of_largest_cluster(answers)
     known = [answer.status for answer in answers if answer.status is not None]
@@ -97,13 +98,13 @@ def _of_answers(answers: tuple[Asked, ...], file: Path | None) -> Iterator[Findi
 
 
 def _of_largest_cluster(answers: tuple[Asked, ...]) -> tuple[Asked, ...]:
-    """Leave out the nodes of other clusters. Comparing them with this one's would only give misleading advice."""
+    """Drops the replies of nodes from other clusters, because comparing with them gives misleading advice."""
     ours = ("", next(iter(clusters_of(answers)), ""))
     return tuple(answer for answer in answers if answer.status is None or answer.status.cluster_id in ours)
 
 
 def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
-    """cluster.yml, as the nodes of this host find it here."""
+    """Yields the problems in cluster.yml, which it loads the way that each node on this host would."""
     from lockd.config import ConfigError, Flags
     from lockd.config.cluster_file import parse, read_cluster
     from lockd.config.hosts import HostLookups
@@ -119,7 +120,7 @@ def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
         try:
             config, warnings = examined(Flags(cluster=file, id=node.id), hosts=hosts)
         except ConfigError as error:
-            if "Permission denied" not in str(error):  # they are for the node's user
+            if "Permission denied" not in str(error):  # Only the node's user may read its keys and secrets.
                 yield Finding("cluster.yml", escaped(str(error)), "The node cannot start until you fix this.")
             continue
         for warning in warnings:
@@ -129,7 +130,7 @@ def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
 
 
 def _of_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
-    """Of another host, which must not lead back to this one."""
+    """Yields a problem if the name of another host does not resolve, or resolves to loopback."""
     from lockd.config.validate import is_loopback
 
     if error := hosts.failure(host):
@@ -140,7 +141,7 @@ def _of_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
 
 
 def _of_disk(config: "Config") -> Iterator[Finding]:
-    """Of a node that is down. A small file is written and removed again."""
+    """Checks the free space and the write latency of a stopped node's data directory, using a temporary file."""
     place = config.data_dir
     if place is None or not os.access(place, os.W_OK):
         return

@@ -1,4 +1,4 @@
-"""event: what has to follow when data has changed."""
+"""Implements `lockd event`, which runs the Ensembl event service, submits events to it and manages their jobs."""
 
 import json
 import queue
@@ -44,7 +44,7 @@ EXACT_MAX = 2**53
 STATES = ("queued", "running", "waiting", "succeeded", "failed", "cancelled")
 
 _SHOWN_AS = {"submitted": "queued", "complete": "succeeded"}
-"""The states that the protocol names differently from those of handovers. `--state` accepts both names."""
+"""Maps two of the protocol's job states to the names that handovers use. `--state` accepts both names."""
 
 _HEADINGS = ("PROCESS", "ID", "STATE", "EVENT", "GENOME", "AGE", "MESSAGE")
 _FLEXIBLE = ("GENOME", "PROCESS", "MESSAGE", "EVENT")
@@ -147,6 +147,7 @@ def submit_command(
 
 
 def _field(text: str) -> tuple[str, Any]:
+    """Splits the argument of --field into a name and a value, which is parsed as JSON if possible."""
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise click.UsageError(f"--field requires NAME=VALUE, not {escaped(text)}")
@@ -160,7 +161,7 @@ def _field(text: str) -> tuple[str, Any]:
 
 
 def _exact_integer(name: str, digits: str) -> int:
-    """Parses an integer of a field, unless protobuf's Struct would round it."""
+    """Parses an integer in a field's JSON value, and refuses one that protobuf's Struct would round."""
     if len(digits) > len(str(-EXACT_MAX)) or abs(int(digits)) > EXACT_MAX:
         hint = f"""send it as a string: --field '{escaped(name)}="{digits[:40]}"'"""
         raise click.UsageError(f"--field {escaped(name)} has an integer beyond 2^53, which would be rounded; {hint}")
@@ -168,7 +169,7 @@ def _exact_integer(name: str, digits: str) -> int:
 
 
 def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
-    """Until all have ended. Ends the command with 1 where one did not succeed."""
+    """Prints the progress of the jobs until all have finished. Exits with 1 unless all of them succeeded."""
     news: queue.SimpleQueue[Any] = queue.SimpleQueue()
     for job in jobs:
         arguments = (service, job.process, job.id, news)
@@ -203,14 +204,14 @@ def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
 
 
 def _watch(service: Connection, process: str, id: str, news: "queue.SimpleQueue[Any]") -> None:
-    """Puts the job after each change, and None at the end."""
+    """Puts the job into the queue after each change, then None once it has finished, or the error if the call fails."""
     from lockd_client.proto import event_pb2 as pb
 
     try:
         for each in service.watch("Watch", pb.WatchRequest(process=process, id=id), pb.WatchResponse):
             news.put(each.job)
         news.put(None)
-    except exits.Failure as error:  # it ends the command, in the main thread
+    except exits.Failure as error:  # The main thread raises it, which ends the command.
         news.put(error)
 
 
@@ -258,6 +259,7 @@ def _described(job: Any) -> Iterator[str]:
 
 
 def _how(job: Any) -> str:
+    """Describes a job's state in one line, with the owners that block it and its last message."""
     waits = f", blocked by {', '.join(job.waits_for)}" if job.waits_for else ""
     message = f": {job.message}" if job.message else ""
     return escaped(f"{_state(job)}{waits}{message}")

@@ -1,4 +1,4 @@
-"""explain."""
+"""Implements `lockd explain`, which shows why a lock is not free and what would free it."""
 
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -75,12 +75,14 @@ def _of_lock(lock: "LockInfo") -> list[str]:
 
 
 def _chained(each: "WaitingHolder") -> str:
+    """Returns the line that introduces a holder who is itself waiting for another lock."""
     waits = each.waits
     who, what = escaped(each.holder.owner), escaped(waits.name)
     return f"{who}, who holds {escaped(each.holder.name)}, has been waiting {duration(waits.waited)} for {what}:"
 
 
 def _remedies(found: "Explanation") -> list[str]:
+    """Returns one line for each event or command that would free a lock in the chain."""
     lines: list[str] = []
     for lock in (found.lock, *(each.lock for each in found.chain)):
         for holder in lock.holders[:HOLDERS_SAID]:
@@ -95,6 +97,7 @@ def _remedies(found: "Explanation") -> list[str]:
 
 
 def _is_same(one: "Holder", other: "Holder") -> bool:
+    """Returns whether two holds belong to the same thread or task of the same session."""
     return (one.session_id, one.agent) == (other.session_id, other.agent)
 
 

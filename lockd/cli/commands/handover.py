@@ -1,4 +1,4 @@
-"""handover: databases that are checked, copied to their target and announced."""
+"""Implements `lockd handover`, which runs the Ensembl handover service, and submits and manages handovers."""
 
 import sys
 import time
@@ -38,7 +38,7 @@ from lockd.cli.workflow_client import (
 from lockd.cli.workflow_options import listen_options, run, server_options
 from lockd.escape import escaped
 
-DRY_RUN_S = 3600.0  # a dry run includes the datachecks
+DRY_RUN_S = 3600.0  # A dry run includes the datachecks, which can take long.
 PAGE = 500
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
 
@@ -181,6 +181,7 @@ def _dry_run(message: Any, output: str, access: Access) -> None:
 
 
 def _with_password(uri: str) -> str:
+    """Returns the URI with a password inserted, which it prompts for or reads from stdin."""
     from urllib.parse import quote
 
     if terminal.is_terminal(sys.stdin):
@@ -202,7 +203,9 @@ def _follow_line(token: str) -> str:
 
 
 def _follow(service: Connection, token: str, output: str, *, after: int = 0, expected: str = "SUCCEEDED") -> None:
-    """Prints the reports that follow the one with id `after`. Exits with 1 unless the handover ends as expected."""
+    """Prints a handover's reports whose IDs are above `after`, until it finishes. Exits with 1 unless its final state
+    is `expected`.
+    """
     from lockd_client.proto import handover_pb2 as pb
 
     last, seen = after, None
@@ -231,6 +234,7 @@ def _follow(service: Connection, token: str, output: str, *, after: int = 0, exp
 
 
 def _going_on(handover: Any) -> str:
+    """Returns the text for the progress bar: the handover's current step, or what it is waiting for."""
     if handover.waits_for:
         return f"waiting for {escaped(', '.join(handover.waits_for))}"
     if _state(handover) == "QUEUED":
@@ -243,7 +247,7 @@ def _report_line(report: Any) -> str:
     return f"{timestamp(report.time_ms)}  {level}{escaped(report.message)}"
 
 
-# ---- looking
+# ---- inspecting and managing
 
 
 @handover_command.command("get", short_help="Show one handover and its reports.")
@@ -280,7 +284,7 @@ def get_command(what: str, follow: bool, output: str, access: Access) -> None:
 
 
 def _token_of(service: Connection, what: str) -> str:
-    """what: a token, or a database, whose last handover is meant."""
+    """Resolves a database name to the ID of its latest handover. Anything else is taken to be a handover ID."""
     from lockd_client.proto import handover_pb2 as pb
 
     found = service.ask("List", pb.ListRequest(database=what, page_size=1), pb.ListResponse).handovers

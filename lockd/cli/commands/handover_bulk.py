@@ -1,4 +1,4 @@
-"""handover bulk: a file with one handover a line."""
+"""Implements `lockd handover bulk`, which submits all handovers that a file lists."""
 
 import itertools
 import json
@@ -23,16 +23,23 @@ from lockd.cli.workflow_client import HANDOVER, Access, Connection, as_content, 
 from lockd.escape import escaped
 
 CHECKS_S = 120.0
+"""The default timeout of a submission. It is long because the service queries the databases before it replies."""
 
-_NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")  # of tokens that are made from lines
+_NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")
+"""The UUID namespace of the handover IDs that are derived from a file's lines."""
 
 
 class Line(NamedTuple):
+    """One handover of a bulk file, with the number of the line on which it starts."""
+
     number: int
     fields: Mapping[str, str]
 
     def token(self, attempt: int) -> str:
-        """The same for the same handover, so that it is submitted once. A password does not count."""
+        """Derives a handover ID from the fields, so that a repeated run does not submit the handover twice.
+
+        The source's password is left out, so changing it does not change the ID.
+        """
         scheme, _, rest = self.fields["src_uri"].partition("://")
         user, _, place = rest.rpartition("@")
         known = {**self.fields, "src_uri": f"{scheme}://{user.partition(':')[0]}@{place}", "attempt": str(attempt)}
@@ -69,7 +76,7 @@ def bulk_command(file: Path, contact: str, comment: str, output: str, access: Ac
             try:
                 found, is_new = _submit(service, line)
             except exits.Failure as error:
-                if error.code == exits.NOPERM and "prefixes" in error.message:  # it concerns this line only
+                if error.code == exits.NOPERM and "prefixes" in error.message:  # The refusal affects only this line.
                     code = exits.NOPERM
                 elif error.code != exits.DATA:
                     raise
@@ -82,7 +89,10 @@ def bulk_command(file: Path, contact: str, comment: str, output: str, access: Ac
 
 
 def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
-    """The handover, and whether it was submitted now."""
+    """Submits a line, and returns its handover and whether that is new.
+
+    If the earlier attempts failed or were cancelled, it submits the line under the ID of the next attempt.
+    """
     from lockd_client.proto import handover_pb2 as pb
 
     for attempt in itertools.count(1):
@@ -105,9 +115,7 @@ def _tell(line: Line, found: Any, output: str, *, is_new: bool) -> None:
 
 
 def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
-    """others: fields for lines that do not have them. Ends the command where a line cannot be read: nothing was
-    submitted then.
-    """
+    """Yields the handovers in a file, with `defaults` for any fields that they lack. Exits if a line is invalid."""
     from lockd_client._config import files
 
     try:
@@ -126,7 +134,8 @@ def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
         for name in ("src_uri", "contact", "comment"):
             fields[name] = fields.get(name) or others.get(name, "")
             if not fields[name]:
-                if name != "src_uri" and "://" not in fields["src_uri"]:  # a title, or columns in another order
+                # It may be a title, or have its columns in another order.
+                if name != "src_uri" and "://" not in fields["src_uri"]:
                     advice = "start it with # if it is a title"
                     exits.fail(f"line {number} does not start with a URI; {advice}. Nothing was submitted", exits.DATA)
                 option = f": pass --{name}" if name in others else ""

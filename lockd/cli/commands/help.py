@@ -1,4 +1,4 @@
-"""help."""
+"""Implements `lockd help`, which prints the help of a command."""
 
 import click
 

@@ -1,4 +1,4 @@
-"""history: who held a lock, when, and why that ended."""
+"""Implements `lockd history`, which shows past holds and waits, and how they ended."""
 
 import math
 import sys
@@ -36,7 +36,7 @@ _MOMENTS = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M",
 
 
 class Moment(NumberType):
-    """In the past, as time.time()."""
+    """Parses the argument of --at or --since into a Unix time."""
 
     name = "moment"
 
@@ -51,7 +51,10 @@ class Moment(NumberType):
 
 
 def moment(text: str, now: float) -> float | None:
-    """As time.time(). A time of day is the last one that has passed, in this host's time zone. None: it is none."""
+    """Parses a duration before `now`, a time of day or a date into a Unix time. Returns None for other text.
+
+    Times are local, and a time of day means its most recent occurrence.
+    """
     if (ago := parse_units(text)) is not None:
         return max(1.0, now - ago)  # The protocol has no times before 1970, and 0 would mean "no limit".
     for form in (*_TIMES, *_MOMENTS):
@@ -172,7 +175,7 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
 
 
 def _end(each: "HistoryEntry") -> str:
-    """Why it ended, in words."""
+    """Describes how a hold or a wait ended, for the ENDED column."""
     if each.end is None:
         return "still held"
     if not each.token:
@@ -184,6 +187,6 @@ def _end(each: "HistoryEntry") -> str:
 
 
 def _time(moment: float) -> str:
-    """In this host's time zone; with the day where that is not today."""
+    """Formats a Unix time as a local time of day, with the date if it is not today."""
     then, today = time.localtime(moment), time.localtime()
     return time.strftime("%H:%M:%S" if then[:3] == today[:3] else "%d %b %H:%M:%S", then)

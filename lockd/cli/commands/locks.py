@@ -1,4 +1,4 @@
-"""lock, unlock and break."""
+"""Implements `lockd lock`, `lockd unlock` and `lockd break`."""
 
 import math
 import sys
@@ -36,13 +36,16 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Holder, Lock, LockdClient, LockInfo, UnlockAnswer
 
-HOLDERS_LOOKED_AT = 1000  # the most that a node answers
+HOLDERS_LOOKED_AT = 1000
+"""`break` fetches this many holders, which is the most that a node returns."""
 
 
 @dataclass(slots=True)
 class Attempt:
-    """At taking locks. token: 0 until it has succeeded. ways: what is in its way; None where that is not known. access:
-    the options that lead to the cluster, for commands to type. On a terminal it says for whom it waits.
+    """One attempt of `lockd lock` or `lockd run` to acquire locks, with its outcome and the messages that report it.
+
+    `token` is 0 until the attempt succeeds. After a failure, `blockers` holds the locks that were not free, or None if
+    they could not be fetched.
     """
 
     names: tuple[str, ...]
@@ -54,6 +57,7 @@ class Attempt:
     ways: "tuple[LockInfo, ...] | None" = None
 
     def make(self, client: "LockdClient", lock: "Lock") -> None:
+        """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""
         from lockd_client import LockdError
 
         bound = -1 if self.wait in (0, math.inf) else self.wait
@@ -67,7 +71,7 @@ class Attempt:
         try:
             infos = [client.get(name) for name in self.names]
         except LockdError:
-            return  # the answer is no, all the same
+            return  # The attempt has failed either way; only the details are missing.
         self.ways = tuple(info for info in infos if not is_free(info))
 
     def show(self, output: str) -> None:
@@ -77,6 +81,7 @@ class Attempt:
             click.echo(str(self.token))
 
     def refusal(self) -> str:
+        """Returns the message that says why the locks were not acquired."""
         what = self._what
         if self.ways == ():
             return f"{what} was held by someone else, but is free now; try again"
@@ -84,19 +89,19 @@ class Attempt:
         return "\n".join(lines) or f"{what} was not acquired"
 
     def how_to_undo(self) -> str:
-        """For somebody who did not get the token."""
+        """Returns the message for a lock that was acquired but whose fencing token could not be printed."""
         return (
             f"lockd: {self._what} is held, but its token could not be printed. To release it:\n"
             f"{unlock_line(self.names[0], self.token)}"
         )
 
     def how_to_give_back(self) -> str:
-        """For somebody at a terminal who has just got it."""
+        """Returns the message that confirms a new hold on a terminal, with the command that releases it."""
         until = f"for {duration(self.ttl)}, until {since(-self.remaining)}" if self.ttl else "until you unlock it"
         return f"You hold {self._what} {until}. To release it:\n{unlock_line(self.names[0], self.token)}"
 
     def what_next(self) -> str:
-        """For somebody at a terminal who did not get it."""
+        """Returns a hint after a failed attempt: how to release the user's own earlier hold, or how to wait."""
         own = without_process()
         yours = [hold for info in self.ways or () for hold in info.holders if hold.owner == own]
         if yours:
@@ -220,7 +225,7 @@ def unlock_command(name: str, token: int | None, output: str, cluster: Cluster, 
 
 
 def _seen(client: "LockdClient", name: str) -> "LockInfo":
-    """Who may not look at a lock, any more perhaps, may still release what they hold."""
+    """Fetches a lock for `unlock`. If the caller may not read it, exits with a hint that its token releases it."""
     from lockd_client import PermissionDenied
 
     try:
@@ -297,7 +302,7 @@ def _not_its_token(name: str, token: int, holders: "tuple[Holder, ...]") -> str:
 
 
 def _which_hold(verb: str, name: str, info: "LockInfo", reason: str = "") -> str:
-    """For somebody who named no token."""
+    """Returns the message for `unlock` or `break` without --token: each holder, and the command that frees the lock."""
     if not info.holders:
         note_wildcard(name, "list")
         return f"{verb} requires --token. Besides, {escaped(name)} is not held, so there is nothing to {verb}"
@@ -305,7 +310,7 @@ def _which_hold(verb: str, name: str, info: "LockInfo", reason: str = "") -> str
 
 
 def _how_to_free(holder: "Holder", verb: str, reason: str = "") -> list[str]:
-    """The complete command to type."""
+    """Returns lines that suggest `unlock` for the user's own hold, and `break` otherwise."""
     if verb == "unlock" and holder.owner == without_process():
         return ["To release it:", unlock_line(holder.name, holder.token)]
     return [

@@ -1,4 +1,4 @@
-"""member: which nodes the cluster counts."""
+"""Implements `lockd member`, which lists, adds, replaces and removes the cluster's members."""
 
 import time
 from collections.abc import Callable
@@ -32,7 +32,7 @@ _ROLES = {"votes": "voter", "learns": "learner", "waits": "waiting"}  # by the v
 _LOOK_EVERY_S = 0.2
 _SETTLE_S = 120.0
 _APPEAR_S = 5.0
-"""A node that was started a moment ago has asked to be let in by then, and the members have found it."""
+"""A newly started node needs up to this long to ask to join and to be found by the members."""
 _NODE = click.IntRange(min=1, max=2**32 - 1)
 
 wait_option = click.option(
@@ -169,7 +169,10 @@ def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -
 
 
 def _status(client: "LockdClient") -> "Status":
-    """As the leader tells it. A node that was just started does not know who is a member, and another one may lag."""
+    """Returns the leader's status if possible, and otherwise the best available one.
+
+    Other nodes are less reliable: one that has just started does not know the members, and a follower may lag.
+    """
     from lockd_client import LockdError
 
     status = client.status()
@@ -178,7 +181,7 @@ def _status(client: "LockdClient") -> "Status":
         known = [each for each in known if each.cluster_id in ("", client.cluster_id) or not client.cluster_id]
         status = max([status, *known], key=lambda each: (bool(each.members), each.leader_id > 0))
     if status.leader_id != status.node_id and status.leader_address:
-        with suppress(LockdError):  # it may be gone, or not to be reached from here
+        with suppress(LockdError):  # The leader may be down, or unreachable from here.
             leader = client.status(status.leader_address)
             status = leader if leader.members else status
     if not status.members:
@@ -193,9 +196,9 @@ def _status(client: "LockdClient") -> "Status":
 def _change(
     client: "LockdClient", node: int, until: float, is_done: "Callable[[Status], bool]", *, lets_in: bool
 ) -> None:
-    """Ends the command where it is refused for good.
+    """Requests a membership change, and retries it after temporary refusals. Exits after a permanent one.
 
-    A refusal may be the answer to a second attempt, while the first one was done and its answer was lost.
+    `is_done` is checked after each refusal, because an earlier attempt may have succeeded although its reply was lost.
     """
     may_appear_until = time.monotonic() + _APPEAR_S if lets_in else 0.0
     while (done := _ask(client, node, lets_in=lets_in)).refused and not is_done(_status(client)):
@@ -206,16 +209,19 @@ def _change(
 
 
 def _ask_to_leave(client: "LockdClient", status: "Status", node: int, until: float) -> None:
-    """Asks the node for its own removal, so that it sends its callers away first. Whether that worked is not told."""
+    """Asks a node to request its own removal, so that it drains its clients first.
+
+    Failures are ignored, because the caller then requests the removal through the other nodes.
+    """
     from lockd_client import LockdError
 
     member = next(each for each in status.members if each.node_id == node)
     if not member.connected:
         return
-    with suppress(LockdError):  # it may be out of reach from here, or stop before it answers
+    with suppress(LockdError):  # The node may be unreachable from here, or stop before it replies.
         own = client.status(member.address)
         if (own.node_id, own.term, own.leader_address) != (node, status.term, status.leader_address):
-            return  # from here the address may lead to another cluster
+            return  # From this host, the address may lead to another cluster.
         while client.change_member(node, lets_in=False, endpoint=member.address).is_passing:
             if time.monotonic() > until:
                 return
@@ -223,6 +229,7 @@ def _ask_to_leave(client: "LockdClient", status: "Status", node: int, until: flo
 
 
 def _came(node: int) -> "Callable[[Status], bool]":
+    """Returns a predicate that tests whether a node is a member."""
     return lambda status: _is_member(status, node)
 
 
@@ -238,6 +245,7 @@ def _ask(client: "LockdClient", node: int, *, lets_in: bool) -> "MemberChange":
 
 
 def _await(client: "LockdClient", until: float, is_done: "Callable[[Status], bool]", or_else: str) -> None:
+    """Polls the status until `is_done` accepts it. At the deadline `until`, exits with the message `or_else`."""
     while not is_done(_status(client)):
         if time.monotonic() > until:
             exits.fail(or_else, exits.TEMPFAIL)
@@ -245,7 +253,10 @@ def _await(client: "LockdClient", until: float, is_done: "Callable[[Status], boo
 
 
 def _have_come(status: "Status", nodes: tuple[int, ...]) -> bool:
-    """Whether they vote, but for one that stands by, and most members know it."""
+    """Returns whether the change has settled and the nodes are voters.
+
+    One of them may remain a learner, if that keeps the number of voters odd.
+    """
     if not status.members_settled:
         return False
     learning = [member.node_id for member in status.members if member.part == "learns"]
@@ -262,7 +273,7 @@ def _part(status: "Status", node: int) -> str:
     return next((member.part for member in status.members if member.node_id == node), "")
 
 
-# ---- words
+# ---- output
 
 
 def _row(member: "Member") -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""list, info and wait."""
+"""Implements `lockd list`, `lockd info` and `lockd wait`, which read locks without changing them."""
 
 import math
 import queue
@@ -31,10 +31,13 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Holder, LockdClient, LockdError, LockInfo, Waiter
 
-SHOWN_MAX = 1000  # of holders, and of waiters: the most that a node answers
-NODE_TIMEOUT_MIN_S = 1.0  # a wait that is shorter still gives a node so long to answer
+SHOWN_MAX = 1000
+"""`info` shows up to this many holders and this many waiters, which is the most that a node returns."""
+NODE_TIMEOUT_MIN_S = 1.0
+"""`wait` gives a node at least this long to respond, even if --timeout is shorter."""
 
-_FREE_NOTHING = ("GRANTED", "WAITING")  # kinds of events after which a lock is no freer than before
+_FREE_NOTHING = ("GRANTED", "WAITING")
+"""Events of these kinds cannot make a lock free."""
 
 
 @click.command("list", short_help="List held locks.")
@@ -74,7 +77,7 @@ def list_command(
         from lockd_client import Mode
 
         only = Mode(mode.upper()) if mode else None
-        exact = owner if is_whole(owner) else ""  # what the node can sort out itself
+        exact = owner if is_whole(owner) else ""  # The node can filter only by a full label.
         held: tuple[Holder, ...] = ()
         waiting: tuple[Waiter, ...] = ()
         for each in seen_prefixes(client, prefix):
@@ -162,7 +165,10 @@ def _keep_quiet(_info: "LockInfo") -> None: ...
 
 
 def _wait_until_free(client: "LockdClient", name: str, end: float, tell: "Callable[[LockInfo], None]") -> "LockInfo":
-    """What it last saw, at `end` or when the lock is free. tell: of what it sees before. Raises LockdError."""
+    """Waits until the lock is free or the monotonic time `end`, and returns its last state.
+
+    `report` is called with each state in which the lock is not free.
+    """
     from lockd_client import Compacted
 
     while True:
@@ -171,7 +177,7 @@ def _wait_until_free(client: "LockdClient", name: str, end: float, tell: "Callab
         if is_free(info) or time.monotonic() >= end:
             return info
         tell(info)
-        news = _News(client, name, revision + 1)  # what was so before get() was answered, or is told after it
+        news = _News(client, name, revision + 1)  # The revision was read before get(), so no change can be missed.
         try:
             while news.wait(end):
                 info = client.get(name)
@@ -184,7 +190,10 @@ def _wait_until_free(client: "LockdClient", name: str, end: float, tell: "Callab
 
 
 class _News:
-    """What may have made a lock free, from a revision on. A thread of its own reads it: a watch has no time-out."""
+    """Watches for events that may have freed a lock, starting at a revision.
+
+    It reads them in a background thread, because a watch has no timeout.
+    """
 
     def __init__(self, client: "LockdClient", name: str, revision: int) -> None:
         self._came: queue.SimpleQueue[LockdError | None] = queue.SimpleQueue()
@@ -198,11 +207,11 @@ class _News:
             for event in client.watch(name, revision):
                 if event.kind not in _FREE_NOTHING and any(name == of for of, _ in event.wants):
                     self._came.put(None)
-        except LockdError as error:  # the client was closed, too
+        except LockdError as error:  # This includes the client being closed.
             self._came.put(error)
 
     def wait(self, end: float) -> bool:
-        """Whether there is any by `end`. Raises LockdError."""
+        """Returns whether an event arrives before the monotonic time `end`. An error of the watch is raised here."""
         left = max(0.0, end - time.monotonic())
         try:
             error = self._came.get(timeout=None if math.isinf(left) else left)

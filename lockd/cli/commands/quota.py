@@ -1,4 +1,4 @@
-"""quota: how much may be held and waited for, by prefix or identity."""
+"""Implements `lockd quota`, which sets, lists and removes the quotas of prefixes and identities."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 
 _HEADINGS = ("PREFIX", "IDENTITY", "HOLDS", "WAITERS", "SESSIONS")
 _COUNTED = ("holds", "waiters", "sessions")
-"""The fields of a Quota that are bounds."""
+"""These fields of a `Quota` hold its limits."""
 
 _MOST = click.IntRange(min=0, max=2**32 - 1)
 
 
 def _whose(command: Callable[..., Any]) -> Callable[..., Any]:
-    """--prefix and --identity."""
+    """Adds the options --prefix and --identity, which select a quota."""
     prefix = click.option("--prefix", type=TEXT, default="", metavar="PREFIX", help="Apply to locks under this prefix.")
     identity = click.option("--identity", type=TEXT, default="", metavar="NAME", help="Apply to this identity.")
     return prefix(identity(command))
@@ -135,7 +135,7 @@ def _check_whose(prefix: str, identity: str) -> None:
 
 @contextmanager
 def _older_nodes() -> Iterator[None]:
-    """Nodes that do not know quotas say so in two ways."""
+    """Exits with a request to upgrade if a node is too old for quotas. Nodes report that in two different ways."""
     from lockd_client import CallFailed
 
     try:
@@ -150,7 +150,7 @@ def _older_nodes() -> Iterator[None]:
         exits.fail(f"nothing was changed: {escaped(why)}", exits.ANSWER_IS_NO)
 
 
-# ---- words
+# ---- output
 
 
 def _row(quota: "Quota") -> tuple[str, ...]:
@@ -160,7 +160,7 @@ def _row(quota: "Quota") -> tuple[str, ...]:
 
 
 def _beyond(quota: "Quota") -> Iterator[str]:
-    """What is there already of which there may not be so many."""
+    """Yields a warning for each limit of a quota that the current usage already exceeds."""
     whose = escaped(quota.prefix or quota.identity)
     for field in _COUNTED:
         bound = getattr(quota, field)

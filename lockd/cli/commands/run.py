@@ -1,4 +1,4 @@
-"""run."""
+"""Implements `lockd run`, which runs a command while it holds a lock."""
 
 import math
 import os
@@ -34,15 +34,18 @@ if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
 
 TTL_S = 30.0
-GRACE_PART = 6  # of the ttl
+GRACE_PART = 6
+"""By default, the grace period is the TTL divided by this number."""
 GRACE_MAX_S = 10.0
-SHORT_TTL_S = 10.0  # the least that --at-least makes of the default
+SHORT_TTL_S = 10.0
+"""A short --at-least lowers the default TTL, but not below this value."""
 
-_COMMAND = "lockd.cli.commands.run.command"  # what stands after `--`
+_COMMAND = "lockd.cli.commands.run.command"
+"""The key in click's `Context.meta` under which the arguments after `--` are stored."""
 
 
 class _WithCommand(click.Command):
-    """What stands after the first `--` is not for click."""
+    """A click command that sets aside everything after the first `--`, so that click does not parse it."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:
@@ -51,10 +54,11 @@ class _WithCommand(click.Command):
             return super().parse_args(ctx, args)
         try:
             return super().parse_args(ctx, args)
-        except click.UsageError as error:  # often of an option that is the command's
+        except click.UsageError as error:  # The unknown option often belongs to the command to run.
             raise click.UsageError(f"{error.format_message().rstrip('.')}. {self.without_dashes(ctx)}", ctx) from None
 
     def without_dashes(self, ctx: click.Context) -> str:
+        """Returns the message for a command line that lacks `--`, with the corrected command."""
         meant = hints.with_dashes(self, ctx, hints.arguments_of(ctx))
         return f"Put `--` between the lock names and the command. Try:\n  {meant}"
 
@@ -155,7 +159,7 @@ def run_command(
     if no_wait and not math.isinf(wait):
         raise click.UsageError("--no-wait and --wait cannot be combined")
     if at_least and not hints.is_given("wait"):
-        no_wait = True  # who waited would run it again
+        no_wait = True  # A host that waited would run the job a second time.
     if any(pair in (("-o", "json"), ("-o", "text")) for pair in pairwise(arguments[: arguments.index("--")])):
         say("lockd: note: for run, -o means --close, not --output. The word after it is the name of a lock.")
     if shutil.which(command[0]) is None:
@@ -201,19 +205,21 @@ def run_command(
 
 
 def _reason(command: list[str], at_least: float) -> str:
-    kept = f", for at least {duration(at_least)}" if at_least else ""  # who looks may find that the command has ended
+    # This explains why the lock is still held after the command has exited.
+    kept = f", for at least {duration(at_least)}" if at_least else ""
     return os.path.basename(command[0]) + kept
 
 
 def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -> str:
     text = f"{escaped(command[0])}: not found or not executable"
-    if any(shutil.which(name) for name in names[1:]):  # its own `--` was taken for ours
+    if any(shutil.which(name) for name in names[1:]):  # The command's own `--` was mistaken for ours.
         meant = hints.with_dashes(ctx.command, ctx, hints.arguments_of(ctx))
         text += f". If that `--` belongs to the command, put another before the command. Try:\n  {meant}"
     return text
 
 
 def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
+    """Returns the grace period in seconds. Exits if --ttl is 0, or if --grace is too long for it."""
     if ttl == 0:
         text = "--ttl must be more than 0. For a lock that never expires, use `lockd lock`"
         exits.fail(f"{text}. {hints.instead(hints.arguments_of(ctx), '--ttl', TTL_S)}", exits.DATA)
@@ -243,7 +249,7 @@ def _timeout_explained(names: tuple[str, ...], timeout: float, *, quiet: bool) -
 
 @contextmanager
 def _times_explained(ctx: click.Context, ttl_option: str) -> Iterator[None]:
-    """What a node refuses of them is said in terms of the options."""
+    """Rewords a node's rejection of a duration in terms of the option that set it."""
     from lockd_client import InvalidArgument
 
     try:
@@ -257,8 +263,10 @@ def _times_explained(ctx: click.Context, ttl_option: str) -> Iterator[None]:
 
 @dataclass(slots=True)
 class _AtLeast:
-    """How long the lock is held, however soon the command is done. seconds 0: no longer than that. may_expire: whether
-    it may be left to the end of its lease, as long as that is not later.
+    """Implements --at-least, which keeps a lock held for a minimum time even if the command finishes sooner.
+
+    `seconds` is 0 if there is no minimum. If `may_expire` is true, the process may exit and let the lease expire,
+    provided that the lease does not outlast the minimum.
     """
 
     client: "LockdClient"
@@ -269,7 +277,10 @@ class _AtLeast:
     _until: float = 0.0
 
     def begin(self, ttl: float) -> None:
-        """Once the lock is held. From then on it is, for so long, whatever becomes of this process and its host."""
+        """Starts the minimum hold time once the lock is acquired.
+
+        It extends the lease to cover that time, so the lock stays held even if this process or its host dies.
+        """
         from lockd_client import now
 
         if self.seconds:
@@ -278,12 +289,13 @@ class _AtLeast:
             self.client.renew(self.lock.token, self.seconds)
 
     def left(self) -> float:
+        """Returns the seconds that remain of the minimum hold time."""
         from lockd_client import now
 
         return max(0.0, self._until - now()) if self._until else 0.0
 
     def is_left(self) -> bool:
-        """After the command: whether the lock ends by itself. False: now is the time to release it."""
+        """Returns true if the lock should be left to expire. Otherwise waits out the minimum time and returns false."""
         left = self.left()
         if not left:
             return False
@@ -298,14 +310,17 @@ class _AtLeast:
 
 
 def _end(client: "LockdClient", holding: Holding, least: _AtLeast, token: int, why: Why | None) -> int:
-    """The command has ended, by itself or not. Returns its exit code, or ends with what there is to say."""
+    """Releases the lock after the command has exited, and returns the command's exit code.
+
+    If the lock was lost, or the command was terminated because of that risk, it exits with 75 instead.
+    """
     from lockd_client import LockdError, LockLost
 
     lock, code = holding.lock, holding.code()
     names = [name for name, _ in lock.names]
     if why is None:
         holding.tell_of_daemons()
-    was_held = False  # when the command ended
+    was_held = False  # Whether the lock was still held when the command exited.
     try:
         if why is None and least.left() > 0:
             if not client.check_token(names[0], token):

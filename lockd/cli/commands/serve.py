@@ -1,4 +1,4 @@
-"""serve: flags -> Config -> the daemon."""
+"""Implements `lockd serve`, which loads the configuration and runs a node."""
 
 import os
 import signal
@@ -90,7 +90,7 @@ def serve_command(
         exits.fail(escaped(str(error)), exits.CONFIG)
     for warning in config.warnings:
         structlog.get_logger("lockd").warning(warning)
-    # gRPC's C core has a line for each odd header that a stranger sends, and reads this when it is loaded.
+    # gRPC's C core logs a line for each malformed header that anyone sends. It reads this variable on import.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from lockd.daemon.node import serve
 
@@ -98,7 +98,7 @@ def serve_command(
 
 
 def _load_when_names_resolve(flags: "Flags") -> "Config":
-    """Load the configuration, waiting for DNS if necessary: a host may boot before its name server does."""
+    """Loads the configuration, and waits for DNS if necessary: a host may boot before its name server does."""
     import structlog
 
     from lockd.config.hosts import UnresolvedHost

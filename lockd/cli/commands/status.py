@@ -1,4 +1,4 @@
-"""status: what every node says of itself."""
+"""Implements `lockd status`, which queries every node and shows the results as a table."""
 
 import os
 import sys
@@ -45,7 +45,7 @@ _HEADINGS = (
     "CLUSTER",
 )
 WAIT_S, WAIT_PAUSE_S = 60.0, 0.2
-_DEFAULT = ("127.0.0.1:2080",)  # where a client goes that was told nothing
+_DEFAULT = ("127.0.0.1:2080",)  # These are the endpoints of a client that has no configuration.
 
 
 @click.command("status", short_help="Show the status of the nodes.")
@@ -139,7 +139,7 @@ def _row(answer: Asked) -> tuple[str, ...]:
 
 
 def _totals(status: "Status") -> tuple[str, str, str]:
-    """Who is bound to prefixes is not told them."""
+    """Returns the cells LOCKS, WAITERS and SESSIONS. Nodes hide these totals from a token restricted to prefixes."""
     if status.prefixes:
         return "-", "-", "-"
     return str(status.held_locks), str(status.waiters), str(status.sessions)

@@ -1,4 +1,4 @@
-"""token: who may call the cluster, and by which secret."""
+"""Implements `lockd token`, which creates, lists and revokes access tokens."""
 
 import os
 from collections.abc import Iterator
@@ -34,7 +34,7 @@ _ID_MAX = 2**63 - 1
 
 
 class _Id(click.IntRange):
-    """The id of a token. Its name is easily given instead, and may belong to several."""
+    """Parses an access token's ID. Users often pass its name instead, but several tokens can share a name."""
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         try:
@@ -163,18 +163,17 @@ def revoke_command(id: int, yes: bool, cluster: Cluster, timeout: float) -> None
             exits.fail(_no_such(id), exits.ANSWER_IS_NO)
 
 
-# ---- where a secret goes
+# ---- writing the secret
 
 
 class _Secret:
-    """To stdout, or to a file."""
+    """Writes a new token's secret to a file descriptor, or to stdout, and remembers whether that succeeded."""
 
     def __init__(self, descriptor: int | None) -> None:
         self._descriptor = descriptor
         self.is_written = False
 
     def __call__(self, secret: str) -> None:
-        """Raises OSError."""
         if self._descriptor is None:
             click.echo(secret)
         else:
@@ -187,8 +186,10 @@ class _Secret:
 
 @contextmanager
 def _destination(out: Path | None) -> Iterator[_Secret]:
-    """The file is there before the token is, so that no token is made whose secret has no place. It goes again where
-    there is none.
+    """Yields a writer for the secret of a new access token.
+
+    The --out file is created before the token, so that no token is created whose secret cannot be stored. The file is
+    removed again if no secret is written.
     """
     if out is None:
         yield _Secret(None)
@@ -206,7 +207,7 @@ def _destination(out: Path | None) -> Iterator[_Secret]:
             out.unlink(missing_ok=True)
 
 
-# ---- words
+# ---- output
 
 
 def _how_to_use(made: "NewToken", out: Path | None) -> str:
@@ -232,6 +233,7 @@ def _no_such(id: int) -> str:
 
 
 def _ask(client: "LockdClient", id: int) -> None:
+    """Shows an access token, and exits unless the user confirms that it should be revoked."""
     token = next((token for token in client.list_tokens() if token.id == id), None)
     if token is None:
         exits.fail(_no_such(id), exits.ANSWER_IS_NO)

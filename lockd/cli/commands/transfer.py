@@ -1,4 +1,4 @@
-"""transfer: another node leads."""
+"""Implements `lockd transfer`, which transfers leadership to another node."""
 
 import time
 from typing import TYPE_CHECKING
@@ -47,7 +47,10 @@ def transfer_command(to: int | None, output: str, cluster: Cluster, timeout: flo
 
 
 def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:
-    """Who led, and who leads now. The lead may change by itself while it is asked for: so it is asked for again."""
+    """Transfers leadership to node `to` (0 for any), and returns the IDs of the old and the new leader.
+
+    It retries until the deadline `until`, because the leader may change while the request is in flight.
+    """
     from lockd_client import CallFailed, Unavailable
     from lockd_client._sync.operator import transfer
 

@@ -1,4 +1,4 @@
-"""watch: what happens to locks, as it happens."""
+"""Implements `lockd watch`, which prints lock events as they happen."""
 
 import signal
 import sys
@@ -67,12 +67,12 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
             for event in client.watch(watched, revision or 0):
                 click.echo(show(event))
     except KeyboardInterrupt:
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # a second Ctrl-C must not interrupt the end
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C must not interrupt the exit.
         sys.exit(exits.INTERRUPTED)
 
 
 def _one_prefix(client: "LockdClient", prefix: str) -> str:
-    """What a caller may watch whose token is for some names alone."""
+    """Narrows a prefix to what the caller's access token may see. Exits if that leaves several prefixes."""
     seen = seen_prefixes(client, prefix)
     if len(seen) > 1:
         lines = [command_line("watch", each) for each in seen]
@@ -91,7 +91,10 @@ def _line(event: "Event") -> str:
 
 
 def _for_people(status: "Status") -> "Callable[[Event], str]":
-    """With the time of day: of what happens from now on this host's; before, as far as the cluster's clock tells."""
+    """Returns a function that formats events with the time of day.
+
+    New events get this host's current time. For past events, the time is estimated from the cluster clock.
+    """
     began = time.time() - status.clock_ms / 1000
 
     def line(event: "Event") -> str:
@@ -116,6 +119,6 @@ def _said(event: "Event", moment: str) -> str:
 
 
 def _breaker(event: "Event") -> str:
-    """Who broke a hold: by their own label, and as the cluster knows them."""
+    """Describes who broke a hold, by their own label and by their authenticated identity."""
     known = ", ".join(escaped(each) for each in (event.by_identity, event.by_credential) if each)
     return f"by {escaped(event.by)} ({known})" if event.by and known else f"by {escaped(event.by) or known}"

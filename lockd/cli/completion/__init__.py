@@ -1,1 +1,1 @@
-"""Shell completion for `lockd`."""
+"""This package provides shell completion for `lockd`."""

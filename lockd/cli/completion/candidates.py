@@ -1,4 +1,7 @@
-"""What a shell can complete with the help of a node: names of locks, tokens, owners. Nothing, where none answers."""
+"""Fetches lock names, fencing tokens, owners and addresses from a node for shell completion.
+
+If no node responds in time, there are no candidates.
+"""
 
 import os
 from collections.abc import Callable
@@ -22,12 +25,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-TIMEOUT_S = 1.0  # somebody waits with a finger on the key
+TIMEOUT_S = 1.0
+"""The timeout for fetching candidates is short, because the user is waiting after pressing Tab."""
 MOST = 200
 
 
 def names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
-    """Of locks that are held, with their holders."""
+    """Completes the names of held locks, and describes each by its holder."""
     found: dict[str, Holder] = {}
     for holder in _held(ctx, incomplete):
         found.setdefault(holder.name, holder)
@@ -37,7 +41,7 @@ def names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Item
 
 
 def tokens(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
-    """Of those who hold the lock that the command names."""
+    """Completes the fencing tokens of the holders of the lock that the command line names."""
     name = ctx.params.get("name")
     held = [holder for holder in _held(ctx, str(name)) if holder.name == name] if name else []
     return [
@@ -48,13 +52,13 @@ def tokens(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Ite
 
 
 def owners(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
-    """Users and hosts that hold locks."""
+    """Completes the user@host labels of the current holders."""
     labels = {holder.owner.rpartition(":")[0] or holder.owner for holder in _held(ctx, "")}
     return [CompletionItem(label) for label in sorted(labels) if label.startswith(incomplete)]
 
 
 def endpoints(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
-    """Of the nodes that a command would ask, and of their peers."""
+    """Completes the addresses of the configured nodes and their peers."""
 
     def ask(client: "LockdClient") -> list[str]:
         return [*client.endpoints, *(peer.address for peer in client.status().peers)]
@@ -70,7 +74,7 @@ def _held(ctx: click.Context, prefix: str) -> "list[Holder]":
 
 
 def _asked(ctx: click.Context, ask: "Callable[[LockdClient], list[T]]") -> "list[T]":
-    """By the options that stand on the line already. Whatever fails: a shell shows nothing then."""
+    """Runs a query with the connection options that are already on the command line. Returns nothing if it fails."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from lockd_client import LockdError
 

@@ -1,7 +1,8 @@
-"""What shells run to complete a command line. Each gives the words to `lockd` and gets its answer by lines.
+"""Contains the completion scripts for bash, zsh and fish, and the code that answers them.
 
-bash: what to insert. zsh and fish: that, a tab, and what to show beside it. A line that begins with the character 1
-names what the shell completes itself: file or dir.
+Each script passes the command line to `lockd` in the environment, and reads one candidate per line. For bash, a line is
+the text to insert. For zsh and fish, a tab and a description may follow. A line of the byte 1 and `file` or `dir` tells
+the shell to complete paths itself.
 """
 
 import os
@@ -11,9 +12,9 @@ import shlex
 from click.shell_completion import CompletionItem, ShellComplete, add_completion_class
 
 VARIABLE = "_LOCKD_COMPLETE"
-"""Of the environment: a shell sets it where it asks."""
+"""A completion script sets this environment variable when it asks `lockd` for candidates."""
 
-_SPECIAL = re.compile(r"([^\w@%+=:,./-])")  # what bash takes apart, or replaces
+_SPECIAL = re.compile(r"([^\w@%+=:,./-])")  # These characters must be escaped for bash.
 _ITSELF = "\x01"
 _BREAKS = (":", "=")  # characters at which bash begins a new word
 
@@ -92,6 +93,8 @@ complete --command lockd --no-files --keep-order --arguments '(__lockd_complete)
 
 
 class _Shell(ShellComplete):
+    """The base class of the completers. It reads the words from COMP_WORDS, one per line."""
+
     def get_completion_args(self) -> tuple[list[str], str]:
         *words, incomplete = os.environ["COMP_WORDS"].split("\n")
         return words[1:], incomplete
@@ -99,10 +102,12 @@ class _Shell(ShellComplete):
     def complete(self) -> str:
         words, incomplete = self.get_completion_args()
         option, equals, _ = incomplete.partition("=")
-        before = option + equals if equals and option.startswith("--") else ""  # click answers what follows it
+        # click completes only the part after the `=`.
+        before = option + equals if equals and option.startswith("--") else ""
         asked = incomplete
         if words and words[-1].startswith("-") and words[-1] != "--" and not incomplete.startswith("-"):
-            asked = f"{words.pop()}={incomplete}"  # with an option that lacks its value click reads no arguments
+            # click does not parse the arguments if the last option lacks its value.
+            asked = f"{words.pop()}={incomplete}"
         items = self.get_completions(words, asked)
         return "\n".join(
             f"{_ITSELF}{item.type}" if item.type != "plain" else self.shown(before + item.value, item, incomplete)
@@ -119,11 +124,11 @@ class _Zsh(_Shell):
 
     def get_completion_args(self) -> tuple[list[str], str]:
         words, incomplete = super().get_completion_args()
-        return words, incomplete.lstrip("'\"")  # an open quote, which zsh minds itself
+        return words, incomplete.lstrip("'\"")  # zsh handles an open quote itself.
 
 
 class _Fish(_Shell):
-    """It keeps no empty last line, so another word stands there."""
+    """Completes for fish. fish drops an empty last line, so its script appends a dummy word, which is removed here."""
 
     name = "lockd-fish"
 
@@ -133,7 +138,7 @@ class _Fish(_Shell):
 
 
 class _Bash(_Shell):
-    """It takes words apart at each `:` and `=`, and inserts what it is given as it stands."""
+    """Completes for bash, which splits words at `:` and `=`, and inserts candidates without quoting them."""
 
     name = "lockd-bash"
 
@@ -150,7 +155,7 @@ class _Bash(_Shell):
 
 
 def _taken_apart(line: str) -> list[str]:
-    """Into words, as a shell does; the last may not be finished, and is empty after a space."""
+    """Splits a line into words as a shell does. The last word may be incomplete, and is empty after a space."""
     lexer = shlex.shlex(line, posix=True, punctuation_chars=False)
     lexer.whitespace_split, lexer.commenters = True, ""
     words: list[str] = []
@@ -162,7 +167,7 @@ def _taken_apart(line: str) -> list[str]:
 
 
 def register() -> None:
-    """Beside click's own, whose scripts somebody may have installed."""
+    """Registers our completers with click, next to its own, whose scripts a user may have installed."""
     for shell in (_Bash, _Zsh, _Fish):
         add_completion_class(shell)
 

@@ -1,4 +1,4 @@
-"""Tells the user when a command's endpoints lead to several clusters, or to another one than before.
+"""Warns the user if a command's endpoints lead to several clusters, or to a different one than last time.
 
 Each run of a command is a new client. If only one cluster answers in one run and only another in the next, neither run
 can notice that by itself. So the ID that was last seen is stored for each set of endpoints, like ssh's known hosts.
@@ -28,7 +28,7 @@ class _Warnings(logging.Handler):
 
 @contextmanager
 def client_warnings_shown() -> Iterator[None]:
-    """Print the client's warnings on stderr, in the form of the command's own messages."""
+    """Prints the client library's warnings on stderr, in the format of the command's own messages."""
     logger, handler = logging.getLogger("lockd_client"), _Warnings(logging.WARNING)
     logger.addHandler(handler)
     try:
@@ -38,7 +38,7 @@ def client_warnings_shown() -> Iterator[None]:
 
 
 def warn_if_cluster_changed(client: "LockdClient") -> None:
-    """Warn if an earlier command reached another cluster at the client's endpoints, and store the present one."""
+    """Warns if an earlier command reached another cluster at these endpoints, and stores the current cluster ID."""
     present = client.cluster_id
     file = _state_file(client.endpoints) if present else None
     if file is None:
@@ -61,7 +61,10 @@ def warn_if_cluster_changed(client: "LockdClient") -> None:
 
 
 def _state_file(endpoints: Sequence[str]) -> Path | None:
-    """Return the file for these endpoints, or None for a single node on this machine, which is often thrown away."""
+    """Returns the file that stores the cluster ID of these endpoints.
+
+    It returns None for a single local node, because such a node is often discarded and recreated.
+    """
     from lockd_client._config.endpoints import is_loopback
 
     if len(set(endpoints)) == 1 and is_loopback(endpoints[0]):
@@ -77,7 +80,7 @@ def _state_file(endpoints: Sequence[str]) -> Path | None:
 
 
 def clusters_of(answers: Iterable[Asked]) -> dict[str, list[str]]:
-    """Return the endpoints of each cluster ID, the cluster with the most endpoints first."""
+    """Groups the endpoints by cluster ID. The cluster with the most endpoints comes first."""
     found: dict[str, list[str]] = {}
     for answer in answers:
         if answer.status is not None and answer.status.cluster_id:
@@ -86,11 +89,11 @@ def clusters_of(answers: Iterable[Asked]) -> dict[str, list[str]]:
 
 
 def several_clusters(answers: Iterable[Asked]) -> str:
-    """Return a message that names each cluster and its endpoints, or an empty string if there is at most one."""
+    """Returns a message that names each cluster and its endpoints, or an empty string if there is at most one."""
     places = [f"cluster {id} at {', '.join(endpoints)}" for id, endpoints in clusters_of(answers).items()]
     return escaped(f"the endpoints lead to {' and to '.join(places)}") if len(places) > 1 else ""
 
 
 def problems_of(known: Iterable["Status"]) -> list["Problem"]:
-    """Return the problems that the nodes report, each one once."""
+    """Returns the problems that the nodes report, without duplicates."""
     return list(dict.fromkeys(problem for status in known for problem in status.problems))

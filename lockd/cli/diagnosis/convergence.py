@@ -1,4 +1,4 @@
-"""What a cluster lacks to be whole: every node up and caught up, and one leader that all of them know."""
+"""Decides when `lockd status --wait` may return: all nodes are up and caught up, and they agree on a leader."""
 
 from typing import TYPE_CHECKING
 
@@ -12,15 +12,17 @@ if TYPE_CHECKING:
 
 
 class Whole:
-    """Asked again and again. What a node has to have applied is fixed when a leader is seen first, since a cluster at
-    work goes on all the time.
+    """Tracks whether a cluster has converged, over repeated polls of its nodes.
+
+    The log index that every node must reach is fixed when a leader is first seen, because a busy cluster keeps
+    advancing.
     """
 
     def __init__(self) -> None:
         self._goal = 0
 
     def lacks(self, answers: tuple[Asked, ...]) -> list[str]:
-        """In words; nothing: the cluster is whole."""
+        """Returns the reasons why the cluster has not converged. The list is empty once it has."""
         known = {answer.status.node_id: answer.status for answer in answers if answer.status is not None}
         lacking = [f"{escaped(plainly(answer.error))}" for answer in answers if answer.status is None]
         lacking += filter(None, [several_clusters(answers)])
@@ -35,7 +37,7 @@ class Whole:
             elif peer.match_index < self._goal:
                 lacking.append(f"node {peer.node_id} is {self._goal - peer.match_index} log entries behind")
         lacking += [each for status in known.values() if (each := self._of(status, leader))]
-        return lacking or [  # the next step may leave these two alone
+        return lacking or [  # The next restart may leave only these two nodes running.
             f"node {status.node_id} is not connected to node {peer.node_id}"
             for status in known.values()
             for peer in status.peers
@@ -43,6 +45,7 @@ class Whole:
         ]
 
     def _of(self, status: "Status", leader: "Status") -> str:
+        """Returns why one node has not converged, or an empty string if it has."""
         if status.role == "joining" and status.node_id in waiting_in([leader]):
             return f"node {status.node_id} is waiting to be added: {command_line('member add', str(status.node_id))}"
         if status.role == "joining":
@@ -57,7 +60,7 @@ class Whole:
 
 
 def _all_know_cluster_ids(leader: "Status") -> bool:
-    """Return whether every member is new enough for the cluster to have an ID, which it then gets within moments."""
+    """Returns whether every member supports cluster IDs, in which case the cluster gets one within moments."""
     from lockd.machine.versions import IDENTITY
 
     return min([leader.machine_version, *(peer.machine_version for peer in leader.peers)]) >= IDENTITY

@@ -1,4 +1,4 @@
-"""What is wrong with a cluster, by the answers of its nodes, and what to do about each. Pure."""
+"""Contains the checks of `lockd doctor` that need only the nodes' status replies."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -18,12 +18,15 @@ CLOCKS_APART_S = 2.0
 LAG_ENTRIES = 1_000
 SLOW_WRITE_S, LONG_WRITE_S = 0.05, 1.0
 STATE_PART = 0.8
-LITTLE_BYTES, LITTLE_PART = 1024**3, 5  # metrics.disk has the same: importing it would load structlog
+LITTLE_BYTES, LITTLE_PART = 1024**3, 5  # These copy metrics.disk, which would load structlog.
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """about: the name of the check."""
+    """A problem that `lockd doctor` reports: `about` names the check, `what` is the problem, and `do` is the fix.
+
+    These field names are part of the JSON output.
+    """
 
     about: str
     what: str
@@ -34,7 +37,7 @@ Known = Sequence["Status"]
 
 
 def identity(answers: tuple[Asked, ...]) -> Iterator[Finding]:
-    """Report endpoints that lead to different clusters, and each problem that a node has noticed."""
+    """Reports endpoints that lead to different clusters, and each problem that a node has noticed itself."""
     if several := several_clusters(answers):
         do = "Remove the endpoints that do not belong, or restart those nodes with the right data directory."
         yield Finding("clusters", several, f"The same lock can be granted in each cluster. {do}")
@@ -44,6 +47,7 @@ def identity(answers: tuple[Asked, ...]) -> Iterator[Finding]:
 
 
 def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
+    """Reports nodes that are unreachable or have not joined, and the lack of a leader."""
     known = [answer.status for answer in answers if answer.status]
     waiting = waiting_in(known)
     if ids := [str(status.node_id) for status in known if status.role == "joining" and status.node_id in waiting]:
@@ -70,6 +74,7 @@ def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
 
 
 def _why_silent(error: str) -> str:
+    """Returns advice for a node that did not answer, based on the text of the error."""
     if "refused" in error:
         return "Check that lockd is running on that host (systemctl status lockd) and listening on this address."
     if "TLS" in error or "cacert" in error or "certificate" in error:
@@ -80,6 +85,7 @@ def _why_silent(error: str) -> str:
 
 
 def links(known: Known) -> Iterator[Finding]:
+    """Reports nodes that cannot reach each other, and followers that lag far behind the leader."""
     up = {status.node_id for status in known}
     explained = {problem.node_id for problem in problems_of(known)}  # A firewall is not the reason for these.
     for status in known:
@@ -101,7 +107,7 @@ def links(known: Known) -> Iterator[Finding]:
 
 
 def files(known: Known) -> Iterator[Finding]:
-    """What the nodes read in cluster.yml, each in its own copy."""
+    """Reports nodes whose copies of cluster.yml disagree with each other or with the actual membership."""
     waiting = waiting_in(known)
     members = {status.node_id: _members(status) for status in known if status.node_id not in waiting}
     do = "Put the same cluster.yml on all nodes, and restart the nodes whose file changed."
@@ -124,7 +130,7 @@ def files(known: Known) -> Iterator[Finding]:
 
 
 def _members(status: "Status") -> list[int]:
-    """As this node knows them. An older one tells only who votes."""
+    """Returns the IDs of the members according to one node. An older node reports only the voters."""
     if status.members:
         return [member.node_id for member in status.members if member.part != "waits"]
     return sorted({status.node_id, *(peer.node_id for peer in status.peers)})
@@ -190,7 +196,7 @@ def limits(known: Known) -> Iterator[Finding]:
 
 
 def quotas(known: Known) -> Iterator[Finding]:
-    """Each once: all nodes know them."""
+    """Reports each quota that is used up or nearly so. Every node lists the same quotas, so duplicates are dropped."""
     found = {(quota.prefix, quota.identity): quota for status in known for quota in status.quotas}
     for (prefix, identity), quota in sorted(found.items()):
         whose, option = escaped(prefix or identity), "--prefix" if prefix else "--identity"
@@ -209,7 +215,7 @@ CHECKS: tuple[Callable[[Known], Iterator[Finding]], ...] = (links, files, versio
 
 
 def amount(size: int) -> str:
-    """1.5 GiB"""
+    """Formats a number of bytes with a binary unit, such as `1.5 GiB`."""
     value, units = float(size), ["bytes", "KiB", "MiB", "GiB", "TiB"]
     while value >= 1024 and len(units) > 1:
         value /= 1024

@@ -1,4 +1,4 @@
-"""Which nodes of a cluster work, and what that means for its locks."""
+"""Queries the status of a cluster's nodes, and describes whether they have a quorum and a leader."""
 
 import re
 import time
@@ -23,8 +23,10 @@ _CONNECTING = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """status: None where the node did not answer; then error says why. refusal: where it does not know this caller, or
-    lets it see nothing.
+    """The result of querying one endpoint for its status.
+
+    If the query failed, `status` is None and `error` says why. `refusal` is also set if the node rejected the caller's
+    credentials.
     """
 
     endpoint: str
@@ -32,13 +34,13 @@ class Asked:
     error: str = ""
     refusal: "LockdError | None" = None
     asked_at: float = 0.0
-    """Unix time in the middle between question and answer."""
+    """The Unix time halfway between the request and the reply."""
     unsure_s: float = 0.0
-    """By how much the node may have answered earlier or later than that."""
+    """The node answered at most this many seconds before or after `queried_at`."""
 
 
 def ask(client: "LockdClient", endpoints: tuple[str, ...]) -> tuple[Asked, ...]:
-    """At once, so that nodes that are down cost their time together."""
+    """Queries all endpoints for their status in parallel, so that the timeouts of unreachable nodes overlap."""
     with ThreadPoolExecutor(_ASKED_AT_ONCE) as pool:
         return tuple(pool.map(lambda endpoint: _ask_one(client, endpoint), endpoints))
 
@@ -60,7 +62,10 @@ def _ask_one(client: "LockdClient", endpoint: str) -> Asked:
 
 
 def _count(answers: tuple[Asked, ...]) -> tuple[int, int]:
-    """How many nodes work, by their own answers or those of others, and how many there are. (0, 0): nobody knows."""
+    """Returns how many nodes are up, according to themselves or their peers, and how many there are in total.
+
+    The result is (0, 0) if no node answered.
+    """
     known = [answer.status for answer in answers if answer.status is not None]
     up = {status.node_id for status in known}
     linked = {peer.node_id for status in known for peer in status.peers if peer.connected}
@@ -70,12 +75,12 @@ def _count(answers: tuple[Asked, ...]) -> tuple[int, int]:
 
 
 def waiting_in(known: Iterable["Status"]) -> set[int]:
-    """Nodes that run, and are no members until somebody lets them in."""
+    """Returns the IDs of the nodes that are running and waiting to be added as members."""
     return {member.node_id for status in known for member in status.members if member.part == "waits"}
 
 
 def no_majority(up: int, of: int) -> str:
-    """Says so; empty where there is one, or nobody knows."""
+    """Returns a message that `up` of `total` nodes are not a quorum. It is empty if they are, or if `up` is 0."""
     if not 0 < up <= of // 2:
         return ""
     needed = of // 2 + 1
@@ -86,6 +91,7 @@ def no_majority(up: int, of: int) -> str:
 
 
 def why_no_leader(answers: tuple[Asked, ...]) -> str:
+    """Returns a message that explains why no node reports a leader."""
     up, of = _count(answers)
     if not of:
         return "no node answered: check that lockd is running, and that the addresses are right"
@@ -93,7 +99,7 @@ def why_no_leader(answers: tuple[Asked, ...]) -> str:
 
 
 def health(answers: tuple[Asked, ...]) -> str:
-    """Where a leader is known."""
+    """Summarises how many nodes are up and how many more may fail. At least one node must report a leader."""
     up, of = _count(answers)
     if why := no_majority(up, of):
         return why
@@ -107,7 +113,10 @@ def health(answers: tuple[Asked, ...]) -> str:
 
 
 def expiring(answers: tuple[Asked, ...], cluster: Path | None) -> list[str]:
-    """Nodes whose certificates end soon, each with what replaces it. cluster: where cluster.yml is; None: not known."""
+    """Returns a warning for each node whose certificate expires soon, with the command that renews it.
+
+    `cluster` is the path of cluster.yml, if it is known.
+    """
     file, found = shell_word(str(cluster)) if cluster else "FILE", []
     for status in (answer.status for answer in answers if answer.status is not None):
         left = status.certificate_expires - time.time()
@@ -121,7 +130,7 @@ def expiring(answers: tuple[Asked, ...], cluster: Path | None) -> list[str]:
 
 
 def held_back(answers: tuple[Asked, ...]) -> list[str]:
-    """Which nodes keep the cluster from newer rules; nothing where none is waited for."""
+    """Returns a note that names the nodes whose old release keeps a newer machine version from taking effect."""
     known = [answer.status for answer in answers if answer.status is not None]
     newest = max((status.machine_version for status in known), default=0)
     if newest <= max([1, *(status.version_in_force for status in known)]):
@@ -131,7 +140,7 @@ def held_back(answers: tuple[Asked, ...]) -> list[str]:
     knows |= {status.node_id: status.machine_version for status in known}
     behind = [str(id) for id, version in sorted(knows.items()) if version < newest]
     if not behind:
-        return []  # it takes effect within moments
+        return []  # The new version takes effect within moments.
     whom = f"node {behind[0]} runs" if len(behind) == 1 else f"nodes {', '.join(behind)} run"
     return [f"machine version {newest} takes effect once {whom} a newer lockd; until then, you can still downgrade"]
 
@@ -141,5 +150,5 @@ def _are_up(up: int, of: int) -> str:
 
 
 def plainly(error: str) -> str:
-    """What a node, or gRPC, said of a call that failed, without gRPC's own words around a refused connection."""
+    """Shortens gRPC's long message for a failed connection to its cause, such as `connection refused`."""
     return _CONNECTING.sub(lambda found: found[1].lower(), error)

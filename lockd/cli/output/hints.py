@@ -1,4 +1,4 @@
-"""Commands that people can paste into their shell as they stand."""
+"""Builds the hints in messages: notes on common mistakes, and commands that users can paste into their shell."""
 
 import re
 import shutil
@@ -12,13 +12,13 @@ from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
 ARGUMENTS = "lockd.cli.output.hints.arguments"
-"""Where the root's context keeps what stands on the command line."""
+"""The key in click's `Context.meta` under which the root command stores all arguments after `lockd`."""
 
 
 SHORTENED = "Long values are shortened to fit. Append `| cat` to see them in full."
 
 WHY = "WHY"
-"""Stands for the reason that only the person who types knows."""
+"""The placeholder for --reason in a suggested `lockd break`. On a terminal, `break` then prompts for the reason."""
 
 
 _OUT_OF_RANGE = re.compile(
@@ -106,21 +106,23 @@ def _connection_options() -> Iterator[str]:
 
 
 def arguments_of(context: click.Context) -> list[str]:
-    """What followed the command's own words."""
+    """Returns the arguments that follow the name of the running command."""
     typed: list[str] = context.meta.get(ARGUMENTS, [])
     return typed[len(context.command_path.split()) - 1 :]
 
 
 def same_with(*options: str) -> str:
-    """The command that runs, with more options."""
+    """Returns the running command line with more options added."""
     typed: list[str] = click.get_current_context().meta.get(ARGUMENTS, [])
     end = typed.index("--") if "--" in typed else len(typed)
     return " ".join(map(shell_word, ["lockd", *typed[:end], *options, *typed[end:]]))
 
 
 def with_dashes(command: click.Command, ctx: click.Context, arguments: Sequence[str]) -> str:
-    """What to type where `--` was left out between the names and the command. The command begins at the first word that
-    is a program, but for the first name; where no word is one, after that name.
+    """Returns the `lockd run` command that the user meant if they left out `--`.
+
+    It assumes that the command to run starts at the first word, after the first lock name, that is a program on the
+    PATH. If there is none, it puts `--` right after the first name.
     """
     names: list[str] = []
     before: list[str] = []
@@ -130,7 +132,7 @@ def with_dashes(command: click.Command, ctx: click.Context, arguments: Sequence[
         parser.allow_interspersed_args = False
         try:
             options, _, _ = parser.parse_args(list(left))
-        except click.UsageError:  # an option of the command
+        except click.UsageError:  # The option belongs to the command to run.
             break
         found = options.get("names")
         after = list(found) if isinstance(found, (list, tuple)) else []
@@ -143,7 +145,7 @@ def with_dashes(command: click.Command, ctx: click.Context, arguments: Sequence[
         names.append(after[0])
         before.append(after[0])
         left = after[1:]
-    if left and names:  # no word of it is a program here
+    if left and names:  # None of the words is a program on this host.
         at = list(arguments).index(names[0]) + 1
         return typed([*arguments[:at], "--", *arguments[at:]])
     return f"{typed(before)} -- COMMAND" if names else "lockd run NAME -- COMMAND"
@@ -152,7 +154,11 @@ def with_dashes(command: click.Command, ctx: click.Context, arguments: Sequence[
 def within_bounds(
     arguments: Sequence[str], refusal: str, *, ttl_option: str = "--ttl", verb: str = "run"
 ) -> str | None:
-    """What a node's refusal of a time means, in terms of the option that gave it. None: it is about something else."""
+    """Rewords a node's rejection of a duration in terms of the option that set it, and suggests the nearest valid
+    value.
+
+    It returns None if the rejection is about something else.
+    """
     found = _OUT_OF_RANGE.search(refusal)
     if found is None or (found["field"] == "ttl" and not found["least"]):
         return None
@@ -168,11 +174,12 @@ def within_bounds(
 
 
 def instead(arguments: Sequence[str], option: str, value: float, *, verb: str = "run") -> str:
-    """The command with another value for this option."""
+    """Returns text that suggests the same command with another value for one option."""
     return f"Try:\n  {typed(_replaced(arguments, option, _number(value)), verb=verb)}"
 
 
 def typed(arguments: Sequence[str], *, verb: str = "run") -> str:
+    """Joins a command's name and its arguments into a quoted command line."""
     return " ".join([f"lockd {verb}", *map(shell_word, arguments)])
 
 

@@ -1,4 +1,4 @@
-"""Locks in words: who holds one, and who waits. And as JSON, for programs."""
+"""Describes locks, their holders and their waiters, as sentences and as JSON."""
 
 import json
 from collections.abc import Iterable
@@ -12,20 +12,24 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Holder, LockInfo, Waiter
 
-HOLDERS_SAID = 5  # of one lock, where they stand in an error
+HOLDERS_SAID = 5
+"""A message lists at most this many holders of one lock."""
 
-MINUTE_S = 60.0  # what is older is said with the time of day, too
+MINUTE_S = 60.0
+"""A hold that is at least this old is shown with the time of day at which it began."""
 
-RENEWED_S = 0.2  # by so much a renewal is later than the grant
+RENEWED_S = 0.2
+"""A lease counts as renewed if it started at least this long after the grant."""
 
-SHARED = "SHARED"  # lockd_client.Mode: to import it would load gRPC
+SHARED = "SHARED"
+"""The value of `lockd_client.Mode.SHARED`. Importing that would load gRPC."""
 
 
 # ---- sentences
 
 
 def held_line(holder: "Holder") -> str:
-    """Who holds a lock, since when, until when and why."""
+    """Returns a line that says who holds a lock, for how long, until when and why."""
     shared = " shared" if holder.mode == SHARED else ""
     age = duration(holder.age) + (f" (since {since(holder.age)})" if holder.age >= MINUTE_S else "")
     parts = [f"token {holder.token}", _until(holder)]
@@ -46,7 +50,7 @@ def _until(holder: "Holder") -> str:
 
 
 def renewals(holder: "Holder") -> list[str]:
-    """When its lease was renewed last."""
+    """Returns a line that gives a holder's TTL and the time of its last renewal."""
     since = max(0.0, holder.ttl - holder.lease_remaining)
     if not holder.ttl:
         return ["it never expires, even if its holder dies"]
@@ -56,7 +60,7 @@ def renewals(holder: "Holder") -> list[str]:
 
 
 def in_the_way(info: "LockInfo") -> list[str]:
-    """Why a lock is not to be had at once: holders, a lock delay, and how many wait. Empty: it is free."""
+    """Returns lines that describe a lock's holders, lock delay and number of waiters. A free lock has none."""
     lines = [held_line(holder) for holder in info.holders[:HOLDERS_SAID]]
     more = info.holders_count - len(lines)
     if more > 0:
@@ -69,17 +73,17 @@ def in_the_way(info: "LockInfo") -> list[str]:
 
 
 def delay(info: "LockInfo") -> float:
-    """Seconds that its lock delay still lasts; 0 where there is none."""
+    """Returns the seconds that remain of a lock's lock delay, or 0 if it has none."""
     return max(0, info.delayed_until_ms - info.clock_ms) / 1000
 
 
 def is_free(info: "LockInfo") -> bool:
-    """Not held, nobody waits, no lock delay."""
+    """Returns whether a lock has no holders, no waiters and no lock delay."""
     return not (info.holders_count or info.waiters_count or info.delayed_until_ms)
 
 
 def state_line(info: "LockInfo") -> str:
-    """One lock in a sentence."""
+    """Returns a one-line summary of a lock, such as `db/main: held, 2 waiters`."""
     parts = []
     if info.holders_count:
         shared = info.holders[0].mode == SHARED
@@ -92,11 +96,11 @@ def state_line(info: "LockInfo") -> str:
     return f"{escaped(info.name)}: {', '.join(parts)}"
 
 
-# ---- JSON: the names are those of lockd_client's values
+# ---- JSON, whose fields are those of lockd_client's dataclasses
 
 
 def as_json(content: object) -> str:
-    """One line, in ASCII: no name can move a terminal's cursor."""
+    """Serialises a value as one line of ASCII JSON, so that a lock name cannot send control codes to a terminal."""
     return json.dumps(content)
 
 

@@ -1,4 +1,4 @@
-"""How far a piece of work is: a line that changes on a terminal, and nothing elsewhere."""
+"""Shows a progress bar on stderr if that is a terminal, and nothing otherwise."""
 
 import sys
 import threading
@@ -16,7 +16,7 @@ _CLEAR = "\r\x1b[K"
 
 
 class Progress:
-    """On stderr, below the lines that say() prints on stdout."""
+    """A context manager that keeps a progress bar on stderr, below the lines that `print_line()` writes to stdout."""
 
     def __init__(self) -> None:
         self._is_shown = terminal.is_terminal(sys.stderr)
@@ -27,14 +27,14 @@ class Progress:
         self._thread = threading.Thread(target=self._tick, name="lockd-progress", daemon=True)
 
     def say(self, line: str) -> None:
-        """Raises OSError."""
+        """Prints a line on stdout, above the progress bar."""
         with self._lock:
             self._clear()
             click.echo(line)
             self._draw()
 
     def set(self, text: str, done: int, all: int) -> None:
-        """text: what is going on."""
+        """Updates the progress bar. `text` describes the current activity."""
         with self._lock:
             self._text, self._done, self._all = text, done, all
             self._clear()
@@ -69,7 +69,7 @@ class Progress:
 
 
 def bar(text: str, done: int, all: int, seconds: float) -> str:
-    """[======>             ] 1 of 3, 45s: copy"""
+    """Formats a progress bar, such as `[======>             ] 1 of 3, 45s: copy`."""
     filled = BAR * done // all if all else 0
     head = "" if filled >= BAR else ">"
     head = f"[{'=' * filled}{head}{' ' * (BAR - filled - len(head))}] {done} of {all}, {duration(seconds)}: "

@@ -1,4 +1,4 @@
-"""Tables of locks, of those who hold them and of those who wait."""
+"""Formats the tables of holders and waiters that `lockd list` and `lockd info` print."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 _LISTED = ("NAME", "POSITION", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON")
 _HELD = ("TOKEN", "MODE", "OWNER", "IDENTITY", "AGE", "REMAINING", "SESSION", "COUNT", "LOCKS", "REASON", "METADATA")
 _WAITING = ("POSITION", "MODE", "OWNER", "IDENTITY", "AGE", "TIMEOUT IN", "SESSION", "REASON", "METADATA")
-_FLEXIBLE = ("NAME", "OWNER", "IDENTITY", "REASON", "METADATA")  # what callers chose, and may be long
+_FLEXIBLE = ("NAME", "OWNER", "IDENTITY", "REASON", "METADATA")  # Clients choose these values, so they may be long.
 
 INDENT = "  "
-"""Before the lines of a table that has a heading."""
+"""The indentation of a table that stands under a title."""
 
 
 def listed(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> list[str]:
-    """Locks in the order of their names; of each its holders, then its waiters in the order of their turns."""
+    """Returns the table of `lockd list`, sorted by name, with each lock's holders and then its waiters in order."""
     shared = _any_shared(holders) or _any_shared(waiters)
     rows = [
         (
@@ -63,7 +63,7 @@ def listed(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> lis
 
 
 def holders_table(holders: "Sequence[Holder]") -> list[str]:
-    """All there is to know of them: nothing is shortened."""
+    """Returns the table of holders for `lockd info`. No value in it is ever shortened."""
     shared = _any_shared(holders)
     rows = [
         (
@@ -85,7 +85,7 @@ def holders_table(holders: "Sequence[Holder]") -> list[str]:
 
 
 def waiters_table(waiters: "Sequence[Waiter]", clock_ms: int) -> list[str]:
-    """In the order of their turns, the next one first."""
+    """Returns the table of waiters for `lockd info`, in queue order."""
     rows = [
         (
             str(each.position + 1),

@@ -1,4 +1,7 @@
-"""What stands at the other end of stdout and stderr: a terminal, where people read, or a program."""
+"""Detects terminals, and writes messages, prompts and wrapped text to them.
+
+Writing to stderr never raises here, even if stderr is closed or full, or is a terminal that has been hung up.
+"""
 
 import math
 import os
@@ -14,16 +17,17 @@ import click
 from lockd.cli import exits
 from lockd.cli.output.text import wrapped
 
-_STOPS_WRITERS = {signal.SIGTTOU}  # in the background of a terminal with `stty tostop`, unless it is blocked
+_STOPS_WRITERS = {signal.SIGTTOU}
+"""Unless it is blocked, this signal stops a background process that writes to a terminal with `stty tostop`."""
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """False where it was closed, too."""
+    """Returns whether a stream is open and is a terminal."""
     return stream is not None and not stream.closed and stream.isatty()
 
 
 def width() -> float:
-    """Of the lines on stdout. Infinite where a program reads them: it gets every text whole."""
+    """Returns the width of the terminal on stdout. For a pipe or a file it is infinite, so nothing is shortened."""
     if not is_terminal(sys.stdout):
         return math.inf
     try:
@@ -39,7 +43,7 @@ def print_wrapped(*lines: str) -> None:
 
 
 def _asked() -> float:
-    """What the terminal says of itself; 0 where it does not know."""
+    """Returns the width that the terminal reports, or infinity if it reports none."""
     try:
         return os.get_terminal_size(sys.stdout.fileno()).columns or math.inf
     except OSError:
@@ -47,22 +51,23 @@ def _asked() -> float:
 
 
 def say(text: str) -> None:
+    """Prints a line on stderr, and ignores a failure to do so."""
     tell(lambda: click.echo(text, err=True))
 
 
 def stamp() -> str:
-    """The date and the time of day, for what may stand in a log."""
+    """Returns the current local date and time, for messages that may end up in a log."""
     return time.strftime("%Y-%m-%d %H:%M:%S")
 
 
 def clock(later: float = 0.0) -> str:
-    """The time of day, in so many seconds."""
+    """Returns the local time of day that is `later` seconds from now."""
     return time.strftime("%H:%M:%S", time.localtime(time.time() + later))
 
 
 def tell(show: Callable[[], object]) -> None:
-    """show: writes to stderr. Where nobody can be told any more, the exit code says it all the same."""
-    if sys.stderr is None:  # it was closed; click would show some errors on stdout then
+    """Calls `show`, which writes to stderr. A failure is ignored, because the exit code still reports the outcome."""
+    if sys.stderr is None:  # stderr is closed, and click would print some errors on stdout instead.
         return
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _STOPS_WRITERS)
     try:
@@ -74,8 +79,9 @@ def tell(show: Callable[[], object]) -> None:
 
 
 def give_up(stream: TextIO | None) -> None:
-    """What is left in its buffer cannot be written: the interpreter must not try, or it ends with 120. None: it was
-    closed.
+    """Redirects a stream that can no longer be written to /dev/null.
+
+    Otherwise the interpreter would try to flush its buffer at exit, fail, and change the exit code to 120.
     """
     if stream is not None:
         with suppress(OSError):

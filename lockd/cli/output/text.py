@@ -1,4 +1,4 @@
-"""What people read: durations, tables, words for a shell. Pure."""
+"""Formats durations, times, tables and shell arguments. Nothing in this module does I/O."""
 
 import math
 import shlex
@@ -9,16 +9,17 @@ from datetime import datetime, timedelta
 from lockd.escape import escaped
 
 CUT = "…"
-"""Stands for what was left out of the middle of a text."""
+"""This character replaces the middle of a value that was shortened."""
 
 _TENTHS_BELOW_S = 10.0
 _NO_WIDTH = ("Mn", "Me", "Cf")
 _GAP = "  "  # between two columns
-_LEAST = 10  # columns of a terminal that a shortened cell keeps
+_LEAST = 10
+"""A cell is never shortened to fewer than this many terminal columns."""
 
 
 def duration(seconds: float) -> str:
-    """The two largest units: 0.4s, 45s, 1m03s, 2h05m, 3d04h."""
+    """Formats a duration with its two largest units, such as 0.4s, 45s, 1m03s, 2h05m or 3d04h."""
     if 0 < seconds < _TENTHS_BELOW_S:
         return f"{seconds:.1f}s"
     whole = max(0, int(seconds))
@@ -29,7 +30,7 @@ def duration(seconds: float) -> str:
 
 
 def since(age: float) -> str:
-    """The moment so many seconds ago, in this host's time zone: 14:05 CET, or 16 Dec 14:05 CET on another day."""
+    """Formats the local time `age` seconds ago, as `14:05 CET`, or as `16 Dec 14:05 CET` if that is another day."""
     today = datetime.now().astimezone()
     then = today - timedelta(seconds=age)
     return f"{then:%H:%M %Z}" if then.date() == today.date() else f"{then.day} {then:%b %H:%M %Z}"
@@ -52,12 +53,12 @@ def _column(character: str) -> int:
 
 
 def columns(text: str) -> int:
-    """How many columns of a terminal it takes."""
+    """Returns the number of terminal columns that a string occupies."""
     return len(text) if text.isascii() else sum(map(_column, text))
 
 
 def shortened(text: str, width: int) -> str:
-    """At most so many columns wide: names and owners differ at their ends, so the middle is left out."""
+    """Shortens a string to `width` columns. It cuts the middle, because names and owners differ at their ends."""
     if columns(text) <= width:
         return text
     tail = (width - 1) // 2
@@ -65,6 +66,7 @@ def shortened(text: str, width: int) -> str:
 
 
 def _first(characters: Iterable[str], width: int) -> str:
+    """Returns the leading characters that fit in `width` columns."""
     kept = ""
     for each in characters:
         width -= _column(each)
@@ -83,11 +85,11 @@ def aligned(
     spare: Sequence[str] = (),
     last_resort: Sequence[str] = (),
 ) -> list[str]:
-    """One line a row, each column as wide as its widest cell. Columns with nothing in them are left out.
+    """Formats a table with one line for each row. Columns that are empty in every row are left out.
 
-    Where the lines are wider than `width`, columns of `spare` are left out in their order, then cells of the columns in
-    `flexible` are shortened, those of the first of them the least. A table that is still too wide becomes a block of
-    lines for each row.
+    If the table is wider than `width`, the columns in `spare` are dropped, in that order. Then the cells of the columns
+    in `flexible` are shortened, and then the columns in `last_resort` are dropped. If it still does not fit, each row
+    becomes a block of lines.
     """
     kept = [column for column in range(len(headings)) if any(row[column] for row in rows) or not rows]
     cells = [[row[column] for column in kept] for row in (headings, *rows)]
@@ -121,7 +123,10 @@ def _total(widths: Sequence[int]) -> int:
 
 
 def _squeeze(widths: list[int], places: Sequence[int], width: float) -> None:
-    """The widest first, one column at a time. The first of the places keeps twice as much as the others."""
+    """Narrows the columns at `indexes` in place, widest first, until the table fits.
+
+    The first of them stays twice as wide as the others.
+    """
     while _total(widths) > width:
         weights = {
             place: widths[place] * (1 if place == places[0] else 2) for place in places if widths[place] > _LEAST
@@ -132,7 +137,7 @@ def _squeeze(widths: list[int], places: Sequence[int], width: float) -> None:
 
 
 def _blocks(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    """A line for each cell, and an empty one between two rows."""
+    """Formats a table as one `HEADING  value` line for each cell, with an empty line between rows."""
     side = max(map(columns, headings))
     lines: list[str] = []
     for row in rows:
@@ -161,7 +166,7 @@ def wrapped(line: str, width: float) -> list[str]:
 
 
 def shell_word(text: str) -> str:
-    """As it can be pasted into bash."""
+    """Quotes a string as one word for bash, and escapes any unprintable characters."""
     if text.isprintable():
         return shlex.quote(text)
     return "$'" + escaped(text).replace("'", "\\'") + "'"

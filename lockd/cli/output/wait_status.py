@@ -1,4 +1,4 @@
-"""What somebody at a terminal reads while they wait for a lock: who has it, and when it is their turn."""
+"""Shows a user who waits for a lock at a terminal who holds it, and their position in the queue."""
 
 import threading
 from collections.abc import Iterator, Sequence
@@ -13,14 +13,15 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Holder, Lock, LockdClient, LockInfo
 
-FIRST_LOOK_S = 0.3  # who gets the lock sooner reads nothing
-LOOK_S = 2.0  # between two looks
+FIRST_LOOK_S = 0.3
+"""The delay before the first status line. A shorter wait prints nothing."""
+LOOK_S = 2.0
 HOLDERS_SAID = 2
 
 
 @contextmanager
 def told(client: "LockdClient", lock: "Lock", names: Sequence[str]) -> Iterator[None]:
-    """Inside, a thread writes to stderr for whom this thread waits in lock.acquire(), and again when that changes."""
+    """Prints the status of the wait on stderr while the block waits in `lock.acquire()`, and whenever it changes."""
     over = threading.Event()
     telling = _Telling(client, lock.agent, names, over)
     threading.Thread(target=telling.tell, name="lockd-queue", daemon=True).start()
@@ -31,6 +32,8 @@ def told(client: "LockdClient", lock: "Lock", names: Sequence[str]) -> Iterator[
 
 
 class _Telling:
+    """Polls the wanted locks from a background thread, and prints a line whenever their state changes."""
+
     def __init__(self, client: "LockdClient", agent: str, names: Sequence[str], over: threading.Event) -> None:
         self._client, self._agent, self._names, self._over = client, agent, names, over
 
@@ -44,7 +47,7 @@ class _Telling:
             last, pause = now, LOOK_S
 
     def _look(self) -> tuple[object, str]:
-        """What a change of is worth a new line, and the line."""
+        """Returns a value that differs whenever a new status line is due, and that line."""
         from lockd_client import LockdError
 
         try:
@@ -57,12 +60,12 @@ class _Telling:
         return _state(info, before), _line(info, before)
 
     def _before(self, info: "LockInfo") -> int | None:
-        """How many are before this one in the queue; None where it is not among the waiters that were answered."""
+        """Returns the number of waiters ahead of ours, or None if ours is not among those that the node returned."""
         return next((each.position for each in info.waiters if each.agent == self._agent), None)
 
 
 class Change:
-    """Of what is in the way of a lock that nobody here wants to have: a line for each."""
+    """Prints a status line for `lockd wait` whenever the lock's holders or its number of waiters change."""
 
     def __init__(self) -> None:
         self._last: object = None
@@ -79,6 +82,7 @@ class Change:
 
 
 def _state(info: "LockInfo", before: int | None) -> object:
+    """Returns the parts of a lock's state whose change is worth a new status line."""
     return info.name, [holder.token for holder in info.holders], before
 
 

@@ -1,16 +1,16 @@
-"""The process that `lockd run` looks after, and what that has started.
+"""Manages the child process of `lockd run`, and the processes that it starts in turn.
 
-It is forked before anything else, while this process has one thread and has not loaded gRPC, and waits to be told to
-become the command. It has a process group of its own, so that all of it can be ended, and the terminal, where the
-command has one: job control is passed on both ways.
+The child is forked first, while this process has one thread and has not loaded gRPC. It waits on a pipe until the lock
+is held, and then executes the command. It has its own process group, so that the whole group can be killed. It also
+gets the terminal, if there is one, and job control is relayed in both directions.
 
-What the command has started is its *rest*, in whatever process group. A daemon is no part of it: a process that has
-begun a session of its own, or was started by one. Linux makes this process the parent of those whose parent has ended,
-so that none is lost sight of. Elsewhere only the command's process group is known.
+The *tracked* processes are the command and its descendants, in any process group, except daemons. A daemon is a process
+that has started its own session, or a descendant of one. On Linux this process is a subreaper, so it also tracks
+orphaned descendants. Elsewhere, only the command's process group is known.
 
-su, sudo and `setsid --wait` run a program in a session of its own too, and wait for it. Nothing tells such a program
-from a daemon as long as the process that started it is there. So both end when the lock is lost, and are stopped when
-the command is.
+su, sudo and `setsid --wait` also run a program in its own session, and wait for it. Such a program cannot be
+distinguished from a daemon whose parent is still running. So both are killed when the lock is lost, and stopped when
+the command is stopped.
 """
 
 import contextlib
@@ -28,26 +28,31 @@ from lockd.escape import escaped
 
 CANNOT_RUN = 126
 NOT_FOUND = 127
-BY_SIGNAL = 128  # above it: which one ended the command
+BY_SIGNAL = 128
+"""A command that is killed by signal N has the exit code BY_SIGNAL + N, as in a shell."""
 
 _IS_LINUX = sys.platform == "linux"
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _ENVIRONMENT_MAX = 1 << 20
-_LEFT_TO_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))  # which ignores them; a command must not
+_LEFT_TO_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
+"""Python ignores these signals. The command must not inherit that, so their default action is restored."""
 
 
 class Child:
-    """command: not empty."""
+    """A forked process that executes a command once `start()` is called."""
 
     def __init__(self, command: list[str]) -> None:
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # ignored, as some parents leave it, no exit code would be kept
+        # Some parents leave SIGCHLD ignored, which would discard the exit code.
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._others = {os.getpgrp()} | {process.group for process in _started()}
-        """The groups of what a shell had started before it became this process."""
+        """The process groups that are not the command's: our own, and those that a shell started before it exec'd us.
+        """
         if _IS_LINUX:
             ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         self._terminal = next((fd for fd in (0, 1, 2) if os.isatty(fd)), None)
-        self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))  # who is at the other end, as a pager, may need it too
+        # In a pipeline, another process such as a pager may need the terminal too.
+        self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
         self._waits, self._go = os.pipe()
         parent = os.getpid()
         self.pid = os.fork()
@@ -55,40 +60,42 @@ class Child:
             os.close(self._go)
             _become(command, self._waits, parent)
         os.close(self._waits)
-        with contextlib.suppress(OSError):  # it was quicker, or has ended
+        with contextlib.suppress(OSError):  # The child has already done this, or has exited.
             os.setpgid(self.pid, self.pid)
         self.runs = False
         self.is_stopped = False
         self.code: int | None = None
         self._stopped_apart: list[int] = []
         self._sessions = {os.getsid(0)}
-        """Those whose processes are no daemons."""
+        """Processes in these sessions are tracked. Those in any other session count as daemons."""
 
     def go(self, environment: Mapping[str, str]) -> None:
-        """environment: in addition to this process's."""
+        """Lets the child execute the command, with `environment` added to the inherited variables."""
         self.runs = True
         if self._wants_terminal:
             self._give_terminal()
         text = b"".join(_packed(part) for pair in environment.items() for part in pair)
-        with contextlib.suppress(BrokenPipeError), open(self._go, "wb") as go:  # ended by a signal before it began
+        # A signal may already have killed the child.
+        with contextlib.suppress(BrokenPipeError), open(self._go, "wb") as go:
             go.write(text + _packed(""))
 
     def give_up(self) -> None:
-        """It ends without having become the command."""
+        """Makes the child exit without executing the command, and reaps it."""
         os.close(self._go)
         with contextlib.suppress(ChildProcessError):
             os.waitpid(self.pid, 0)
 
     def signal(self, number: int) -> bool:
-        """To the command's process group; once the command has ended, to its rest. False where that is not allowed: a
-        command may have become another user's.
+        """Sends a signal to the command's process group or, once the command has exited, to the tracked processes.
+
+        It returns false if permission is denied, which happens if the command has switched to another user.
         """
-        if self.code is not None:  # the group may have ended, and its number may be another's
+        if self.code is not None:  # The group may be gone, and its ID may have been reused.
             return False not in [_sent(os.kill, process.pid, number) for process in self.rest()]
         return _sent(os.killpg, self.pid, number)
 
     def signal_all(self, number: int) -> bool:
-        """The same, and to those of the rest that have left the group, as `timeout` does."""
+        """Works like `signal()`, but also reaches tracked processes that have left the group, as `timeout` does."""
         allowed = self.signal(number)
         if self.code is None:
             for process in self._apart():
@@ -96,26 +103,30 @@ class Child:
         return allowed
 
     def end(self, number: int) -> bool:
-        """When the lock is lost, or soon will be. To all that signal_all() reaches, and to those who have begun a
-        session of their own while the process that started them is still there. From now on these are no daemons.
+        """Sends a signal to everything that must not outlive the lock, and returns false if permission is denied.
+
+        Beyond `signal_all()`, this reaches processes in their own session whose parent is still running. From now on,
+        those are tracked and no longer count as daemons.
         """
         self._sessions |= {process.session for process in self._attached()}
         return self.signal_all(number)
 
     def rest(self) -> list[Process]:
-        """What the command has started and what is still there, itself included."""
+        """Returns the tracked processes that are still alive, including the command itself."""
         found = [process for process in self._descendants() if process.session in self._sessions]
         if found or (_IS_LINUX and not _has_children()):
             return found
         return [group_of(self.pid)] if self._has_hidden() else []
 
     def daemons(self) -> list[Process]:
-        """What it has started and what has left its session."""
+        """Returns the command's descendants that have left its session."""
         return [process for process in self._descendants() if process.session not in self._sessions]
 
     def look(self) -> bool:
-        """True where it was stopped from the terminal, as by Ctrl-Z. Then, and once it has ended, this process has the
-        terminal; `code` is what the command ended with.
+        """Collects the status changes of child processes, and returns whether job control (Ctrl-Z) stopped the command.
+
+        If the command was stopped or has exited, this process takes the terminal back. After the exit, `code` is its
+        exit code.
         """
         was_stopped = False
         while changed := self._next_change():
@@ -128,11 +139,11 @@ class Child:
                 ended = os.waitstatus_to_exitcode(status)
                 self.code = ended if ended >= 0 else BY_SIGNAL - ended
                 self.take_terminal()
-                self._wants_terminal = False  # unless its rest asks for it
+                self._wants_terminal = False  # Its background processes may still ask for it.
         return was_stopped
 
     def stop(self) -> None:
-        """All of it, whatever that does with signals."""
+        """Stops the command and its descendants with SIGSTOP, which they cannot ignore, and takes the terminal back."""
         apart = (process for process in self._attached() if process.group != self.pid)
         self._stopped_apart = [process.pid for process in apart if not process.is_stopped]
         for pid in self._stopped_apart:
@@ -141,7 +152,7 @@ class Child:
         self.take_terminal()
 
     def resume(self) -> None:
-        """After it was stopped."""
+        """Continues the processes that `stop()` stopped, and gives the terminal back to the command if it wants it."""
         if self._wants_terminal:
             self._give_terminal()
         for pid in self._stopped_apart:
@@ -149,7 +160,10 @@ class Child:
         self._continue()
 
     def lend_terminal(self) -> bool:
-        """To others of this process's job, until the command asks for it. Whether it had it."""
+        """Takes the terminal from the command for the rest of our job, such as a pager, until the command asks again.
+
+        It returns whether the command had the terminal.
+        """
         if not self.take_terminal():
             return False
         self._wants_terminal = False
@@ -160,7 +174,7 @@ class Child:
         self.signal(signal.SIGCONT)
 
     def _next_change(self) -> tuple[int, int] | None:
-        """Of a process that has this one for its parent: its id and status."""
+        """Returns the process ID and wait status of a child that has exited or stopped, without blocking."""
         try:
             pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
         except ChildProcessError:
@@ -170,13 +184,13 @@ class Child:
         return (pid, status) if pid else None
 
     def _apart(self) -> list[Process]:
-        """Those of the rest that have left the command's process group, while the command runs."""
+        """Returns the tracked processes outside of the command's process group, as long as the command is running."""
         if self.code is not None or not _IS_LINUX:
             return []
         return [process for process in self.rest() if process.group != self.pid]
 
     def _attached(self) -> list[Process]:
-        """The rest, and sessions that were begun below it by processes that are still there."""
+        """Returns the tracked processes, plus those in new sessions whose parents are still running."""
         found = self._descendants()
         sessions, pids = set(self._sessions), set[int]()
         while more := [
@@ -189,7 +203,10 @@ class Child:
         return [process for process in found if process.pid in pids]
 
     def _has_hidden(self) -> bool:
-        """Whether its process group has processes that no /proc shows: there is none, or it hides other users'."""
+        """Returns whether the command's group has processes that we cannot list.
+
+        That happens if there is no /proc, or if it hides the processes of other users.
+        """
         try:
             os.killpg(self.pid, 0)
         except PermissionError:
@@ -204,12 +221,13 @@ class Child:
     # ---- the terminal
 
     def _was_stopped(self, number: int) -> bool:
-        if number == signal.SIGSTOP:  # not by job control: whoever has it go on may tell it alone
+        """Handles a stop by signal `number`, and returns whether the whole job should stop too."""
+        if number == signal.SIGSTOP:  # This is not job control. Whoever sent it may continue only the command.
             return False
-        if number in (signal.SIGTTIN, signal.SIGTTOU):  # it asks for it
+        if number in (signal.SIGTTIN, signal.SIGTTOU):  # The command tried to use the terminal.
             self._wants_terminal = True
             if self._terminal is None:
-                self._terminal = _controlling_terminal()  # which it has opened by itself, as for a password
+                self._terminal = _controlling_terminal()  # It opened /dev/tty itself, for example to read a password.
             if self._give_terminal():
                 self._continue()
                 return False
@@ -217,42 +235,45 @@ class Child:
         return self._terminal is not None
 
     def take_terminal(self) -> bool:
-        """Whether the command had it."""
+        """Takes the terminal back from the command, and returns whether the command had it."""
         if self._foreground() != self.pid:
             return False
         self._set_foreground(os.getpgrp())
         return True
 
     def _give_terminal(self) -> bool:
-        """Whether this process had it to give."""
+        """Gives the terminal to the command if this process has it, and returns whether it did."""
         if self._foreground() != os.getpgrp():
             return False
         self._set_foreground(self.pid)
         return True
 
     def _foreground(self) -> int | None:
-        """The group that has the terminal; None: there is none, it is another session's, or it was hung up."""
+        """Returns the terminal's foreground process group.
+
+        It returns None if there is no terminal, if it belongs to another session, or if it was hung up.
+        """
         try:
             return None if self._terminal is None else os.tcgetpgrp(self._terminal)
         except OSError:
             return None
 
     def _set_foreground(self, group: int) -> None:
-        """Who is in the background may do it only where this signal is blocked."""
+        """Makes a group the terminal's foreground group. A background process must block SIGTTOU to do so."""
         assert self._terminal is not None
         before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
-        with contextlib.suppress(OSError):  # the group, or the terminal, has gone
+        with contextlib.suppress(OSError):  # The group or the terminal is gone.
             os.tcsetpgrp(self._terminal, group)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def _started(*, but_groups: Set[int] = frozenset()) -> list[Process]:
-    """All that this process has started, or has become the parent of; on Linux."""
+    """Returns the living descendants of this process, including adopted orphans. Outside Linux, it returns none."""
     return below(os.getpid(), but_groups=but_groups) if _IS_LINUX and _has_children() else []
 
 
 def _has_children() -> bool:
-    """Mostly it has none any more, and this is cheaper than a look at all processes."""
+    """Returns whether this process has children. Usually it has none left, which saves a scan of /proc."""
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     except ChildProcessError:
@@ -261,12 +282,12 @@ def _has_children() -> bool:
 
 
 def _sent(send: Callable[[int, int], None], to: int, number: int) -> bool:
-    """False where it is not allowed."""
+    """Sends a signal with `send`, and returns false only if permission is denied."""
     try:
         send(to, number)
     except PermissionError:
         return False
-    except ProcessLookupError:  # it has ended
+    except ProcessLookupError:  # The process has exited.
         pass
     return True
 
@@ -274,14 +295,14 @@ def _sent(send: Callable[[int, int], None], to: int, number: int) -> bool:
 def _is_pipe(fd: int) -> bool:
     try:
         return stat.S_ISFIFO(os.fstat(fd).st_mode)
-    except OSError:  # it is closed
+    except OSError:  # The descriptor is closed.
         return False
 
 
 def _controlling_terminal() -> int | None:
     try:
         return os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY)
-    except OSError:  # there is none
+    except OSError:  # There is no controlling terminal.
         return None
 
 
@@ -303,15 +324,16 @@ def _unpacked(text: bytes) -> list[str]:
 
 
 def _become(command: list[str], waits: int, parent: int) -> NoReturn:
+    """Runs in the forked child: waits for the environment on a pipe, and then executes the command."""
     try:
         _detach(parent)
         with open(waits, "rb") as told:
             parts = _unpacked(told.read(_ENVIRONMENT_MAX))
-        if not parts:  # it was never told
+        if not parts:  # The parent closed the pipe without starting the command.
             os._exit(0)
         os.environ.update(zip(parts[:-1:2], parts[1:-1:2], strict=True))
         _exec(command)
-    except BaseException as error:  # noqa: BLE001  # nothing of the parent's may run here
+    except BaseException as error:  # noqa: BLE001  # The parent's code must never run in the child.
         _end(escaped(repr(error)), CANNOT_RUN)
 
 
@@ -321,7 +343,7 @@ def _detach(parent: int) -> None:
         signal.signal(number, signal.SIG_DFL)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-    if _IS_LINUX:  # who cannot be told that the lock is lost must not go on
+    if _IS_LINUX:  # If the parent dies, nothing would stop the command when the lock is lost.
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != parent:
             os._exit(CANNOT_RUN)
@@ -329,7 +351,7 @@ def _detach(parent: int) -> None:
 
 def _exec(command: list[str]) -> NoReturn:
     try:
-        os.execvp(command[0], command)  # noqa: S606  # what the user asked for
+        os.execvp(command[0], command)  # noqa: S606  # Running the user's command is the purpose.
     except FileNotFoundError:
         why, code = "not found", NOT_FOUND
     except OSError as error:

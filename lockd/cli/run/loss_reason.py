@@ -1,4 +1,4 @@
-"""Who or what has ended a hold, as the cluster's events tell it."""
+"""Finds out from the cluster's events why `lockd run` lost its lock."""
 
 import queue
 import threading
@@ -13,13 +13,16 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Event, LockdClient
 
-EVENTS_S = 2.0  # how long it may take to learn that
-_EVENTS_BACK = (100_000, 10_000, 1000, 100)  # how far to look back for that; nodes keep a bounded number
+EVENTS_S = 2.0
+"""The search for the reason is abandoned after this long."""
+_EVENTS_BACK = (100_000, 10_000, 1000, 100)
+"""The search starts this many events back. Nodes keep a limited number, so smaller values are tried in turn."""
 
 
 def how_it_ended(client: "LockdClient", names: Sequence[str], token: int) -> str:
-    """Such as `the lock a was broken by ann@web1:7 at 03:12:07, 5.0s ago: its host is gone`; where nobody knows, `the
-    lock a was lost`.
+    """Describes how a hold ended, such as `the lock a was broken by ann@web1:7 at 03:12:07, 5.0s ago: host is down`.
+
+    If the reason cannot be found in time, the description is just `the lock a was lost`.
     """
     from lockd_client import LockdError
 
@@ -28,7 +31,7 @@ def how_it_ended(client: "LockdClient", names: Sequence[str], token: int) -> str
     found: queue.SimpleQueue[str] = queue.SimpleQueue()
 
     def look() -> None:
-        with suppress(LockdError):  # the loss is told all the same
+        with suppress(LockdError):  # The loss is still reported, without a reason.
             found.put(_ending(client, names[0], token))
 
     threading.Thread(target=look, daemon=True).start()

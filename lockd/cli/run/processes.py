@@ -1,4 +1,4 @@
-"""The processes that a command has started, as Linux shows them in /proc."""
+"""Lists the descendants of a process from Linux's /proc."""
 
 import os
 from collections import defaultdict
@@ -14,7 +14,7 @@ _DEAD = "ZXx"
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """As it was at one moment. pid below 0: all of that process group, of which no more is known."""
+    """A snapshot of one process. A negative `pid` represents a whole process group whose members are unknown."""
 
     pid: int
     name: str
@@ -28,13 +28,13 @@ class Process:
         return self.state in _STOPPED
 
     def described(self) -> str:
-        """Its command line, shortened, and its id."""
+        """Describes the process for a message, by its shortened command line and its ID."""
         if self.pid < 0:
             return f"the process group {-self.pid}"
         try:
             with open(f"/proc/{self.pid}/cmdline", "rb") as file:
                 words = os.fsdecode(file.read(4096)).rstrip("\0").replace("\0", " ")
-        except OSError:  # it has ended
+        except OSError:  # The process has exited.
             words = ""
         text = escaped(words or self.name)
         shown = text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 1] + "…"
@@ -42,12 +42,14 @@ class Process:
 
 
 def group_of(pid: int) -> Process:
+    """Returns a placeholder for a process group whose members cannot be listed."""
     return Process(-pid, "", "", 0, pid, 0)
 
 
 def below(pid: int, *, but_groups: Set[int] = frozenset()) -> list[Process]:
-    """The living processes that this one has started, and those that they have started; none without a /proc.
-    but_groups: process groups that are left out, with all that they have started.
+    """Returns the living descendants of a process, or none if there is no /proc.
+
+    The processes in `except_groups` are skipped, together with their descendants.
     """
     children = defaultdict(list)
     for process in _all():
@@ -71,7 +73,7 @@ def _all() -> Iterator[Process]:
             try:
                 with open(f"/proc/{name}/stat", encoding="utf-8", errors="replace") as file:
                     text = file.read()
-            except OSError:  # it has ended
+            except OSError:  # The process has exited.
                 continue
             command, _, rest = text.partition("(")[2].rpartition(")")
             state, parent, group, session = rest.split(maxsplit=4)[:4]

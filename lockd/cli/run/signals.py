@@ -1,4 +1,4 @@
-"""The signals that `lockd run` gets: which are the command's, which stop both, and how they wake one that sleeps."""
+"""Handles the signals that `lockd run` receives: it forwards them, relays job control, and wakes the supervisor."""
 
 import contextlib
 import os
@@ -16,27 +16,30 @@ _ENDS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _PASSED_ON = (*_ENDS, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 _STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
-UNSTOPPED_S = 0.1  # how long it takes for sure that a process which is to stop has not
+UNSTOPPED_S = 0.1
+"""If this process gets no SIGCONT within this time after it signalled itself to stop, it was never stopped."""
 
 
 class Signals:
-    """A context. Those that end a program interrupt the wait for the lock; once the command runs, it gets them, and
-    once it has ended its rest does.
+    """A context manager that installs the signal handlers of `lockd run`.
+
+    Before the command starts, a terminating signal interrupts the wait for the lock. Afterwards, signals are forwarded
+    to the command or, once it has exited, to its background processes.
     """
 
     def __init__(self, child: Child) -> None:
         self.ended_by = 0
-        """Which signal was to end a program when the command had ended already; 0: none."""
+        """The terminating signal that arrived after the command had exited, or 0 if there was none."""
         self.is_over = False
-        """The command has ended, and so has what was to end with it."""
+        """This is true once the command and the background processes that keep the lock have all exited."""
         self.stops = 0
-        """Which signal was to stop this process, in job_control(); 0: none."""
+        """The stop signal that arrived inside `job_control()` and has not been handled yet, or 0."""
         self._child = child
         self._went_on = False
         self._before: dict[int, Any] = {}
         self._writing = threading.Lock()
         self._is_open = True
-        self._heard, self._told = os.pipe()  # told of a signal, or of anything else: read to sleep until then
+        self._heard, self._told = os.pipe()  # A byte written to this pipe wakes sleep().
         for end in (self._heard, self._told):
             os.set_blocking(end, False)
 
@@ -62,13 +65,13 @@ class Signals:
     # ---- sleep
 
     def sleep(self, seconds: float) -> None:
-        """Until a signal came, or wake() was called, or so long."""
+        """Sleeps until a signal arrives, `wake()` is called, or `seconds` have passed."""
         if select.select([self._heard], [], [], max(0.0, seconds))[0]:
             os.read(self._heard, 4096)
 
     def wake(self) -> None:
-        """At any moment and in any thread: after the end too, when the descriptor may be that of another file."""
-        with self._writing, contextlib.suppress(BlockingIOError):  # it is full: who sleeps wakes anyway
+        """Interrupts `sleep()`. Any thread may call it, even after the context has closed the pipe."""
+        with self._writing, contextlib.suppress(BlockingIOError):  # A full pipe wakes the sleeper anyway.
             if self._is_open:
                 os.write(self._told, b"\0")
 
@@ -76,7 +79,7 @@ class Signals:
 
     @contextlib.contextmanager
     def job_control(self) -> Iterator[None]:
-        """What would stop this process is noted in `stops`, so that the command can be stopped first."""
+        """Records stop signals in `pending_stop` instead of stopping, so that the command can be stopped first."""
         stops = [each for each in _STOPS if signal.getsignal(each) is not signal.SIG_IGN]
         before: dict[int, Any] = {each: signal.signal(each, self._is_to_stop) for each in stops}
         before[signal.SIGCONT] = signal.signal(signal.SIGCONT, self._goes_on)
@@ -88,15 +91,18 @@ class Signals:
 
     @contextlib.contextmanager
     def stopping(self, number: int, *, whole_job: bool) -> Iterator[None]:
-        """By this signal, which stops this process where the context ends, unless it is told to go on before; with
-        whole_job the others of its group too, at once. The context ends once it was told to go on; soon, where nobody
-        could tell it, so that it does not stop: in a group without a shell, or where the signal is ignored.
+        """Stops this process with signal `number` at the end of the block, unless SIGCONT arrives before then.
+
+        With `whole_job`, the other processes of its group get the signal immediately. The block is left once this
+        process is continued. It is left after a short delay if the process does not stop at all, which happens if the
+        signal is ignored or the process group is orphaned.
         """
         self._went_on = False
         handler = signal.getsignal(number)
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
         try:
-            signal.pthread_kill(threading.get_ident(), number)  # pending from here on: what lets it go on takes it away
+            # The signal stays pending while it is blocked, and a SIGCONT discards it.
+            signal.pthread_kill(threading.get_ident(), number)
             if whole_job:
                 os.kill(0, number)
             yield
@@ -111,7 +117,7 @@ class Signals:
         signal.signal(number, handler)
 
     def go_on(self) -> None:
-        """All of this process's group, after a signal that was to stop it."""
+        """Cancels a pending stop, and sends SIGCONT to this process's whole group."""
         self.stops = 0
         os.kill(0, signal.SIGCONT)
 
@@ -127,12 +133,12 @@ class Signals:
         if not self.is_over:
             pass_on = self._child.signal_all if number in _ENDS else self._child.signal
             pass_on(number)
-            if self.ended_by == signal.SIGINT:  # which a shell has its background processes ignore
+            if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
                 self._child.signal(signal.SIGTERM)
 
     def _is_to_stop(self, number: int, _frame: FrameType | None) -> None:
         self.stops = number
 
     def _goes_on(self, _number: int, _frame: FrameType | None) -> None:
-        """What was to stop it before that is over, as for the system."""
+        """Handles SIGCONT. Like the kernel, it discards any stop signal that arrived earlier."""
         self.stops, self._went_on = 0, True

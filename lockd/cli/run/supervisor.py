@@ -1,4 +1,4 @@
-"""A command that runs while a lock is held: what becomes of the one when something happens to the other."""
+"""Supervises the command of `lockd run`: keeps the lock while the command runs, and kills the command if it is lost."""
 
 import contextlib
 import os
@@ -19,18 +19,26 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Lock
 
-LOOK_S = 1.0  # the longest sleep: what the machine sleeps counts in leases, but not in timers
-DEATH_S = 5.0  # how long what was killed has to be gone
-STOP_S = 1.0  # how long the command has to stop by itself
-SETTLE_S = 0.2  # and what it has started, after that
-LEAVING_S = 0.3  # how long what the command leaves behind may take to end before anybody is told
+LOOK_S = 1.0
+"""The supervisor never sleeps longer than this, because a suspend of the machine counts for leases but not for timers.
+"""
+DEATH_S = 5.0
+"""The supervisor waits this long for killed processes to disappear."""
+STOP_S = 1.0
+"""The command gets this long to handle SIGTSTP before it is sent SIGSTOP."""
+SETTLE_S = 0.2
+"""The command's children get this much additional time to stop by themselves."""
+LEAVING_S = 0.3
+"""Background processes that exit within this time after the command are not reported."""
 
 
 @dataclass(frozen=True, slots=True)
 class Why:
-    """The command, or its rest, was ended. what: which one. at: when, as stamp() says it. is_lost: the lock was lost
-    by then, not only about to be. is_cut_off: since no node had renewed it. is_killed: False where this user may not
-    signal it.
+    """Records why and when the supervisor terminated the command or its background processes.
+
+    `what` names the processes, and `at` is the formatted time. `is_lost` means that the lock was already lost, not
+    merely about to expire. `is_cut_off` means that the cause was failed renewals. `is_killed` is false if we lacked
+    permission to kill the processes.
     """
 
     what: str
@@ -40,7 +48,9 @@ class Why:
     is_killed: bool = True
 
     def told(self, how: str) -> str:
-        """how: the lock's name where this is cut off, else how the hold has ended."""
+        """Returns the final message. `how` is the lock's name if renewals failed, and otherwise says how the hold
+        ended.
+        """
         end = f"{self.what} was killed" if self.is_killed else f"{self.what} kept running, and has now exited"
         if not self.is_cut_off:
             return f"{self.at}: {how}; {end}"
@@ -51,8 +61,10 @@ class Why:
 
 @dataclass(slots=True)
 class Holding:
-    """grace: seconds before the loss from which on the command is told to end. waits_for_rest: the lock is held until
-    all has ended that the command has started, but daemons.
+    """Watches a running command together with the lock that it runs under.
+
+    The command gets SIGTERM `grace` seconds before the lease expires. With `waits_for_background`, the lock is also
+    kept until the command's background processes have exited, except daemons.
     """
 
     child: Child
@@ -61,11 +73,14 @@ class Holding:
     grace: float
     signals: Signals
     waits_for_rest: bool
-    _ended: float = field(default=0.0, init=False)  # when the command did
-    _has_told: bool = field(default=False, init=False)  # of its rest
+    _ended: float = field(default=0.0, init=False)  # The monotonic time at which the command exited.
+    _has_told: bool = field(default=False, init=False)  # Whether its background processes were reported.
 
     def watch(self) -> Why | None:
-        """Until the command has ended, and its rest. Returns why it was ended; None: it ended by itself."""
+        """Supervises the command until it and its background processes have exited.
+
+        It returns why they had to be terminated, or None if they exited by themselves.
+        """
         why: Why | None = None
         while True:
             if self.child.look():
@@ -96,13 +111,13 @@ class Holding:
                 self.child.end(signal.SIGCONT)
 
     def code(self) -> int:
-        """What to end with. Once the command has ended: its own exit code, or the signal that has ended its rest."""
+        """Returns the exit code of `lockd run`: the command's, or 128 + N if signal N ended its background processes."""
         assert self.child.code is not None
         ended_by, self.signals.ended_by = self.signals.ended_by, 0
         return self.child.code or (BY_SIGNAL + ended_by if ended_by else 0)
 
     def tell_of_daemons(self) -> None:
-        """Which go on without the lock."""
+        """Warns on stderr about daemons that the command started, because they keep running without the lock."""
         daemons = self.child.daemons() if self.waits_for_rest and os.getpid() != 1 else []
         if daemons:
             more, go = (f" and {len(daemons) - 1} more", "They keep") if len(daemons) > 1 else ("", "It keeps")
@@ -112,15 +127,16 @@ class Holding:
             )
 
     def end(self, *, releases: bool) -> None:
-        """Whatever has happened here: the command does not go on without the lock, nor, with `releases`, the lock
-        without the command.
+        """Cleans up after an error. It kills the command, and then releases the lock if `releases` is true.
+
+        If the command cannot be killed, the lock is left to expire.
         """
         from lockd_client import LockdError
 
         if self.child.runs and not self._has_died():
-            return  # the lock ends with its ttl
+            return  # The lock will expire.
         if releases and self.lock.owned:
-            with contextlib.suppress(LockdError):  # what has happened matters more
+            with contextlib.suppress(LockdError):  # The original error matters more.
                 self.lock.release()
 
     def names(self) -> str:
@@ -130,7 +146,7 @@ class Holding:
         return self.what if self.child.code is None else f"the background work of {self.what}"
 
     def _has_died(self) -> bool:
-        """Kills the command and what it has started. Whether all of that is gone in time."""
+        """Kills the command and its descendants, and returns whether all of them have disappeared in time."""
 
         def is_gone() -> bool:
             return self.child.code is not None and not self.child.rest()
@@ -141,7 +157,7 @@ class Holding:
         return is_gone()
 
     def _wait(self, done: Callable[[], bool], seconds: float) -> None:
-        """For something that the command does, at most so long."""
+        """Polls the child processes until `done()` is true, for at most `seconds`."""
         end = time.monotonic() + seconds
         while not done() and (left := end - time.monotonic()) > 0:
             self._sleep(left)
@@ -154,12 +170,12 @@ class Holding:
     # ---- what the command has left behind
 
     def _is_over(self, was_ended: bool) -> bool:
-        """The command has ended."""
+        """Returns whether supervision can end after the command has exited. Reports any background processes once."""
         if not self.waits_for_rest:
-            if was_ended:  # what it has started may not have minded
+            if was_ended:  # Its children may have ignored SIGTERM.
                 self.child.end(signal.SIGKILL)
             return True
-        rest = self.child.rest() or self.child.rest()  # one may begin another and end while it is looked for
+        rest = self.child.rest() or self.child.rest()  # Scan twice, because a process may fork and exit during a scan.
         if not rest:
             self.child.take_terminal()
             return True
@@ -170,6 +186,7 @@ class Holding:
         return False
 
     def _left(self, rest: list[Process]) -> list[str]:
+        """Returns the message that the lock stays held for the command's background processes."""
         first = rest[0].described()
         processes = first if len(rest) == 1 else f"{len(rest)} processes, including {first}"
         until = "it exits" if len(rest) == 1 else "they exit"
@@ -184,14 +201,17 @@ class Holding:
     # ---- job control
 
     def _be_stopped(self, number: int) -> None:
-        """As others of the job were by the same signal, but not the command, which is in a group of its own."""
+        """Handles a stop signal that our job received. The command did not get it, because it has its own group."""
         if number in (signal.SIGTTIN, signal.SIGTTOU) and self.child.lend_terminal():
             self.signals.go_on()
         else:
             self._stop(number, whole_job=False)
 
     def _stop(self, number: int, *, whole_job: bool) -> None:
-        """Nobody renews the lock meanwhile. If it is lost when this process goes on, the command does not."""
+        """Stops the command and then this process, and returns when this process is continued.
+
+        The lock is not renewed in the meantime. If it has expired by then, the command is not resumed.
+        """
         with self.signals.stopping(number, whole_job=whole_job):
             if self._stop_command():
                 self._tell_of_stop()
@@ -210,8 +230,9 @@ class Holding:
             )
 
     def _stop_command(self) -> bool:
-        """All of it; it has a moment for what it has to stop in its turn, as a `lockd run` has. False where it may not
-        be stopped.
+        """Stops the command and its descendants, and returns false if permission is denied.
+
+        The command gets SIGTSTP first, so that it can stop its own children, as a nested `lockd run` does.
         """
         if not self.child.is_stopped:
             if not self.child.signal(signal.SIGTSTP):
