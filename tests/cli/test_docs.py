@@ -1,4 +1,4 @@
-"""docs/cli.md says what the commands say."""
+"""Checks that docs/cli.md agrees with the commands' help, exit codes and JSON output."""
 
 import re
 from dataclasses import fields
@@ -17,7 +17,7 @@ TEXT = DOCS.read_text()
 
 
 def table(heading: str) -> list[list[str]]:
-    """The rows of the table under a heading."""
+    """Returns the rows of the table under a heading."""
     section = re.split(r"^##+ ", TEXT.partition(f" {heading}\n")[2], maxsplit=1, flags=re.MULTILINE)[0]
     rows = [line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("| ")]
     return rows[2:]
@@ -55,14 +55,6 @@ def test_the_table_of_exit_codes_is_whole() -> None:
     ("heading", "emitted"),
     [
         ("A hold", names(lockd_client.Holder)),
-        ("A waiter", names(lockd_client.Waiter)),
-        ("The event", names(lockd_client.Event)),
-        ("The status", names(lockd_client.Status) | {"endpoint"}),
-        ("The token", names(lockd_client.AccessToken)),
-        ("The quota", names(lockd_client.Quota)),
-        ("The handover", {field.name for field in handover_pb2.Handover.DESCRIPTOR.fields}),
-        ("The report", {field.name for field in handover_pb2.Report.DESCRIPTOR.fields}),
-        ("The job of an event", {field.name for field in event_pb2.Job.DESCRIPTOR.fields}),
         (
             "The lock",
             set(
@@ -85,6 +77,29 @@ def test_every_field_is_documented(heading: str, emitted: set[str]) -> None:
     assert documented(heading) == emitted
 
 
+@pytest.mark.parametrize("name", ["Waiter", "Event", "History", "Status", "Member", "AccessToken", "Quota"])
+def test_the_python_reference_has_every_field_of_an_object(name: str) -> None:
+    kind = getattr(lockd_client, name)
+    assert f"`{name}`" in TEXT
+    assert f"autoclass:: lockd_client.{name}\n" in DOCS.with_name("python-api.md").read_text()
+    assert names(kind) <= set(re.findall(r"^ +(\w+):", kind.__doc__, re.MULTILINE))
+
+
+@pytest.mark.parametrize(
+    ("page", "message"),
+    [
+        ("handover-api.md", handover_pb2.Handover),
+        ("handover-api.md", handover_pb2.Report),
+        ("event-api.md", event_pb2.Job),
+    ],
+)
+def test_the_api_reference_has_every_field_of_a_message(page: str, message: Any) -> None:
+    name = message.DESCRIPTOR.name
+    assert f"({page}#{name.lower()})" in TEXT
+    section = DOCS.with_name(page).read_text().partition(f"### {name}\n")[2].partition("\n#")[0]
+    assert set(re.findall(r"^\| `(\w+)`", section, re.MULTILINE)) == set(message.DESCRIPTOR.fields_by_name)
+
+
 def test_help_is_no_wider_than_a_terminal() -> None:
     for title, text in help_texts():
         assert max(map(len, text.splitlines())) <= WIDTH, title
@@ -105,4 +120,4 @@ def test_every_command_that_answers_has_json() -> None:
         "event",
         "completion",
         "help",
-    ]  # stdout is what `run` runs has
+    ]  # The stdout of `run` belongs to its command.
