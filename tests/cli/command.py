@@ -1,4 +1,4 @@
-"""`lockd …`, run in this process against a node, or in one of its own where signals, terminals or pipes matter."""
+"""Runs `lockd` for tests: in this process, or in a subprocess if signals, terminals or pipes matter."""
 
 import os
 import signal
@@ -25,7 +25,7 @@ WITHIN_S = 30.0
 
 
 def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | None = None) -> Result:
-    """env: beside LOCKD_ENDPOINTS, which is the node's; it may be empty there."""
+    """Runs `lockd` in this process against a node. `env` adds to the environment, and may override LOCKD_ENDPOINTS."""
     endpoint = node.endpoint if isinstance(node, FakeNode) else node or NOWHERE
     result = CliRunner(env={"LOCKD_ENDPOINTS": endpoint, **(env or {})}).invoke(main, arguments)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
@@ -33,14 +33,16 @@ def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | N
 
 
 FOLDERS = os.pathsep.join([str(ROOT), *(str(Path(package.__path__[0]).parent) for package in (lockd, lockd_client))])
-"""Where a started command finds the packages that are tested, and these tests."""
+"""The PYTHONPATH with which a subprocess finds these tests and the packages under test."""
 
 
 class Started:
-    """A process of any command. It has to be left: that ends it. A test that fails meanwhile shows where it hangs."""
+    """A context manager for a subprocess, which it kills on exit. If the test fails, it reports where the process
+    hangs.
+    """
 
     def __init__(self, node: FakeNode, *command: str, env: Mapping[str, str] | None = None, **files: Any) -> None:
-        """env: in the place of this process's, beside what points to the node."""
+        """Starts the command, pointed at the node. `env`, if given, replaces the inherited environment."""
         self._stacks = Stacks()
         to_node = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, **self._stacks.environment}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | files
@@ -58,10 +60,10 @@ class Started:
         self._stacks.close()
         self.popen.kill()
         with suppress(BrokenPipeError), self.popen:
-            pass  # what it has left running may have its pipes: nothing more is read from them
+            pass  # Its background processes may hold the pipes open, so nothing more is read.
 
     def where(self) -> str:
-        """It hangs, or what keeps those waiting who read from it."""
+        """Describes where the process hangs or, if it has exited, which processes keep its stdout open."""
         if self.popen.poll() is None:
             return f"the process has not ended:\n{self._stacks.of(self.popen.pid)}"
         output = self.popen.stdout
@@ -69,16 +71,16 @@ class Started:
         return f"the process has ended with {self.popen.returncode}; its stdout is held by {holders}"
 
     def line(self) -> str:
-        """The next one on stdout."""
+        """Reads the next line from stdout."""
         assert self.popen.stdout is not None
         return str(self.popen.stdout.readline())
 
     def interrupt(self) -> None:
-        """Ctrl-C."""
+        """Sends SIGINT, like Ctrl-C."""
         self.popen.send_signal(signal.SIGINT)
 
     def interrupt_until_it_ends(self) -> None:
-        """For one that reads from a terminal: Python misses a signal that comes just before it blocks there."""
+        """Repeats SIGINT until the process exits. Python misses one that arrives just before it reads a terminal."""
 
         def ended() -> bool:
             self.interrupt()
@@ -87,13 +89,13 @@ class Started:
         eventually(ended, WITHIN_S)
 
     def end(self) -> tuple[int, str, str]:
-        """Its exit code, and what is left of its output."""
+        """Waits for the process, and returns its exit code and its remaining stdout and stderr."""
         out, err = self.popen.communicate(timeout=WITHIN_S)
         return self.popen.returncode, out or "", err or ""
 
 
 class Process(Started):
-    """Of `lockd` with these arguments."""
+    """A subprocess that runs `lockd` with the given arguments."""
 
     def __init__(self, node: FakeNode, *arguments: str, env: Mapping[str, str] | None = None, **files: Any) -> None:
         command = (sys.executable, "-c", MAIN, *arguments)

@@ -1,4 +1,4 @@
-"""The second half of docs/cli.md, made from the commands' own help. `python -m tests.cli.reference` writes it."""
+"""Generates the second half of docs/cli.md from the commands' help. Run it with `python -m tests.cli.reference`."""
 
 from collections.abc import Iterator
 
@@ -40,7 +40,7 @@ def reference() -> str:
 
 
 def by_hand(text: str) -> str:
-    """What stands before the mark."""
+    """Returns the part of the page that precedes the generated reference."""
     return text.partition(MARK)[0]
 
 

@@ -1,4 +1,4 @@
-"""Where a process that does not end hangs: its Python stacks, written on a signal to a file of its own."""
+"""Shows where a hung `lockd` subprocess is stuck, by having it dump its Python stacks to a file on a signal."""
 
 import contextlib
 import faulthandler
@@ -13,22 +13,22 @@ import psutil
 from tests.support.eventually import eventually
 
 WITHIN_S = 5.0
-ASKED = signal.SIGTRAP  # which no program here handles
+ASKED = signal.SIGTRAP  # No program under test handles this signal.
 FILE = "LOCKD_TEST_STACKS"
 MAIN = "from tests.cli.stacks import main; main()"
-"""What such a process runs in the place of `lockd`."""
+"""The program that a subprocess runs instead of `lockd`, so that its stacks can be dumped."""
 
 
 def main() -> None:
-    if FILE in os.environ:  # the command of `lockd run` does not get it
-        faulthandler.register(ASKED, open(os.environ.pop(FILE), "w"))  # noqa: SIM115  # open to its end
+    if FILE in os.environ:  # It is popped, so the command of `lockd run` does not inherit it.
+        faulthandler.register(ASKED, open(os.environ.pop(FILE), "w"))  # noqa: SIM115  # must stay open
     from lockd.cli import main as lockd
 
     lockd()
 
 
 class Stacks:
-    """environment: for one process. To be closed."""
+    """The temporary file for one process's stacks. Pass `environment` to the process, and call `close()` afterwards."""
 
     def __init__(self) -> None:
         self._file = tempfile.NamedTemporaryFile("r", suffix=".stacks")  # noqa: SIM115  # closed with this object
@@ -38,13 +38,13 @@ class Stacks:
         self._file.close()
 
     def of(self, process: int) -> str:
-        """And what the system knows of it and of its children. If it is not in `main()` yet, this ends it."""
+        """Returns a process's stacks, its threads' kernel states and its children. Before `main()`, this kills it."""
         system = "\n".join([_tasks(process), *map(str, psutil.Process(process).children(recursive=True))])
         os.kill(process, ASKED)
-        with contextlib.suppress(AssertionError):  # there are none
+        with contextlib.suppress(AssertionError):  # The process wrote no stacks.
             eventually(
                 lambda: "in <module>" in self._text(), WITHIN_S
-            )  # the main thread comes last, and this is its end
+            )  # This is the last line of the main thread's stack, which is written last.
         return f"{self._text()}\n{system}"
 
     def _text(self) -> str:
@@ -52,7 +52,7 @@ class Stacks:
 
 
 def _tasks(process: int) -> str:
-    """What each of its threads waits for in the kernel."""
+    """Describes what each thread of a process is waiting for in the kernel."""
     return "\n".join(
         " ".join([task.name, *(_line(task / each) for each in ("comm", "wchan", "syscall"))])
         for task in sorted(Path(f"/proc/{process}/task").glob("*"))
@@ -67,7 +67,7 @@ def _line(path: Path) -> str:
 
 
 def who_has(fd: int) -> list[str]:
-    """Other processes that have this pipe open, and so keep its reader waiting."""
+    """Lists the other processes that have a pipe open, and so keep its reader waiting."""
     found: list[str] = []
     if sys.platform != "linux":
         return found

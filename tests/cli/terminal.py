@@ -1,4 +1,4 @@
-"""A program on a terminal of its own."""
+"""Runs a program on its own pseudo-terminal for tests."""
 
 import os
 import pty
@@ -13,7 +13,7 @@ WITHIN_S = 30.0
 
 
 class Terminal:
-    """It has to be left: that ends what runs there."""
+    """A context manager for a program on a pseudo-terminal. It kills the program on exit."""
 
     def __init__(self, command: Sequence[str], env: Mapping[str, str]) -> None:
         self._fd: int | None  # None: hung up
@@ -37,7 +37,7 @@ class Terminal:
         os.write(self._end(), text.encode())
 
     def sees(self, text: str) -> None:
-        """Waits until it stands there, after what was seen before."""
+        """Waits until the text appears in the output, after the previous match."""
         deadline = time.monotonic() + WITHIN_S
         while text not in self.text[self._read_to :]:
             left = deadline - time.monotonic()
@@ -47,18 +47,18 @@ class Terminal:
         self._read_to = self.text.index(text, self._read_to) + len(text)
 
     def hang_up(self) -> None:
-        """As a connection that breaks, or a window that is closed: once it returns, the terminal has gone."""
+        """Hangs up the terminal, as a broken connection or a closed window does."""
         os.close(self._end())
         self._fd = None
 
     def ends_with(self) -> int:
-        """Its exit code."""
+        """Waits for the program to exit, and returns its exit code."""
         deadline = time.monotonic() + WITHIN_S
         while self._fd is not None and time.monotonic() < deadline:
-            if select.select([self._fd], [], [], 0.05)[0]:  # so that it can write
+            if select.select([self._fd], [], [], 0.05)[0]:  # Keep reading, so that its writes do not block.
                 try:
                     self.text += os.read(self._fd, 4096).decode()
-                except OSError:  # nobody has the other end any more
+                except OSError:  # All processes have closed the terminal.
                     break
         eventually(lambda: os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT), WITHIN_S)
         _, status = os.waitpid(self.pid, 0)
@@ -66,7 +66,7 @@ class Terminal:
         return os.waitstatus_to_exitcode(status)
 
     def group(self) -> int:
-        """That has the terminal: at first that of the program, which is `pid`."""
+        """Returns the terminal's foreground process group, which is `pid` at first."""
         return os.tcgetpgrp(self._end())
 
     def _end(self) -> int:

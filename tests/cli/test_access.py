@@ -1,4 +1,4 @@
-"""The commands against nodes that speak TLS and ask who calls; and `lockd token`."""
+"""Tests `lockd token`, and the other commands against nodes that require TLS and authentication."""
 
 import hashlib
 import json

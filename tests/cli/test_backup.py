@@ -1,4 +1,4 @@
-"""lockd backup and lockd restore: what they refuse, what they leave behind, and what they say."""
+"""Tests what `lockd backup` and `lockd restore` refuse, which files they leave behind, and what they print."""
 
 import json
 import time

@@ -1,4 +1,4 @@
-"""Which node `lockd backup` reads from, where it writes, and what `lockd restore` accepts as input."""
+"""Tests which node `lockd backup` reads from, where it writes, and what `lockd restore` accepts as input."""
 
 import gzip
 import hashlib
@@ -68,7 +68,7 @@ def node() -> Iterator[Node]:
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """The previous backup."""
+    """Returns the path of an existing, older backup."""
     (tmp_path / "lockd.backup").write_bytes(b"yesterday")
     return tmp_path / "lockd.backup"
 

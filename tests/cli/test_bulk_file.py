@@ -1,4 +1,4 @@
-"""Files for `lockd handover bulk`, as editors, spreadsheets and JSON tools save them."""
+"""Tests the parser of `lockd handover bulk` with files as editors, spreadsheets and JSON tools save them."""
 
 import json
 

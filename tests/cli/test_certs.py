@@ -1,4 +1,4 @@
-"""certs: what it makes, what it leaves alone, and that a node, OpenSSL and gRPC take it."""
+"""Tests which files `lockd certs` creates and keeps, and that a node, OpenSSL and gRPC accept them."""
 
 import re
 import shutil
@@ -32,7 +32,7 @@ WITHIN_S = 30.0
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where the command runs."""
+    """Provides the working directory of the command."""
     monkeypatch.chdir(tmp_path)
     shutil.copy(ROOT / "cluster.tls.example.yml", tmp_path / "cluster.yml")
     return tmp_path
@@ -45,7 +45,7 @@ def certs(*arguments: str) -> Result:
 
 
 def ok(*arguments: str) -> dict[str, str]:
-    """Of each file that it speaks of, what was done."""
+    """Runs a command that must succeed, and returns what it reports to have done with each file."""
     result = certs(*arguments)
     assert result.exit_code == 0, result.output
     found = [
@@ -112,7 +112,7 @@ def test_what_is_there_is_left_alone(folder: Path) -> None:
 
 
 def test_files_without_the_authoritys_key(folder: Path) -> None:
-    """It may be kept elsewhere, once the nodes have their certificates."""
+    """The CA's key may be moved elsewhere once the nodes have their certificates."""
     init()
     Path("pki/ca.key").unlink()
     assert init() == {name: "left alone" for name in MADE if name != "pki/ca.key"}
@@ -199,7 +199,7 @@ def test_a_cluster_file_that_names_no_files(folder: Path) -> None:
 
 
 def test_hosts_beyond_loopback(folder: Path) -> None:
-    """Whether a node may listen there is for `serve` to say."""
+    """Only `serve` decides whether a node may listen on such an address."""
     Path("cluster.yml").write_text(
         "peer_secret_file: secret\ntls: {ca: ca.pem, cert: '{id}.pem', key: '{id}.key'}\n"
         "nodes: [{id: 1, host: db1.example}, {id: 2, host: '2001:db8::1'}, {id: 3, host: 10.0.0.3}]"
@@ -390,7 +390,7 @@ def test_openssl_verifies_them(folder: Path) -> None:
 
 @contextmanager
 def served(cert: Path, key: Path, ca: Path) -> Iterator[int]:
-    """A gRPC server that asks for certificates; its port."""
+    """Runs a gRPC server that requires client certificates, and yields its port."""
     server = grpc.server(futures.ThreadPoolExecutor(2))
     health_pb2_grpc.add_HealthServicer_to_server(health.HealthServicer(), server)
     credentials = grpc.ssl_server_credentials([(key.read_bytes(), cert.read_bytes())], ca.read_bytes(), True)
@@ -428,7 +428,7 @@ def test_grpc_takes_them(folder: Path) -> None:
 
 
 def test_authorities_take_turns(folder: Path) -> None:
-    """As docs/security.md has it: both in the bundle, new certificates, the old one out."""
+    """Rotates the CA as docs/security.md describes: trust both, reissue the certificates, drop the old CA."""
     init()
     pki = Path("pki")
     files = pki / "node-1.crt", pki / "node-1.key", pki / "ca.crt"

@@ -1,4 +1,4 @@
-"""What the commands say about cluster IDs, about endpoints that lead to two clusters, and about nodes' problems."""
+"""Tests what the commands report about cluster IDs, endpoints that lead to two clusters, and nodes' problems."""
 
 import json
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ DIVERGED = pb.Problem(kind="diverged", node_id=2, message="Node 2 differs from t
 
 @pytest.fixture
 def nodes() -> Iterator[list[Node]]:
-    """A stray node, and two nodes of another cluster."""
+    """Provides a stray node, and two nodes of another cluster."""
     with Node(3) as stray, Node(1) as first, Node(2) as second:
         stray.cluster_id, first.cluster_id, second.cluster_id = B, A, A
         yield [stray, first, second]

@@ -1,4 +1,4 @@
-"""docs/cluster.md: `lockd certs init` makes all files that the reader copies, and each node takes them."""
+"""Checks docs/cluster.md: `lockd certs init` creates every file that the reader copies, and each node accepts them."""
 
 import re
 import shutil

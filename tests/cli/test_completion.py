@@ -1,4 +1,4 @@
-"""What shells are told, and that they find it."""
+"""Tests the candidates that shell completion offers, and that the shells find the installed script."""
 
 import os
 import shutil
@@ -27,7 +27,7 @@ def held(node: FakeNode) -> FakeNode:
 
 
 def answered(node: FakeNode | str, *words: str) -> list[str]:
-    """To zsh, without what is shown beside it."""
+    """Returns the candidates that zsh would get, without their descriptions."""
     env = {VARIABLE: "lockd-zsh_complete", "COMP_WORDS": "\n".join(("lockd", *words))}
     return [line.partition("\t")[0] for line in run(node, env=env).stdout.splitlines() if line]
 

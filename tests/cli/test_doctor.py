@@ -1,4 +1,4 @@
-"""lockd doctor: each thing that may be wrong is found by the answers of nodes, and nothing where all is well."""
+"""Tests that `lockd doctor` finds each kind of problem in the nodes' replies, and none in a healthy cluster."""
 
 import json
 from dataclasses import replace
@@ -35,7 +35,7 @@ WELL = tuple(status(id) for id in PLACES)
 
 
 def found(*changed: Status) -> list[str]:
-    """What is said of a cluster in which these nodes answer otherwise."""
+    """Returns the findings for a healthy cluster in which the given statuses replace those of the same nodes."""
     known = {each.node_id: each for each in (*WELL, *changed)}
     answers = tuple(Asked(PLACES.get(id, ""), each, asked_at=1000.0) for id, each in known.items())
     checks = [*findings.nodes(answers), *findings.clocks(answers)]

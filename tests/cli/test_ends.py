@@ -1,4 +1,4 @@
-"""How commands end where something is wrong: exit codes, messages, never a traceback."""
+"""Tests that commands fail with the right exit code and message, and never with a traceback."""
 
 import os
 import subprocess
@@ -117,7 +117,7 @@ def test_values_out_of_bounds(node: FakeNode, arguments: tuple[str, ...]) -> Non
     ],
 )
 def test_bytes_that_are_no_text(node: FakeNode, arguments: tuple[str, ...]) -> None:
-    """As Python hands them on from the command line."""
+    """Python decodes invalid UTF-8 in arguments as surrogates."""
     refused = run(node, *arguments)
     assert (refused.exit_code, refused.stdout) == (65, "")
     assert "is not valid UTF-8: \\udcff" in refused.stderr
@@ -148,7 +148,7 @@ def test_a_reader_that_has_enough_is_no_error_to_tell_of(node: FakeNode) -> None
 def test_errors_that_cannot_be_told_are_in_the_exit_code(
     node: FakeNode, arguments: tuple[str, ...], code: int, how: str
 ) -> None:
-    """And are not told on stdout."""
+    """An error must not go to stdout when stderr is unusable."""
     command = ("sh", "-c", f'exec "$@" {how}', "sh", sys.executable, "-c", MAIN, *arguments, "--timeout", "0.2")
     with Started(node, *command, env={"LOCKD_ENDPOINTS": NOWHERE, "PATH": os.environ["PATH"]}) as process:
         assert process.end() == (code, "", "")

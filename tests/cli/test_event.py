@@ -1,4 +1,4 @@
-"""lockd event …, against a real service whose jobs nobody works on."""
+"""Tests `lockd event` against a real service that has no workers."""
 
 import json
 from collections.abc import Iterator
@@ -45,7 +45,7 @@ def test_an_event_is_submitted_and_its_jobs_shown_and_deleted(service: Service) 
     event = {"type": "new_assembly", "genome": "homo_sapiens", "event_id": 17, "by": "ann"}
     assert (shown["event"], shown["state"]) == (event, "SUBMITTED")
     assert "homo_sapiens" in run(service, "get", *first).stdout
-    assert run(service, "delete", *first).exit_code == exits.USAGE  # nobody to ask
+    assert run(service, "delete", *first).exit_code == exits.USAGE  # There is no terminal to confirm on.
     assert run(service, "delete", *first, "--yes").exit_code == 0
     assert run(service, "get", *first).exit_code == exits.ANSWER_IS_NO
     left = json.loads(run(service, "list", "--genome", "homo_sapiens", "-o", "json").stdout)["jobs"]

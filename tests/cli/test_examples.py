@@ -1,4 +1,4 @@
-"""docs/cli.md shows what a terminal shows."""
+"""Runs the examples of docs/cli.md on a terminal, and compares their output with the page."""
 
 import os
 import re
@@ -27,14 +27,14 @@ CHANGING = {
 
 
 def settled(text: str) -> str:
-    """Without what differs from run to run."""
+    """Replaces the parts of the output that differ from run to run."""
     for changing, constant in CHANGING.items():
         text = re.sub(changing, constant, text)
     return text.strip()
 
 
 def commands() -> list[tuple[str, str]]:
-    """With what they print, in the order of the page: each may need those before it."""
+    """Returns each example command with its expected output, in page order, because each may depend on earlier ones."""
     lines = "".join(BLOCK.findall(DOCS.read_text()))
     return [(each.partition("\n")[0], each.partition("\n")[2]) for each in re.split(r"^\$ ", lines, flags=re.M)[1:]]
 

@@ -1,4 +1,4 @@
-"""Why a lock is not free: `lockd explain` and LockdClient.explain(), against a real node."""
+"""Tests `lockd explain` and `LockdClient.explain()` against a real node."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,7 @@ def answered(cluster: Cluster, verb: str, *arguments: str, token: str) -> tuple[
 
 
 class Person:
-    """A thread that takes one lock, and then waits for another until it is told to leave."""
+    """A thread that acquires one lock, and then waits for another until its session is closed."""
 
     def __init__(self, cluster: Cluster, owner: str, holds: str = "", waits: str = "") -> None:
         self.client = cluster.client()
@@ -69,7 +69,7 @@ class Person:
 
 @contextmanager
 def people(cluster: Cluster, *ways: tuple[str, str, str]) -> Iterator[None]:
-    """owner, what it holds, what it waits for."""
+    """Starts a `Person` for each tuple of an owner, the lock to hold and the lock to wait for."""
     with ExitStack() as stack:
         for way in ways:
             stack.callback(Person(cluster, *way).leave)

@@ -1,4 +1,4 @@
-"""lockd handover …, against a real service whose jobs nobody works on."""
+"""Tests `lockd handover` against a real service that has no workers."""
 
 import json
 import re
@@ -51,7 +51,7 @@ def test_a_handover_is_submitted_shown_and_deleted(service: Service, tmp_path: P
         assert re.search(rf"ID +{token}", shown)
         assert "new genes" in shown
     assert samples.CORE in run(service, "list").stdout
-    assert run(service, "delete", token).exit_code == exits.USAGE  # nobody to ask
+    assert run(service, "delete", token).exit_code == exits.USAGE  # There is no terminal to confirm on.
     assert run(service, "delete", token, "--yes").exit_code == 0
     assert "no matching handovers" in run(service, "list").stderr
     assert run(service, "get", token).exit_code == exits.ANSWER_IS_NO
@@ -68,7 +68,7 @@ def test_a_password_does_not_stand_on_the_command_line(service: Service) -> None
     assert result.exit_code == exits.DATA
     assert "pass -p" in result.stderr
     result = run(service, "submit", "-p", f"mysql://ann@127.0.0.1:1/{MOUSE}", *WHO, input="s3cret\n")
-    assert result.exit_code == exits.DATA  # nobody answers there; it was asked
+    assert result.exit_code == exits.DATA  # The service tried the URI, and found no server.
     assert "127.0.0.1:1" in result.stderr
     assert "s3cret" not in result.output
 

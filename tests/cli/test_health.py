@@ -1,4 +1,4 @@
-"""What status says of nodes, apart from its table."""
+"""Tests the warnings and table cells that `lockd status` derives from a node's status."""
 
 import time
 from dataclasses import replace
@@ -16,7 +16,7 @@ DAY_S = 24 * 3600
 
 
 def asked(days: float, **fields: object) -> Asked:
-    """Of node 2, whose certificate ends in so many days."""
+    """Returns a reply from node 2, whose certificate expires in `days` days."""
     expires_ms = int((time.time() + days * DAY_S) * 1000)
     response = lockd_pb2.StatusResponse(node_id=2, certificate_expires_ms=expires_ms, **fields)  # type: ignore[arg-type]
     return Asked("db2:2080", status_of(response))
@@ -64,7 +64,7 @@ def test_a_member_that_does_not_vote_is_shown_as_a_learner() -> None:
 
 
 def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None = None) -> Asked:
-    """peers: what each of them knows, as a leader says it."""
+    """Returns a node's reply. `peers` maps each peer to the machine version that the leader reports for it."""
     heard = [lockd_pb2.Peer(node_id=peer, machine_version=version) for peer, version in (peers or {}).items()]
     response = lockd_pb2.StatusResponse(node_id=id, machine_version=knows, version_in_force=in_force, peers=heard)
     return Asked(f"db{id}:2080", status_of(response))

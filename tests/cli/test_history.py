@@ -1,4 +1,4 @@
-"""lockd history, and the clients' history(), against `lockd serve`."""
+"""Tests `lockd history` and the clients' `history()` against a real node."""
 
 import asyncio
 import json

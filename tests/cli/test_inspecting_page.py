@@ -1,4 +1,4 @@
-"""docs/inspecting.md shows what `lockd explain` prints."""
+"""Checks that docs/inspecting.md shows what `lockd explain` prints."""
 
 import re
 import threading
@@ -13,7 +13,7 @@ TIME_OF_DAY = re.compile(r"since \d\d:\d\d")
 
 
 def report(client: LockdClient) -> None:
-    """Takes nightly-report, and then waits for db/main."""
+    """Acquires nightly-report, and then waits for db/main."""
     session = client.open_session(ttl=30)
     with session, client.lock("nightly-report", owner="bob@host2", reason="report", session=session):
         client.lock("db/main", owner="bob@host2", reason="report", session=session).acquire()

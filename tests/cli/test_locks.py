@@ -1,4 +1,4 @@
-"""lock, unlock and break against a small node: what they print, how they end, what they leave behind."""
+"""Tests the output, exit codes and effects of `lockd lock`, `unlock` and `break` against a fake node."""
 
 import json
 import os
@@ -142,7 +142,7 @@ def test_json(node: FakeNode) -> None:
 
 
 def test_who_may_not_see_a_lock_is_told_how_to_release_what_is_theirs(node: FakeNode) -> None:
-    """Their token may have been bound to other names since."""
+    """The holder's access token may have been restricted to other prefixes since it acquired the lock."""
     node.before.append(Fail(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", "'a' is outside of the prefixes"))
     result = run(node, "unlock", "a")
     assert result.exit_code == 77
@@ -171,7 +171,7 @@ def test_the_line_to_type_for_a_name_that_looks_like_an_option(node: FakeNode) -
 
 
 def test_who_took_it_is_told_how_to_give_it_back(node: FakeNode) -> None:
-    """The owner has no process: that of `lockd lock` has ended."""
+    """The owner label has no process ID, because the `lockd lock` process has exited."""
     run(node, "lock", "a")
     owner = node.holds["a"].owner
     assert re.fullmatch(r"[^@]+@[^:]+", owner)

@@ -1,4 +1,4 @@
-"""One stream for our log lines and the standard library's, and no way to forge a line."""
+"""Tests that our log lines and the standard library's share one stream, and that input cannot forge a line."""
 
 import io
 import json

@@ -1,4 +1,4 @@
-"""list, info, wait and status against a small node."""
+"""Tests `lockd list`, `info`, `wait` and `status` against a fake node."""
 
 import json
 

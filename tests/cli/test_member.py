@@ -1,4 +1,4 @@
-"""`lockd member` as an operator meets it. tests/integration/test_members.py changes members with it under load."""
+"""Tests `lockd member` on a single node. tests/integration/test_members.py changes members under load."""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""What a wrong command line is answered: the command that was meant."""
+"""Tests the messages for usage errors, and the corrected commands that they suggest."""
 
 import pytest
 

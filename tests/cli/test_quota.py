@@ -1,4 +1,4 @@
-"""`lockd quota` as an operator meets it, against a real node."""
+"""Tests `lockd quota` against a real node."""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The commands against `lockd serve`: the contract's names and bounds, as an operator meets them."""
+"""Tests the commands against a real node, especially its limits on names and values."""
 
 import json
 from collections.abc import Iterator

@@ -1,6 +1,4 @@
-"""docs/recipes.md does what it says: its command lines, units and pipelines are run here as they stand there, with
-small programs in the place of the reader's.
-"""
+"""Runs the command lines, systemd units and pipelines of docs/recipes.md, with stubs for the reader's programs."""
 
 import configparser
 import re
@@ -32,7 +30,7 @@ echo "ends" >> "$LOG"
 
 
 def blocks(heading: str, language: str) -> list[str]:
-    """Its pieces of this language, in the section with this heading."""
+    """Returns the code blocks of one language in the section with this heading."""
     section = re.split(r"^## ", PAGE.partition(f"\n## {heading}\n")[2], maxsplit=1, flags=re.MULTILINE)[0]
     found = re.findall(rf"^```{language}\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
     assert found, (heading, language)
@@ -40,7 +38,7 @@ def blocks(heading: str, language: str) -> list[str]:
 
 
 class Hosts:
-    """Where the page's commands run. Programs write what they do to a log, and end once they are told to."""
+    """Simulates the hosts on which the page's commands run. The stub programs log what they do, and exit on request."""
 
     def __init__(self, folder: Path, lockd: InProcessLockd) -> None:
         self._folder, self._lockd = folder, lockd
@@ -54,7 +52,7 @@ class Hosts:
         path.chmod(0o755)
 
     def starts(self, command: str, **environment: str) -> Started:
-        """A command line, on one host."""
+        """Starts a command line on one of the hosts."""
         here = command.replace("/usr/local/bin/", f"{self._folder}/").replace("./", f"{self._folder}/")
         path = {"PATH": f"{self._folder}:/usr/bin:/bin", "PYTHONPATH": FOLDERS}
         env = path | {"LOG": str(self._log), "END": str(self._end), "LOCKD_ENDPOINTS": self._lockd.endpoint}
@@ -89,7 +87,7 @@ def test_cron_runs_the_report_on_one_host_and_the_other_is_silent(hosts: Hosts) 
     hosts.finish()
     with hosts.starts(report) as first:
         assert first.end() == (0, "", "")
-    with hosts.starts(report) as second:  # whose clock is late
+    with hosts.starts(report) as second:  # This host's clock is behind.
         assert second.end() == (1, "", "")
     assert hosts.log() == ["begins report ", "ends"]
 
@@ -147,7 +145,7 @@ def test_ci_jobs_of_three_services_deploy_one_after_the_other(hosts: Hosts, lock
 
 
 class Retry(Exception):
-    """As Celery's."""
+    """Stands in for Celery's exception of the same name."""
 
 
 def test_a_celery_task_is_repeated_while_another_has_the_lock(

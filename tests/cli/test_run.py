@@ -1,4 +1,4 @@
-"""`lockd run`: the command's ends, its signals and terminal, and what becomes of it when the lock is lost."""
+"""Tests `lockd run`: exit codes, signals, the terminal, and what happens to the command when the lock is lost."""
 
 import os
 import re
@@ -25,14 +25,14 @@ ENDLESS = "while :; do sleep 0.05; done"
 
 
 def ended(node: FakeNode, *arguments: str, stdin: str = "", env: dict[str, str] | None = None) -> tuple[int, str, str]:
-    """Exit code, stdout and stderr of `lockd run`."""
+    """Runs `lockd run` to its end, and returns its exit code, stdout and stderr."""
     with Process(node, "run", *arguments, stdin=subprocess.PIPE, env=env) as process:
         stdout, stderr = process.popen.communicate(stdin, timeout=WITHIN_S)
         return process.popen.returncode, stdout, stderr
 
 
 def starts(node: FakeNode, script: str, *options: str, trap: str = "") -> Process:
-    """Once it runs, and minds signals as the trap says: its first line is read."""
+    """Starts a shell script under `lockd run`, and returns once the script has installed its trap."""
     trapped = f"trap {trap}; " if trap else ""
     with ExitStack() as ends:
         process = Process(node, "run", *options, "a", "--", "sh", "-c", f"{trapped}echo $$; {script}")
@@ -138,7 +138,7 @@ def test_of_several_locks_it_knows_each_on_a_line(node: FakeNode) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_no_signal_is_ignored_or_blocked_for_it(node: FakeNode) -> None:
-    """But those that were before."""
+    """The command inherits only the signal settings that `lockd run` itself inherited."""
     looks = ("grep", "^Sig[IB]", "/proc/self/status")
     assert ended(node, "a", "--", *looks)[1] == subprocess.run(looks, capture_output=True, text=True).stdout
 
@@ -208,7 +208,7 @@ def test_a_command_that_ends_when_it_is_told_to(node: FakeNode) -> None:
 
 
 def test_what_the_command_has_started_does_not_outlive_the_lock(node: FakeNode) -> None:
-    """The command ends when it is told to; what it has started does not mind."""
+    """The command exits on SIGTERM, but its child ignores the signal."""
     script = f"sh -c 'trap \"\" TERM; echo $$; {ENDLESS}' & trap 'exit 0' TERM; {ENDLESS}"
     options = ("--ttl", "2", "--grace", "1", "--timeout", "3")
     with Process(node, "run", *options, "a", "--", "sh", "-c", script) as process:
@@ -285,7 +285,7 @@ def test_ctrl_c_ends_the_command(node: FakeNode) -> None:
 
 
 def shell(node: FakeNode) -> Terminal:
-    """One with job control."""
+    """Starts an interactive shell with job control."""
     return on_a_terminal(node, "bash", "--norc", "--noprofile", "--noediting", "-i")
 
 

@@ -1,4 +1,4 @@
-"""`lockd run --at-least`: a job that is done sooner keeps its lock, against a node whose time stands still."""
+"""Tests that `lockd run --at-least` keeps the lock after a quick job, against a node whose clock stands still."""
 
 import signal
 import subprocess
@@ -14,7 +14,7 @@ from tests.client.fake_node import FakeNode
 
 
 def runs(lockd: InProcessLockd, *arguments: str, **files: Any) -> Process:
-    return Process(cast(FakeNode, lockd), "run", *arguments, **files)  # which needs no more of it than its endpoint
+    return Process(cast(FakeNode, lockd), "run", *arguments, **files)  # It uses only the endpoint.
 
 
 def hold(client: LockdClient, name: str = "job") -> Holder | None:
@@ -70,7 +70,7 @@ def test_a_set_is_kept_whole(lockd_server: InProcessLockd, lockd_client: LockdCl
 
 
 def test_a_time_shorter_than_the_lease_is_waited_for(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
-    """A lease can only be lengthened."""
+    """The process must stay, because a lease can only be extended, not shortened."""
     with runs(lockd_server, "--at-least", "2", "job", "--", "echo", "done") as process:
         assert process.line() == "done\n"
         assert process.popen.poll() is None

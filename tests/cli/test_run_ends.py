@@ -1,5 +1,7 @@
-"""`lockd run` where little is left to it: a terminal that has gone or is another's, a command that it may not signal,
-files that are closed, a signal between the grant and the command's beginning.
+"""Tests `lockd run` in adverse conditions.
+
+These include a terminal that is gone or belongs to another session, a command that it may not signal, closed files, and
+a signal between the grant and the start of the command.
 """
 
 import os
@@ -33,7 +35,7 @@ def run_of(command: tuple[str, ...], *options: str, code: str = MAIN) -> tuple[s
 
 
 def redirected(command: tuple[str, ...], how: str, first: str = "") -> tuple[str, ...]:
-    """By a shell that becomes it."""
+    """Returns a command that runs `command` through a shell, which applies a redirection and then execs it."""
     return ("sh", "-c", f'{first}exec "$@" {how}', "sh", *command)
 
 
@@ -122,7 +124,7 @@ def test_so_is_that_it_was_interrupted_while_it_waited(node: FakeNode) -> None:
 
 
 def test_a_release_that_failed_does_not_change_the_commands_exit_code(node: FakeNode) -> None:
-    """Nor does that it cannot be told."""
+    """The exit code also stays the same if the failure cannot be printed."""
     with Started(node, *redirected(lockd_run("echo; read x; exit 5", "--timeout", "1"), "2>/dev/full")) as process:
         process.line()
         node.stop()
@@ -144,7 +146,7 @@ def test_who_called_it_has_the_terminal_again_once_it_has_ended(node: FakeNode) 
 
 
 def test_a_terminal_that_is_another_sessions_can_be_read_from(node: FakeNode) -> None:
-    """As under setsid(1): there is no foreground to give to the command, nor to take back."""
+    """As under setsid(1), `lockd run` can neither give the terminal to the command nor take it back."""
     here, there = os.openpty()
     run = lockd_run('[ -t 0 ] && read x && [ "$x" = hello ] && exit 7')
     try:
@@ -168,7 +170,7 @@ def test_a_terminal_that_is_another_sessions_can_be_read_from(node: FakeNode) ->
     ],
 )
 def test_a_command_that_starts_a_session_of_its_own(node: FakeNode, tmp_path: Path, how: str) -> None:
-    """With --ctty it takes the terminal there, which hangs up at its end."""
+    """With --ctty, the new session takes the terminal, which hangs up when that session ends."""
     said = tmp_path / "said"
     run = lockd_run(f"exec setsid {how} sh -c 'echo ready; read x; exit 7'")
     with on_a_terminal(node, *redirected(run, f"2>{said}")) as terminal:
@@ -182,7 +184,7 @@ def test_a_command_that_starts_a_session_of_its_own(node: FakeNode, tmp_path: Pa
 
 
 def of_another_user(script: str) -> tuple[str, ...]:
-    """By root without the right to signal all users' processes."""
+    """Returns a `lockd run` command that runs a script as another user, and lacks the right to signal it."""
     becomes = ("setpriv", f"--reuid={NOBODY}", "--clear-groups", "sh", "-c", script)
     return ("setpriv", "--bounding-set=-kill", *run_of(becomes, "--ttl", "3"))
 
@@ -248,7 +250,7 @@ def test_a_file_that_is_no_program_where_nobody_can_be_told(node: FakeNode, tmp_
 
 
 def ran_nothing(node: FakeNode, process: Started) -> None:
-    """Though the lock was granted, which is given back."""
+    """Asserts that the command did not run, and that the lock was granted and released again."""
     code, stdout, stderr = process.end()
     assert (code, stdout, stderr.strip()) == (130, "", "lockd: interrupted")
     assert node.state.last_token
@@ -280,7 +282,7 @@ main()
 
 
 def signalled_at(event: str, function: str) -> tuple[str, ...]:
-    """By itself, where its main thread enters or leaves the function for the first time."""
+    """Runs a `lockd run` that signals itself when its main thread first enters or leaves a function."""
     return run_of(("echo", "ran"), code=SIGNALLED_AT.format(place=(event, function)))
 
 
@@ -303,7 +305,7 @@ def test_a_signal_between_the_grant_and_the_commands_beginning_gives_the_lock_ba
 
 
 def test_a_signal_as_the_command_is_about_to_begin_ends_it(node: FakeNode) -> None:
-    """It is the command's from then on: 128 and the signal's number, though nothing of it ran."""
+    """The signal goes to the command, so the exit code is 128 + N although the command never ran."""
     with Started(node, *signalled_at("call", "_packed")) as process:
         assert process.end() == (128 + signal.SIGTERM, "", "")
     assert not node.holds
@@ -323,7 +325,7 @@ def look(frame, event, _):
         raise RuntimeError("as the test asked")
 
 kill = Child.signal
-Child.signal = lambda child, number: threading.Timer(1.0, kill, (child, number)).start()  # as one that is slow to die
+Child.signal = lambda child, number: threading.Timer(1.0, kill, (child, number)).start()  # simulates a slow death
 sys.setprofile(look)
 main()
 """

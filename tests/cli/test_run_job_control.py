@@ -1,4 +1,4 @@
-"""`lockd run` and a shell's job control: what stops it stops the command, and who wants the terminal gets it."""
+"""Tests `lockd run` under job control: stopping it stops the command, and a process that needs the terminal gets it."""
 
 import os
 import signal
@@ -24,17 +24,17 @@ CTRL_Z = "\x1a"
 
 @pytest.fixture
 def end(tmp_path: Path) -> Path:
-    """A file that a command waits for."""
+    """Provides the path of a file whose creation lets the command exit."""
     return tmp_path / "end"
 
 
 def until(end: Path, script: str = "") -> str:
-    """It has said which process it is, in a file beside."""
+    """Returns a script that writes its process ID to a file, and then waits for `end` to exist."""
     return f"echo $$ $PPID > {end}.new; mv {end}.new {end}.of; until [ -e {end} ]; do {script} sleep 0.05; done"
 
 
 def processes(end: Path) -> tuple[psutil.Process, psutil.Process]:
-    """The command, and `lockd run`."""
+    """Returns the processes of the command and of `lockd run`."""
     said = Path(f"{end}.of")
     eventually(said.exists, WITHIN_S)
     command, run = said.read_text().split()
@@ -42,12 +42,12 @@ def processes(end: Path) -> tuple[psutil.Process, psutil.Process]:
 
 
 def is_stopped(process: psutil.Process) -> bool:
-    """Or what it waits for: a shell may be at the point of starting a program."""
+    """Returns whether a process or a child of it is stopped. A shell may be in the middle of starting a program."""
     return psutil.STATUS_STOPPED in [each.status() for each in (process, *process.children())]
 
 
 def passed(seconds: float) -> None:
-    """So many have."""
+    """Waits until this many seconds have passed."""
     end = time.monotonic() + seconds
     eventually(lambda: time.monotonic() > end, WITHIN_S)
 
@@ -99,7 +99,7 @@ def test_a_command_that_ignores_the_signal_is_stopped_too(node: FakeNode, end: P
 
 
 def test_a_session_that_the_command_waits_for_is_stopped_too(node: FakeNode, end: Path) -> None:
-    """su and sudo run their command so. It would go on while nobody renews the lock."""
+    """su and sudo run their command this way. It must not keep running while the lock is not renewed."""
     with shell(node) as terminal:
         terminal.type(quoted(run_of(("setsid", "--wait", "sh", "-c", until(end) + '; echo "do"ne'))) + "\n")
         command, _ = processes(end)
@@ -112,7 +112,7 @@ def test_a_session_that_the_command_waits_for_is_stopped_too(node: FakeNode, end
 
 
 def test_a_command_that_is_stopped_alone_keeps_its_lock(node: FakeNode, end: Path) -> None:
-    """As by a debugger. Whoever has it go on tells it, and not `lockd run`."""
+    """A debugger stops and continues only the command, without involving `lockd run`."""
     with shell(node) as terminal:
         terminal.type(quoted(lockd_run(until(end) + '; echo "do"ne', "--ttl", "6")) + "\n")
         command, run = processes(end)
@@ -174,7 +174,7 @@ def test_lost_while_it_was_stopped_the_command_does_not_go_on(node: FakeNode, en
 
 @as_root
 def test_where_the_command_may_not_be_stopped_nothing_of_the_job_is(node: FakeNode) -> None:
-    """It would go on without anybody to renew the lock."""
+    """Otherwise the command would keep running while the lock is not renewed."""
     with shell(node) as terminal, TemporaryDirectory() as for_all:
         Path(for_all).chmod(0o755)
         end = Path(for_all, "end")
@@ -202,7 +202,7 @@ def test_a_signal_that_was_ignored_before_is_ignored(node: FakeNode, end: Path) 
 
 
 def test_where_no_shell_could_let_it_go_on_it_tries_again_in_peace(node: FakeNode, end: Path) -> None:
-    """A group that no shell looks after is never stopped; its command, which has a group of its own, may be."""
+    """Job control never stops an orphaned process group, but it can stop the command, which has its own group."""
     run = lockd_run(f"echo $$ $PPID > {end}.new; mv {end}.new {end}.of; exec cat </dev/tty")
     with shell(node) as terminal:
         terminal.type(f"({quoted(run)} &)\n")
@@ -259,7 +259,7 @@ def test_a_pager_has_the_terminal_after_ctrl_z_too(node: FakeNode, end: Path) ->
 
 
 def test_a_command_that_opens_the_terminal_by_itself_can_read_from_it(node: FakeNode, end: Path) -> None:
-    """As one that asks for a password."""
+    """A program that prompts for a password does this."""
     run = lockd_run(f"{until(end)}; read x </dev/tty; exit $x")
     with shell(node) as terminal:
         terminal.type(quoted(run) + ' </dev/null >/dev/null 2>&1; echo "co"de $?\n')

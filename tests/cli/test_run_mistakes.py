@@ -1,4 +1,4 @@
-"""`lockd run` with a mistake in it: the answer is the complete command that was meant."""
+"""Tests that `lockd run` answers a mistaken command line with the complete, corrected command."""
 
 import pytest
 from click.testing import Result
@@ -9,7 +9,7 @@ from tests.cli.command import run
 
 
 def typed(result: Result) -> str:
-    """The command that it says to type."""
+    """Returns the command that the error message suggests."""
     said, _, command = result.stderr.rpartition("Try:\n  ")
     assert said, result.stderr
     return command.splitlines()[0]
@@ -63,7 +63,7 @@ def test_the_commands_own_dashes_were_taken_for_those_after_the_names() -> None:
     ],
 )
 def test_a_time_out_of_its_bounds(lockd_server: InProcessLockd, given: str, text: str, meant: str) -> None:
-    with capture_logs():  # the node in this process may have something to say meanwhile
+    with capture_logs():  # The in-process node may log in the meantime.
         result = run(lockd_server.endpoint, "run", *given.split(), "x", "--", "echo", "a b")
     assert (result.exit_code, result.stdout) == (65, "")
     assert text in result.stderr

@@ -1,4 +1,4 @@
-"""`lockd run` and what its command leaves running: the lock is held until that has ended too, but daemons."""
+"""Tests that `lockd run` holds the lock until the command's background processes have exited, except daemons."""
 
 import signal
 import sys
@@ -28,7 +28,7 @@ WHERE = {
 
 @pytest.fixture
 def end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """What the processes wait for; none is left behind."""
+    """Provides the path of a file whose creation lets the processes exit, and creates it after the test."""
     path = tmp_path / "end"
     monkeypatch.setenv("END", str(path))
     yield path
@@ -68,7 +68,7 @@ def test_with_close_it_is_released_when_the_command_has_ended(node: FakeNode, en
 
 
 def test_a_daemon_does_not_hold_the_lock(node: FakeNode, end: Path) -> None:
-    """It has begun a session of its own. Who reads the log learns that it goes on."""
+    """A daemon has its own session. A warning says that it keeps running without the lock."""
     with Started(node, *lockd_run(f"setsid sh -c 'echo $$; {UNTIL_TOLD}' & read x; exit 3")) as process:
         daemon = process.line().strip()
         assert process.popen.stdin is not None
@@ -100,7 +100,7 @@ def test_others_that_a_shell_had_started_before_are_not_waited_for(node: FakeNod
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals_end_it(node: FakeNode, end: Path, number: signal.Signals) -> None:
-    """SIGINT too, which a shell has its background processes ignore."""
+    """This includes SIGINT, although shells start background processes with SIGINT ignored."""
     with Started(node, *lockd_run(f"({UNTIL_TOLD}) &")) as process:
         says_what_it_waits_for(process)
         process.popen.send_signal(number)
@@ -129,7 +129,7 @@ def test_a_lock_that_is_lost_ends_it(node: FakeNode, end: Path) -> None:
 
 
 def test_a_process_in_a_group_apart_does_not_outlive_the_lock(node: FakeNode, end: Path) -> None:
-    """While the command runs, too."""
+    """This also holds while the command is still running."""
     with Started(node, *lockd_run(f"timeout 60 sh -c 'echo; {UNTIL_TOLD}'", "--ttl", "3")) as process:
         process.line()
         everything = rest(process)
@@ -142,7 +142,7 @@ def test_a_process_in_a_group_apart_does_not_outlive_the_lock(node: FakeNode, en
 def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
     node: FakeNode, end: Path, options: tuple[str, ...]
 ) -> None:
-    """su and sudo run their command so."""
+    """su and sudo run their command this way."""
     script = f"setsid --wait sh -c 'echo; ({UNTIL_TOLD}) & wait'"
     with Started(node, *lockd_run(script, "--ttl", "3", *options)) as process:
         process.line()
@@ -153,7 +153,7 @@ def test_a_session_that_the_command_waits_for_does_not_outlive_the_lock(
 
 
 def test_a_session_that_does_not_end_when_told_to_is_killed(node: FakeNode, end: Path) -> None:
-    """Its parent ends first, and would leave it as a daemon."""
+    """The session's parent exits first, after which the session would look like a daemon."""
     script = f"setsid --wait sh -c 'trap \"\" TERM; echo; {UNTIL_TOLD}'"
     with Started(node, *lockd_run(script, "--ttl", "6", "--grace", "3", "--timeout", "2")) as process:
         process.line()
@@ -164,7 +164,7 @@ def test_a_session_that_does_not_end_when_told_to_is_killed(node: FakeNode, end:
 
 
 def test_what_a_command_has_started_has_its_grace_too(node: FakeNode, tmp_path: Path) -> None:
-    """The command ends at once when it is told to; what it has started has time to put things in order."""
+    """The command exits immediately on SIGTERM, but its children still get the grace period to clean up."""
     ended = tmp_path / "ended"
     script = f"sh -c 'trap \"sleep 0.5; touch {ended}; exit\" TERM; echo; while :; do sleep 0.05; done'; exit 1"
     with Started(node, *lockd_run(script, "--ttl", "8", "--grace", "4", "--timeout", "2")) as process:

@@ -1,4 +1,4 @@
-"""serve up to the point where the daemon takes over: what configuration errors look like."""
+"""Tests how `lockd serve` reports configuration errors, before the node starts."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A test whose process does not end as it should says where that hangs."""
+"""Checks that a test whose subprocess fails to exit reports where that process hangs."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""What somebody reads who types the commands at a terminal. Programs read none of it."""
+"""Tests the hints, prompts and layout that commands show only on a terminal."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""What people read."""
+"""Tests the formatting of durations, tables, wrapped prose and shell arguments."""
 
 import re
 import time

@@ -1,4 +1,4 @@
-"""watch: a line for each event, as it comes."""
+"""Tests that `lockd watch` prints a line for each event as it happens."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""lockd status --wait: what a cluster lacks to be whole."""
+"""Tests the conditions that `lockd status --wait` waits for."""
 
 from dataclasses import replace
 
@@ -24,7 +24,7 @@ def test_a_node_that_waits_to_be_let_in_is_told_apart_from_one_that_learns():
 
 
 def test_followers_that_do_not_reach_each_other_are_waited_for():
-    """The next step may stop the leader."""
+    """The next step of a rolling restart may stop the leader."""
     leader, follower, *rest = WELL
     peers = tuple(replace(peer, connected=peer.node_id != 3) for peer in follower.peers)
     assert lacks(leader, replace(follower, peers=peers), *rest) == ["node 2 is not connected to node 3"]

@@ -111,7 +111,7 @@ class Holding:
                 self.child.end(signal.SIGCONT)
 
     def code(self) -> int:
-        """Returns the exit code of `lockd run`: the command's, or 128 + N if signal N ended its background processes."""
+        """Returns the exit code of `lockd run`: the command's, or 128 + N if signal N killed what it left running."""
         assert self.child.code is not None
         ended_by, self.signals.ended_by = self.signals.ended_by, 0
         return self.child.code or (BY_SIGNAL + ended_by if ended_by else 0)
