@@ -113,7 +113,7 @@ def test_what_does_not_fit_is_said(guarded: FakeNode, tmp_path: Path) -> None:
     other = Authority(tmp_path / "other")
     wrong = run(guarded, "lock", "a", "--cacert", str(other.ca))
     assert (wrong.exit_code, wrong.stdout) == (69, "")
-    assert "TLS handshake failed: its certificate was not issued by an authority in cacert" in wrong.stderr
+    assert "TLS handshake failed: its certificate was not issued by a trusted CA" in wrong.stderr
     wrong = run(guarded, "status", "--cacert", str(other.ca))
     assert wrong.exit_code == 69
     assert "TLS handshake failed" in wrong.stderr
@@ -125,7 +125,7 @@ def test_what_does_not_fit_is_said(guarded: FakeNode, tmp_path: Path) -> None:
 def test_a_token_in_clear() -> None:
     refused = run("db1:2080", "list", env={"LOCKD_TOKEN": TOKEN})
     assert (refused.exit_code, refused.stdout) == (65, "")
-    assert "LOCKD_TOKEN would travel to db1:2080 in clear" in refused.stderr
+    assert "LOCKD_TOKEN would be sent to db1:2080 in clear" in refused.stderr
     assert "--insecure" in refused.stderr
     assert TOKEN not in refused.stderr
     assert run("db1.invalid", "list", "--insecure", "--timeout", "1", env={"LOCKD_TOKEN": TOKEN}).exit_code == 69
@@ -196,7 +196,7 @@ def test_a_cluster_file_without_a_token_leaves_it_to_the_environment(
         (None, "cluster.yml: --cluster: cannot be read: No such file"),
         ("a: [", "cluster.yml: the file: is neither YAML nor JSON"),
         ("nodes: []", "cluster.yml: nodes: is a list of nodes"),
-        ("nodes: [{id: 1, host: h}]\ntsl: {}", "cluster.yml: tsl: is not known; did you mean tls?"),
+        ("nodes: [{id: 1, host: h}]\ntsl: {}", "cluster.yml: tsl: is not a valid field; did you mean tls?"),
     ],
 )
 def test_a_cluster_file_that_is_wrong(tmp_path: Path, text: str | None, message: str) -> None:

@@ -49,7 +49,7 @@ def test_a_directory_in_use_is_refused_and_stays_as_it_is(data: Path):
     assert restore(data)[0] == 0
     before = {path: path.stat().st_mtime_ns for path in data.rglob("*")}
     code, _, why = restore(data)
-    assert (code, str(data) in why, "is not empty: a node's data are there" in why) == (74, True, True)
+    assert (code, str(data) in why, "is not empty: it contains a node's data" in why) == (74, True, True)
     assert {path: path.stat().st_mtime_ns for path in data.rglob("*")} == before
 
 

@@ -120,7 +120,7 @@ def test_files_without_the_authoritys_key(folder: Path) -> None:
         Path(name).unlink()
     before = contents(folder)
     said = refused(exits.CONFIG, "init", "--cluster", "cluster.yml")
-    assert "tls.ca: pki/ca.crt is there and pki/ca.key is not: certificates of the nodes 2 are issued where" in said
+    assert "tls.ca: pki/ca.crt exists but pki/ca.key does not: issue the certificates of nodes 2" in said
     assert contents(folder) == before, "nothing is made when not all can be"
 
 
@@ -132,7 +132,7 @@ def test_half_a_pair(folder: Path, there: str, missing: str) -> None:
     Path("pki").mkdir()
     Path(there).write_text("x")
     said = refused(exits.CONFIG, "init", "--cluster", "cluster.yml")
-    assert f"{there} is there and {missing} is not; the two are made together. Move it away first" in said
+    assert f"{there} exists but {missing} does not; they are created together. Move it away first" in said
     assert list(contents(folder / "pki")) == [folder / there]
 
 
@@ -144,7 +144,7 @@ def test_old_files_that_do_not_fit_the_new_ones(folder: Path) -> None:
     result = certs("init", "--cluster", "cluster.yml")
     assert result.exit_code == exits.CONFIG
     assert "made        pki/ca.crt" in result.stdout
-    assert "tls.cert: pki/node-2.crt was not issued by an authority in pki/ca.crt" in result.stderr
+    assert "tls.cert: pki/node-2.crt was not issued by a CA in pki/ca.crt" in result.stderr
     assert "auth.tokens[0].file: pki/admin.token: the secret has 5 characters" in result.stderr
     assert "node-1.crt" not in result.stderr
 
@@ -162,24 +162,24 @@ def edited(old: str, new: str) -> None:
         (
             "node-{id}.crt",
             "node.crt",
-            "tls.cert of node 2: pki/node.crt is tls.cert of node 1, too; in tls, {id} stands",
+            "tls.cert of node 2: pki/node.crt is also used as tls.cert of node 1; put {id} in",
         ),
         (
             "node-{id}.key",
             "../pki/node-{id}.crt",
             "tls.key of node 1: pki/../pki/node-1.crt is tls.cert of node 1, too",
         ),
-        ("pki/ca.crt", "pki/ca-{id}.crt", "tls.ca: is another file for every node; they have one authority"),
+        ("pki/ca.crt", "pki/ca-{id}.crt", "tls.ca: differs between nodes; all nodes must share one CA"),
         (
             "pki/ca.crt",
             "pki/ca.key",
-            "pki/ca.key is the certificate of an authority, whose key would have the same name",
+            "pki/ca.key cannot be a CA certificate, because the CA's key would have the same name",
         ),
         ("pki/peer.secret", "pki/ca.key", "peer_secret_file: pki/ca.key is the key of tls.ca, too"),
         ("pki/admin.token", "pki/peer.secret", "auth.tokens[0].file: pki/peer.secret is peer_secret_file, too"),
         ("role: admin", "role: root", "auth.tokens[0].role: is 'root'"),
-        ("id: 2", "id: 1", "nodes: two have the id 1"),
-        ("port: 2090", "prot: 2090", "nodes[1].prot: is not known"),
+        ("id: 2", "id: 1", "nodes: two nodes have the id 1"),
+        ("port: 2090", "prot: 2090", "nodes[1].prot: is not a valid field"),
         ("host: 127.0.0.1", "host: 'a b'", "host: 'a b' is not a host name or an address"),
     ],
 )
@@ -192,7 +192,7 @@ def test_a_cluster_file_that_will_not_do(folder: Path, old: str, new: str, messa
 def test_a_cluster_file_that_names_no_files(folder: Path) -> None:
     Path("cluster.yml").write_text("nodes: [{id: 1, host: 127.0.0.1}]")
     said = refused(exits.CONFIG, "init", "--cluster", "cluster.yml")
-    assert "cluster.yml: tls: is missing, and so are peer_secret_file and auth: there is nothing to make" in said
+    assert "cluster.yml: tls: is missing, and so are peer_secret_file and auth: there is nothing to create" in said
     assert "tls: is missing" in refused(exits.CONFIG, "node", "--cluster", "cluster.yml", "--id", "1")
     Path("cluster.yml").write_text("peer_secret_file: pki/secret\nnodes: [{id: 1, host: 127.0.0.1}]")
     assert init() == {"pki/secret": "made"}
@@ -275,7 +275,7 @@ def test_renewing_a_node(folder: Path) -> None:
     init()
     before = contents(folder)
     node = ("node", "--cluster", "cluster.yml", "--id", "2")
-    assert "pki/node-2.crt is there already; --renew replaces it and its key" in refused(exits.IO, *node)
+    assert "pki/node-2.crt already exists; --renew replaces it and its key" in refused(exits.IO, *node)
     assert contents(folder) == before
     assert ok(*node, "--renew", "--host", "db2", "--days", "60") == {
         "pki/node-2.crt": "renewed",
@@ -321,9 +321,9 @@ NODE = ("node", "--ca", ".", "--id", "1", "--host", "a")
 @pytest.mark.parametrize(
     ("cert", "key", "message"),
     [
-        (None, None, "ca.key is not there: certificates are issued where the key of the authority is"),
-        (b"x", b"x", "the authority ca.crt cannot issue: it is no certificate and private key in PEM"),
-        (forge.authority().cert, forge.authority().key, "its key does not fit its certificate"),
+        (None, None, "ca.key does not exist: issue certificates on the host that has the CA's key"),
+        (b"x", b"x", "the CA ca.crt cannot issue certificates: its files are not a PEM certificate and private key"),
+        (forge.authority().cert, forge.authority().key, "its key does not match its certificate"),
         (forge.authority().cert, forge.authority().encrypted_key(), "its key is encrypted"),
         (forge.authority().cert, forge.node(forge.authority(), private=forge.ed25519_key()).key, "neither an EC nor"),
     ],
@@ -355,7 +355,7 @@ def test_an_authority_that_has_expired(folder: Path) -> None:
         (exits.USAGE, ("client", "a", "--ca", "pki", "--days", "4000"), "--days is 4000; it takes 1 to 3650"),
         (exits.CONFIG, ("node", "--ca", "pki", "--id", "1", "--host", "a b"), "--host: 'a b' is not a host name"),
         (exits.CONFIG, ("node", "--ca", "pki", "--id", "1", "--host", "é"), "--host: 'é' is not a host name"),
-        (exits.CONFIG, ("node", "--cluster", "cluster.yml", "--id", "9"), "--id: 9 is not among the nodes"),
+        (exits.CONFIG, ("node", "--cluster", "cluster.yml", "--id", "9"), "--id: 9 is not a listed node"),
         (exits.DATA, ("client", "../x", "--ca", "pki"), "NAME: '../x' is not 1 to 64 letters"),
         (exits.DATA, ("client", "a" * 65, "--ca", "pki"), "is not 1 to 64 letters"),
     ],

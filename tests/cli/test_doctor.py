@@ -70,7 +70,7 @@ def test_nodes_that_wait_to_be_let_in_are_told_apart_from_those_that_look_for_ot
         ({"write_time_max": 4.0}, "disks: writes on node 2 take 2 ms, up to 4000 ms"),
         ({"refused": {"waiters_per_name_max": 3, "NO_LEADER": 7}}, "limits: node 2 refused 3 calls since it started"),
         ({"state_bytes": 90}, "limits: node 2 uses 90 bytes of 100 bytes"),
-        ({"peers": WELL[1].peers[:1]}, "files: node 1 knows the members 1, 2, 3 and node 2 knows the members 1, 2"),
+        ({"peers": WELL[1].peers[:1]}, "files: node 1 has the members 1, 2, 3 and node 2 has the members 1, 2"),
         (
             {"peers": (WELL[1].peers[0], replace(WELL[1].peers[1], address="old:2080"))},
             "files: node 3 is at db3:2080 according to node 1 and at old:2080 according to node 2",

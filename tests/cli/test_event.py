@@ -108,7 +108,7 @@ def test_jobs_that_others_made_are_listed_with_their_process(service: Service, h
     assert f"dump_dna  {id}  " in run(service, "list", "dump_dna").stdout
     assert "failed: no\\nspace\n" in run(service, "get", "dump_dna", str(id)).stdout
     assert "no matching jobs" in run(service, "list").stderr
-    assert "cannot be seen" in run(service, "list", "away").stderr
+    assert "cannot be read" in run(service, "list", "away").stderr
 
 
 def test_a_failed_job_is_retried_by_the_command_and_by_the_client(service: Service) -> None:

@@ -92,7 +92,7 @@ def test_who_holds_it_why_until_when_and_who_is_next(cluster: Cluster, client: L
     assert "db/a is held by ann for " in stdout
     assert "reason: migration" in stdout
     assert "TTL 1m40s, never renewed" in stdout
-    assert "turn 1: bob, exclusive, for " in stdout
+    assert "position 1: bob, exclusive, waiting for " in stdout
     assert f"ann releases it: lockd unlock db/a --token {held.token}" in stdout
     assert "unless ann renews it" in stdout
 
@@ -102,7 +102,7 @@ def test_a_lease_that_was_renewed_says_when(cluster: Cluster, client: LockdClien
 
     def renewed() -> bool:
         client.renew(held.token, 100)
-        return "ttl of 1m40s, renewed " in explained(cluster, "renewed")[1]
+        return "TTL 1m40s, renewed " in explained(cluster, "renewed")[1]
 
     eventually(renewed, WITHIN_S)
     client.unlock(held.token)

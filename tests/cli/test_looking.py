@@ -80,7 +80,7 @@ def test_list_with_those_who_wait(node: FakeNode) -> None:
         content = json.loads(run(node, "list", "--waiters", "-o", "json").stdout)
     assert [line.split() for line in listed] == [
         ["NAME", "POSITION", "TOKEN", "OWNER", "AGE", "REMAINING"],
-        ["a", "holder", "1", "ann", "0s", "no", "ttl"],
+        ["a", "holder", "1", "ann", "0s", "no", "TTL"],
         ["a", "1", "bob", "0s"],
     ]
     assert [each["owner"] for each in content["holders"] + content["waiters"]] == ["ann", "bob"]
@@ -155,7 +155,7 @@ def test_info(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     assert refused[1].endswith("): token 5, expires in 12s unless its session is kept alive, one of 3 locks")
     assert refused[2:] == [
         "a is blocked by a lock delay for another 1.5s",
-        "a: 7 wait",
+        "a has 7 waiters",
     ]
 
 

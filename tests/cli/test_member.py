@@ -32,11 +32,14 @@ def test_a_list_for_people_and_one_for_programs(endpoint: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (("add", "9", "--wait", "0"), "nothing was changed: node 9 does not wait to be let in"),
+        (("add", "9", "--wait", "0"), "nothing was changed: node 9 is not waiting to join"),
         (("remove", "9"), "node 9 is not a member (members: 1)"),
-        (("remove", "1"), "nothing was changed: node 1 is the last one"),
+        (("remove", "1"), "nothing was changed: node 1 is the last voter"),
         (("replace", "9"), "node 9 is not a member. To add it: lockd member add 9"),
-        (("replace", "1", "--wait", "0"), "nothing was changed: node 1 is a member, and answers on its disk"),
+        (
+            ("replace", "1", "--wait", "0"),
+            "nothing was changed: node 1 is a member, and is still running with its data",
+        ),
     ],
 )
 def test_what_cannot_be_done_is_refused_with_its_reason(endpoint: str, arguments: tuple[str, ...], said: str) -> None:

@@ -50,11 +50,11 @@ def test_names_that_work_everywhere(endpoint: str, name: str) -> None:
     ("name", "text"),
     [
         ("", "is empty. A name must be 1 to 512 bytes of UTF-8 without control characters."),
-        ("x" * 513, "name has 513 bytes; the bound is 512"),
-        ("東" * 171, "name has 513 bytes; the bound is 512"),
-        ("a\nb", "name has the control character U+000A at place 2"),
-        ("\x7f", "name has the control character U+007F at place 1"),
-        ("\x85", "name has the control character U+0085 at place 1"),
+        ("x" * 513, "name has 513 bytes; the limit is 512"),
+        ("東" * 171, "name has 513 bytes; the limit is 512"),
+        ("a\nb", "name has the control character U+000A at position 2"),
+        ("\x7f", "name has the control character U+007F at position 1"),
+        ("\x85", "name has the control character U+0085 at position 1"),
         ("a\udcff", "A name must be 1 to 512 bytes of UTF-8 without control characters."),
     ],
 )
@@ -75,8 +75,8 @@ def test_names_that_are_refused(endpoint: str, command: tuple[str, ...], name: s
 
 @pytest.mark.parametrize("command", ["list", "watch"])
 def test_prefixes_that_are_refused(endpoint: str, command: str) -> None:
-    check_refused(run(endpoint, command, "x" * 513), "prefix has 513 bytes; the bound is 512")
-    check_refused(run(endpoint, command, "a\x1b"), "prefix has the control character U+001B at place 2")
+    check_refused(run(endpoint, command, "x" * 513), "prefix has 513 bytes; the limit is 512")
+    check_refused(run(endpoint, command, "a\x1b"), "prefix has the control character U+001B at position 2")
     check_refused(run(endpoint, command, "\udcff"), "is not valid UTF-8")
 
 
@@ -86,10 +86,10 @@ def test_prefixes_that_are_refused(endpoint: str, command: str) -> None:
         (("a", "--ttl", "0.5"), "--ttl 0.5 is too short: the cluster allows 2 to 86400 seconds. Try:"),
         (("a", "--ttl", "0.5"), "  lockd lock a --ttl 2\n"),
         (("a", "--lock-delay", "61"), "--lock-delay 61 is too long: the cluster allows at most 60 seconds. Try:"),
-        (("a", "--reason", "x" * 513), "reason has 513 bytes; the bound is 512"),
-        (("a", "--owner", "x" * 257), "owner has 257 bytes; the bound is 256"),
-        (("a", "a"), "is there twice"),
-        (tuple(str(number) for number in range(65)), "wants has 65 names; it takes 1 to 64"),
+        (("a", "--reason", "x" * 513), "reason has 513 bytes; the limit is 512"),
+        (("a", "--owner", "x" * 257), "owner has 257 bytes; the limit is 256"),
+        (("a", "a"), "is a duplicate"),
+        (tuple(str(number) for number in range(65)), "wants has 65 names; it must have 1 to 64"),
     ],
 )
 def test_values_that_are_refused(endpoint: str, arguments: tuple[str, ...], text: str) -> None:
@@ -135,4 +135,4 @@ def test_a_broken_lock_has_its_delay(endpoint: str) -> None:
 
 def test_the_only_node_goes_on_leading(endpoint: str) -> None:
     refused = run(endpoint, "transfer")
-    assert (refused.exit_code, refused.stderr) == (1, "lockd: node 1 is the only one that votes, and goes on leading\n")
+    assert (refused.exit_code, refused.stderr) == (1, "lockd: node 1 is the only voter, and remains the leader\n")

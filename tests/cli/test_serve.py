@@ -21,9 +21,9 @@ def run(folder: Path, *arguments: str) -> Result:
     [
         (("--cluster", "missing.yml"), "missing.yml: --cluster: cannot be read: No such file or directory"),
         (("--cluster", "."), "--cluster: cannot be read: Is a directory"),
-        (("--id", "3"), "--id: chooses a node of --cluster"),
+        (("--id", "3"), "--id: requires --cluster"),
         (("--listen", "nowhere"), "--listen: 'nowhere' is not host:port"),
-        (("--listen", "0.0.0.0:2080"), "insecure: 0.0.0.0:2080 is beyond loopback"),
+        (("--listen", "0.0.0.0:2080"), "insecure: 0.0.0.0:2080 is not a loopback address"),
         (("--cluster", "one\x1b.yml"), "one\\x1b.yml"),
     ],
 )

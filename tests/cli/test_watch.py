@@ -64,7 +64,7 @@ def test_events_that_are_gone(node: FakeNode) -> None:
     node.before.append(Fail(grpc.StatusCode.OUT_OF_RANGE, "COMPACTED", "revision 5 is not kept any more"))
     gone = run(node, "watch", "--from", "5")
     assert (gone.exit_code, gone.stdout) == (65, "")
-    assert "no longer kept; see `lockd list`, then `lockd watch` without --from" in gone.stderr
+    assert "no longer kept; see `lockd list`, then watch without --from" in gone.stderr
     assert "revision 5" in gone.stderr
 
 

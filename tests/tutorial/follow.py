@@ -35,7 +35,7 @@ CHANGING = {
     r"\b\d+m\d\ds\b|\b\d+(\.\d)?s\b": "SPAN",
     r"\[\d\] \d+": "[JOB] PROCESS",
     r"(leader|follower) +\d+ +\d+ +\d+ ": "ROLE ",
-    r"node \d leads": "node N leads",
+    r"node \d is the leader": "node N is the leader",
     r"\bcluster [0-9a-f]{16}: ": "",
     r"token \d+": "token N",
     r"^lockd [\d.]+$": "lockd VERSION",
