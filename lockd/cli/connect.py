@@ -1,6 +1,7 @@
 """Connects a command to the cluster, and turns the client's errors into messages and exit codes."""
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -111,10 +112,20 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
             why = no_majority(error.reachable, error.members)
             changed = f"Nothing was changed: {see('status')}" if code == exits.UNAVAILABLE else message
             message = f"{why}\n{changed}" if why else message
-        if isinstance(error, client.InvalidArgument) and (context := click.get_current_context(silent=True)):
-            verb = context.command_path.partition(" ")[2]
-            message = within_bounds(arguments_of(context), error.last_error, verb=verb) or message
+        if isinstance(error, client.InvalidArgument):
+            message = _invalid_argument_message(error.last_error)
         exits.fail(message, code)
+
+
+def _invalid_argument_message(rejection: str) -> str:
+    """Rewords the rejection of an argument in terms of the command line, rather than the fields of the protocol."""
+    context = click.get_current_context()
+    problem = rejection.partition(": INVALID_ARGUMENT: ")[2] or rejection
+    problem = re.sub(r"^wants\[(\d+)\]\.name", lambda found: f"lock {int(found[1]) + 1}'s name", problem)
+    problem = re.sub(r"^wants has", "the command has", problem)
+    problem = re.sub(r"^(?=(owner|reason) )", "--", problem)
+    explained = within_bounds(arguments_of(context), rejection, verb=context.command_path.partition(" ")[2])
+    return explained or f"refused, and nothing was changed: {escaped(problem)}"
 
 
 def _declared(path: Path) -> Cluster:

@@ -149,6 +149,7 @@ class Connection:
                 exits.fail(f"nothing was changed: {said}", exits.UNAVAILABLE)
             case "UNAVAILABLE":
                 why = escaped(plainly(f"{failure.code}: {failure.details}")).removeprefix(f"{failure.code}: ")
+                why = why.replace("(2080 by default)", f"({self.access.service.port} by default)")  # for an HTTP port
                 start = f"\nTo start one on this machine:\n  lockd {name} serve" if "refused" in why else ""
                 exits.fail(f"no {name} service answers at {self.endpoint}: {why}{start}", exits.UNAVAILABLE)
         exits.fail(f"the call failed in the service: {said}", exits.SOFTWARE)

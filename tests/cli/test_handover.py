@@ -136,3 +136,9 @@ def test_who_finds_no_service_is_told_how_to_start_one() -> None:
 def test_suggestions_keep_the_connection_options(service: Service) -> None:
     options = ("--service", environment(service)["LOCKD_HANDOVER"], "--insecure")
     assert f"see `lockd handover list {' '.join(options)}`" in run(service, "get", "nothing", *options).stderr
+
+
+def test_the_http_port_is_recognised(service: Service) -> None:
+    result = run(service, "list", "--service", f"127.0.0.1:{service.server.http_port}", "--timeout", "2")
+    assert result.exit_code == exits.UNAVAILABLE
+    assert "That is an HTTP port. Clients use the gRPC port (2180 by default)" in result.stderr

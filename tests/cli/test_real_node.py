@@ -86,10 +86,10 @@ def test_prefixes_that_are_refused(endpoint: str, command: str) -> None:
         (("a", "--ttl", "0.5"), "--ttl 0.5 is too short: the cluster allows 2 to 86400 seconds. Try:"),
         (("a", "--ttl", "0.5"), "  lockd lock a --ttl 2\n"),
         (("a", "--lock-delay", "61"), "--lock-delay 61 is too long: the cluster allows at most 60 seconds. Try:"),
-        (("a", "--reason", "x" * 513), "reason has 513 bytes; the limit is 512"),
-        (("a", "--owner", "x" * 257), "owner has 257 bytes; the limit is 256"),
-        (("a", "a"), "is a duplicate"),
-        (tuple(str(number) for number in range(65)), "wants has 65 names; it must have 1 to 64"),
+        (("a", "--reason", "x" * 513), "--reason has 513 bytes; the limit is 512"),
+        (("a", "--owner", "x" * 257), "--owner has 257 bytes; the limit is 256"),
+        (("a", "a"), "changed: lock 2's name is a duplicate"),
+        (tuple(str(number) for number in range(65)), "the command has 65 names; it must have 1 to 64"),
     ],
 )
 def test_values_that_are_refused(endpoint: str, arguments: tuple[str, ...], text: str) -> None:

@@ -75,6 +75,8 @@ def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
 
 def _why_silent(error: str) -> str:
     """Returns advice for a node that did not answer, based on the text of the error."""
+    if "HTTP port" in error:
+        return "Correct the port in --endpoint, LOCKD_ENDPOINTS or client.toml."
     if "refused" in error:
         return "Check that lockd is running on that host (systemctl status lockd) and listening on this address."
     if "TLS" in error or "cacert" in error or "certificate" in error:
