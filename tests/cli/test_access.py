@@ -93,10 +93,9 @@ def test_watch_takes_them(guarded: FakeNode, authority: Authority, token_file: P
     options = ("--cacert", str(authority.ca), "--token-file", str(token_file))
     with Process(guarded, "watch", "--from", "1", *options) as process:
         assert process.line() == "1  1.000s  broken       a  token 7, ann, by ops (admin, token 3): gone\n"
-    with Process(guarded, "watch", "--from", "1", "--cacert", str(authority.ca)) as process:
-        code, out, err = process.end()
-    assert (code, out) == (77, "")
-    assert "not authenticated" in err
+    refused = run(guarded, "watch", "--from", "1", "--cacert", str(authority.ca), "--timeout", "2")
+    assert (refused.exit_code, refused.stdout) == (77, "")
+    assert "not authenticated" in refused.stderr
 
 
 def test_a_certificate(authority: Authority) -> None:

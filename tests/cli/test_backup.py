@@ -10,7 +10,7 @@ from lockd.backup.format import read
 from lockd.persistence.errors import StoreFailed
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.open_store import open_store
-from tests.cli.command import ROOT, Process, run
+from tests.cli.command import ROOT, run
 from tests.client.fake_node import FakeNode
 
 SAMPLE = ROOT / "tests" / "promises" / "backups" / "0.3.backup"
@@ -104,6 +104,5 @@ def test_a_backup_that_fails_leaves_the_old_file(node: FakeNode, tmp_path: Path)
     result = run(None, "backup", str(file))
     assert result.exit_code == 69
     assert [(each.name, each.read_text()) for each in tmp_path.iterdir()] == [("kept", "of yesterday")]
-    with Process(node, "backup", str(tmp_path / "no" / "such" / "folder")) as process:
-        code, _, why = process.end()
-    assert (code, "folder cannot be written: No such file" in why) == (74, True)
+    result = run(node, "backup", str(tmp_path / "no" / "such" / "folder"))
+    assert (result.exit_code, "folder cannot be written: No such file" in result.stderr) == (74, True)

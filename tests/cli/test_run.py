@@ -13,7 +13,7 @@ import pytest
 
 from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2
-from tests.cli.command import FOLDERS, NOWHERE, Process, Started
+from tests.cli.command import FOLDERS, NOWHERE, Process, Started, run
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.client.fake_node import FakeNode
@@ -76,9 +76,9 @@ def test_the_commands_exit_code_is_passed_on(node: FakeNode, script: str, code: 
 def test_what_is_wrong_is_said_before_the_lock_is_taken(
     node: FakeNode, arguments: tuple[str, ...], code: int, text: str
 ) -> None:
-    ending = ended(node, *arguments)
-    assert ending[:2] == (code, "")
-    assert text in ending[2]
+    result = run(node, "run", *arguments)  # These mistakes are caught before the fork, so no subprocess is needed.
+    assert (result.exit_code, result.stdout) == (code, "")
+    assert text in result.stderr
     assert not node.calls(lockd_pb2.LockRequest)
 
 
@@ -102,7 +102,7 @@ def test_a_lock_that_is_held_by_another(node: FakeNode) -> None:
 
 
 def test_where_there_is_no_node_the_command_does_not_run(node: FakeNode) -> None:
-    code, stdout, stderr = ended(node, "a", "--", "echo", "ran", env={"LOCKD_ENDPOINTS": NOWHERE})
+    code, stdout, stderr = ended(node, "--timeout", "0.3", "a", "--", "echo", "ran", env={"LOCKD_ENDPOINTS": NOWHERE})
     assert (code, stdout) == (69, "")
     assert "no node answered" in stderr
 
