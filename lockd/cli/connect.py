@@ -12,8 +12,8 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_cluster_changed
-from lockd.cli.diagnosis.health import no_majority, plainly
-from lockd.cli.output.hints import arguments_of, see, within_bounds
+from lockd.cli.diagnosis.health import no_quorum, shorten_grpc_error
+from lockd.cli.output.hints import arguments_of, explain_range, see
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -39,16 +39,16 @@ class Cluster:
     token_file: Path | None = None
     insecure: bool = False
 
-    def with_its_file(self) -> "Cluster":
+    def with_cluster_file(self) -> "Cluster":
         """Returns these options with the missing ones taken from the --cluster file. Exits if that is invalid."""
         if self.cluster is None:
             return self
-        found = _declared(self.cluster)
+        resolved = _read_cluster_file(self.cluster)
         return replace(
             self,
-            endpoints=self.endpoints or found.endpoints,
-            cacert=self.cacert or found.cacert,
-            token_file=self.token_file or found.token_file,
+            endpoints=self.endpoints or resolved.endpoints,
+            cacert=self.cacert or resolved.cacert,
+            token_file=self.token_file or resolved.token_file,
         )
 
     def client(self, timeout: float) -> "LockdClient":
@@ -74,7 +74,7 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
 
     unknown = "not authenticated; pass an access token (LOCKD_TOKEN, --token-file) or a certificate (--cert)"
     denied = f"permission denied; {PERMISSION_HINT}"
-    endings: dict[type[client.LockdError], tuple[int, str]] = {
+    outcomes: dict[type[client.LockdError], tuple[int, str]] = {
         client.Compacted: (
             exits.DATA,
             f"the events from that revision on are no longer kept; {see('list')}, then watch without --from",
@@ -90,26 +90,26 @@ def connected(cluster: Cluster, timeout: float = TIMEOUT_S) -> "Iterator[LockdCl
         client.Unauthenticated: (exits.NOPERM, f"refused, and nothing was changed: {unknown}"),
         client.Unavailable: (exits.UNAVAILABLE, f"nothing was changed; {see('status')}"),
     }
-    found = cluster.with_its_file()
+    resolved = cluster.with_cluster_file()
     try:
-        with client_warnings_shown(), found.client(timeout) as connection:
+        with client_warnings_shown(), resolved.client(timeout) as connection:
             try:
                 yield connection
             finally:
                 warn_if_cluster_changed(connection)
     except client.ClusterMismatch as error:
         what = f"Nothing was changed: {see('doctor')}, and remove or repair the endpoints that do not belong"
-        exits.fail(f"{escaped(plainly(error.last_error))}\n{what}", exits.UNAVAILABLE)
+        exits.fail(f"{escaped(shorten_grpc_error(error.last_error))}\n{what}", exits.UNAVAILABLE)
     except client.LockdError as error:
-        code, what = endings.get(type(error), (exits.SOFTWARE, "the call failed on the node"))
+        code, what = outcomes.get(type(error), (exits.SOFTWARE, "the call failed on the node"))
         tried = f" (tried {', '.join(error.endpoints)})" if len(error.endpoints) > 1 else ""
         if isinstance(error, client.Unavailable) and error.reason != "NO_LEADER":
             what = f"no node answered, and {what}"
-        message = f"{what}{tried}: {escaped(plainly(error.last_error))}"
+        message = f"{what}{tried}: {escaped(shorten_grpc_error(error.last_error))}"
         if error.reason == "QUOTA_REACHED":  # The node's message needs no additions.
             message = f"refused, and nothing was changed: {escaped(error.last_error.partition(': QUOTA_REACHED: ')[2])}"
         if isinstance(error, (client.OutcomeUnknown, client.Unavailable)):
-            why = no_majority(error.reachable, error.members)
+            why = no_quorum(error.reachable, error.members)
             changed = f"Nothing was changed: {see('status')}" if code == exits.UNAVAILABLE else message
             message = f"{why}\n{changed}" if why else message
         if isinstance(error, client.InvalidArgument):
@@ -121,14 +121,14 @@ def _invalid_argument_message(rejection: str) -> str:
     """Rewords the rejection of an argument in terms of the command line, rather than the fields of the protocol."""
     context = click.get_current_context()
     problem = rejection.partition(": INVALID_ARGUMENT: ")[2] or rejection
-    problem = re.sub(r"^wants\[(\d+)\]\.name", lambda found: f"lock {int(found[1]) + 1}'s name", problem)
+    problem = re.sub(r"^wants\[(\d+)\]\.name", lambda match: f"lock {int(match[1]) + 1}'s name", problem)
     problem = re.sub(r"^wants has", "the command has", problem)
     problem = re.sub(r"^(?=(owner|reason) )", "--", problem)
-    explained = within_bounds(arguments_of(context), rejection, verb=context.command_path.partition(" ")[2])
+    explained = explain_range(arguments_of(context), rejection, command_name=context.command_path.partition(" ")[2])
     return explained or f"refused, and nothing was changed: {escaped(problem)}"
 
 
-def _declared(path: Path) -> Cluster:
+def _read_cluster_file(path: Path) -> Cluster:
     """Reads the endpoints, the CA certificate and an admin token file from a cluster.yml.
 
     Paths in that file are relative to its directory.
@@ -137,17 +137,17 @@ def _declared(path: Path) -> Cluster:
     from lockd.config.values import ConfigError
 
     try:
-        found = parse(read_cluster(path), str(path))
+        config = parse(read_cluster(path), str(path))
     except ConfigError as error:
         exits.fail(escaped(str(error)), exits.CONFIG)
-    tokens = found.auth.tokens if found.auth else ()
-    files = [_beside(path, token.file) for token in tokens if token.role == "admin" and token.file is not None]
+    tokens = config.auth.tokens if config.auth else ()
+    files = [_relative_to(path, token.file) for token in tokens if token.role == "admin" and token.file is not None]
     return Cluster(
-        endpoints=tuple(node.endpoint for node in found.nodes),
-        cacert=None if found.tls is None else _beside(path, found.tls.ca),
+        endpoints=tuple(node.endpoint for node in config.nodes),
+        cacert=None if config.tls is None else _relative_to(path, config.tls.ca),
         token_file=next((file for file in files if os.access(file, os.R_OK)), None),
     )
 
 
-def _beside(path: Path, named: Path) -> Path:
+def _relative_to(path: Path, named: Path) -> Path:
     return path.parent / named.expanduser()

@@ -2,10 +2,10 @@
 
 import click
 
-from lockd.cli.usage_errors import NoSuchVerb
+from lockd.cli.usage_errors import UnknownCommand
 
 
-class InOrder(click.Group):
+class OrderedGroup(click.Group):
     """A command group that lists its commands in the order of their definition, rather than alphabetically."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -15,5 +15,5 @@ class InOrder(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if not ctx.resilient_parsing and not args[0].startswith("-") and self.get_command(ctx, args[0]) is None:
-            raise NoSuchVerb(args[0], ctx)
+            raise UnknownCommand(args[0], ctx)
         return super().resolve_command(ctx, args)

@@ -41,7 +41,7 @@ def _is_utf8(text: str) -> bool:
     return True
 
 
-def _what(param: click.Parameter | None, ctx: click.Context | None) -> str:
+def _label(param: click.Parameter | None, ctx: click.Context | None) -> str:
     """Returns the name by which an error message refers to a parameter."""
     return "a value" if param is None or ctx is None else param.get_error_hint(ctx)
 
@@ -53,7 +53,7 @@ class Text(TextType):
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         if not _is_utf8(value):
-            exits.fail(f"{_what(param, ctx)} is not valid UTF-8: {escaped(value)}", exits.DATA)
+            exits.fail(f"{_label(param, ctx)} is not valid UTF-8: {escaped(value)}", exits.DATA)
         return value
 
 
@@ -61,13 +61,13 @@ class Name(TextType):
     """Parses a lock name. It refuses an empty one, which some calls give another meaning."""
 
     name = "name"
-    bound = "A name must be 1 to 512 bytes of UTF-8 without control characters."
+    rule = "A name must be 1 to 512 bytes of UTF-8 without control characters."
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         if not value:
-            exits.fail(f"{_what(param, ctx)} is empty. {self.bound}", exits.DATA)
+            exits.fail(f"{_label(param, ctx)} is empty. {self.rule}", exits.DATA)
         if not _is_utf8(value):
-            exits.fail(f"{_what(param, ctx)} is not valid UTF-8: {escaped(value)}. {self.bound}", exits.DATA)
+            exits.fail(f"{_label(param, ctx)} is not valid UTF-8: {escaped(value)}. {self.rule}", exits.DATA)
         return value
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
@@ -89,7 +89,7 @@ class Duration(NumberType):
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
         seconds = self._parse(value, param, ctx)
         if not 0 <= seconds <= SECONDS_MAX:
-            exits.fail(f"{_what(param, ctx)} is {value}; it must be between 0 seconds and 30 years", exits.DATA)
+            exits.fail(f"{_label(param, ctx)} is {value}; it must be between 0 seconds and 30 years", exits.DATA)
         return seconds
 
     def _parse(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:

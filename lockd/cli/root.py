@@ -33,18 +33,18 @@ from lockd.cli.commands.token import token_command
 from lockd.cli.commands.transfer import transfer_command
 from lockd.cli.commands.watch import watch_command
 from lockd.cli.completion import shells
-from lockd.cli.groups import InOrder
+from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import connection_help
 from lockd.cli.output.hints import ARGUMENTS
-from lockd.cli.output.terminal import give_up, say, tell
-from lockd.cli.usage_errors import explained
+from lockd.cli.output.terminal import discard_output, print_stderr, write_stderr
+from lockd.cli.usage_errors import explain_usage_error
 from lockd.escape import escaped
 
-_HELP = getattr(click.exceptions, "NoArgsIsHelpError", ())
+_NO_ARGUMENTS = getattr(click.exceptions, "NoArgsIsHelpError", ())
 """The error that click raises when a group is run without a command. Versions before 8.2 print the help instead."""
 
 
-class Root(InOrder):
+class Root(OrderedGroup):
     """The top-level command group. It reports every error that a user can cause as a message, never a traceback."""
 
     def main(self, args: Sequence[str] | None = None, *rest: Any, **extra: Any) -> Any:
@@ -58,26 +58,26 @@ class Root(InOrder):
         try:
             result = super().main(args, *rest, **extra)
         except click.UsageError as error:
-            if isinstance(error, _HELP):
-                tell(error.show)
+            if isinstance(error, _NO_ARGUMENTS):
+                write_stderr(error.show)
             else:
-                say(f"lockd: {explained(error, typed, self)}")
+                print_stderr(f"lockd: {explain_usage_error(error, typed, self)}")
             sys.exit(exits.USAGE)
         except exits.Failure as error:
-            say(f"lockd: {error.message}")
+            print_stderr(f"lockd: {error.message}")
             sys.exit(error.code)
         except click.ClickException as error:  # click could not open a file.
-            tell(error.show)
+            write_stderr(error.show)
             sys.exit(exits.IO)
         except click.Abort:
             signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C must not interrupt the exit.
-            say("lockd: interrupted")
+            print_stderr("lockd: interrupted")
             sys.exit(exits.INTERRUPTED)
         sys.exit(result if isinstance(result, int) else 0)
 
     def make_context(self, info_name: str | None, args: list[str], *rest: Any, **extra: Any) -> click.Context:
         typed = list(args)
-        with _ending_well():
+        with _handling_interrupts():
             context = super().make_context(info_name, args, *rest, **extra)
         context.meta[ARGUMENTS] = typed
         return context
@@ -91,12 +91,12 @@ class Root(InOrder):
             formatter.write_dl([(f"{code:>3}", meaning) for code, meaning in exits.MEANINGS.items()])
 
     def invoke(self, ctx: click.Context) -> Any:
-        with _ending_well():
+        with _handling_interrupts():
             return super().invoke(ctx)
 
 
 @contextmanager
-def _ending_well() -> Iterator[None]:
+def _handling_interrupts() -> Iterator[None]:
     """Handles I/O errors and Ctrl-C before click does.
 
     click would exit with 1 on a broken pipe, and would write to stderr even if stderr is no longer writable.
@@ -104,17 +104,17 @@ def _ending_well() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        sys.exit(_end_of_io(error))
+        sys.exit(_report_io_error(error))
     except KeyboardInterrupt:
-        say("")
+        print_stderr("")
         raise click.Abort from None
 
 
-def _end_of_io(error: OSError) -> int:
+def _report_io_error(error: OSError) -> int:
     """Reports an I/O error, discards the buffered output, and returns the exit code."""
     if error.errno != errno.EPIPE:  # A reader such as `head` may close the pipe on purpose.
-        say(f"lockd: {escaped(str(error))}")
-    give_up(sys.stdout)
+        print_stderr(f"lockd: {escaped(str(error))}")
+    discard_output(sys.stdout)
     return exits.IO
 
 

@@ -9,7 +9,7 @@ import click
 from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
-_ELSEWHERE = {
+_COMMAND_SYNONYMS = {
     "acquire": "lock",
     "release": "unlock",
     "free": "unlock",
@@ -41,28 +41,28 @@ _RANGE = re.compile(r"(\S+) is not in the range (\d+)<=x<=(\d+)\.")
 _EXTRA = re.compile(r"unexpected extra arguments? \((.*)\)")
 
 
-class NoSuchVerb(click.UsageError):
+class UnknownCommand(click.UsageError):
     """Reports that the user typed a command that does not exist."""
 
-    def __init__(self, verb: str, ctx: click.Context) -> None:
-        super().__init__(f"unknown command {escaped(verb)}", ctx)
-        self.verb = verb
+    def __init__(self, name: str, ctx: click.Context) -> None:
+        super().__init__(f"unknown command {escaped(name)}", ctx)
+        self.name = name
 
 
-def explained(error: click.UsageError, typed: Sequence[str], root: click.Group) -> str:
+def explain_usage_error(error: click.UsageError, typed: Sequence[str], root: click.Group) -> str:
     """Returns the full message for a usage error. `typed` holds all arguments after `lockd`."""
-    command, path = _found(typed, root)
-    verb = " ".join(path) or "lockd"
-    lines = _said(error, command, verb, typed)
+    command, path = _find_command(typed, root)
+    name = " ".join(path) or "lockd"
+    lines = _describe(error, command, name, typed)
     return "\n".join([*lines, f"Help: {' '.join(['lockd help', *path])}"])
 
 
-def _said(error: click.UsageError, command: click.Command, verb: str, typed: Sequence[str]) -> list[str]:
+def _describe(error: click.UsageError, command: click.Command, name: str, typed: Sequence[str]) -> list[str]:
     """Returns the lines that describe a usage error, followed by a correction or an example if there is one."""
     match error:
-        case NoSuchVerb():
-            return [error.message, *_meant(typed, error.verb, _verbs_like(error.verb, command))]
-        case click.NoSuchOption(option_name="--force" | "-f") if verb == "unlock":
+        case UnknownCommand():
+            return [error.message, *_did_you_mean(typed, error.name, _similar_commands(error.name, command))]
+        case click.NoSuchOption(option_name="--force" | "-f") if name == "unlock":
             rest = [word for word in typed[1:] if word != error.option_name]
             hint = "To release a lock that someone else holds, use break:"
             return [
@@ -76,14 +76,14 @@ def _said(error: click.UsageError, command: click.Command, verb: str, typed: Seq
             near = [plain[name] for name in get_close_matches(error.option_name.lstrip("-"), plain, n=1)]
             if (synonym := _OPTION_SYNONYMS.get(error.option_name, "")) in options:
                 near = [synonym]
-            elif verb == "wait" and error.option_name in ("--wait", "-w"):
+            elif name == "wait" and error.option_name in ("--wait", "-w"):
                 near = ["--timeout"]
-            return [f"{verb} has no option {error.option_name}", *_meant(typed, error.option_name, near)]
+            return [f"{name} has no option {error.option_name}", *_did_you_mean(typed, error.option_name, near)]
         case click.BadOptionUsage():
             return [f"{error.option_name} requires a value", *_example(command)]
         case click.MissingParameter(param=click.Parameter() as param):
             what = param.opts[-1] if isinstance(param, click.Option) else param.metavar or param.human_readable_name
-            return [f"{verb} requires {what}", *_example(command)]
+            return [f"{name} requires {what}", *_example(command)]
         case click.BadParameter(param=click.Parameter() as param):
             what = param.opts[-1] if isinstance(param, click.Option) else param.human_readable_name
             if found := _RANGE.fullmatch(error.message):
@@ -94,11 +94,11 @@ def _said(error: click.UsageError, command: click.Command, verb: str, typed: Seq
         arguments = [param for param in command.params if isinstance(param, click.Argument)]
         what = " ".join(param.metavar or param.human_readable_name for param in arguments)
         takes = f"takes only {what}" if what else "takes no arguments"
-        return [f"{verb} {takes}; unexpected: {extra[1]}", *_example(command)]
+        return [f"{name} {takes}; unexpected: {extra[1]}", *_example(command)]
     return [error.format_message().rstrip(".")]
 
 
-def _found(typed: Sequence[str], root: click.Group) -> tuple[click.Command, list[str]]:
+def _find_command(typed: Sequence[str], root: click.Group) -> tuple[click.Command, list[str]]:
     """Returns the command that the arguments name, and the words that name it, such as `["token", "create"]`."""
     command: click.Command = root
     path: list[str] = []
@@ -111,20 +111,20 @@ def _found(typed: Sequence[str], root: click.Group) -> tuple[click.Command, list
     return command, path
 
 
-def _verbs_like(verb: str, group: click.Command) -> list[str]:
+def _similar_commands(name: str, group: click.Command) -> list[str]:
     """Returns at most one command of the group that the user may have meant by an unknown name."""
     known = list(group.commands) if isinstance(group, click.Group) else []
-    other = _ELSEWHERE.get(verb.lower())
-    return [other] if other in (*known, "--version") else get_close_matches(verb.lower(), known, n=1)
+    other = _COMMAND_SYNONYMS.get(name.lower())
+    return [other] if other in (*known, "--version") else get_close_matches(name.lower(), known, n=1)
 
 
-def _meant(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:
+def _did_you_mean(typed: Sequence[str], wrong: str, right: Iterable[str]) -> list[str]:
     """Returns lines that suggest the command line with `wrong` replaced by the first word of `right`, if any."""
     for word in right:
         words = list(typed)
-        for place, each in enumerate(words):
+        for index, each in enumerate(words):
             if each == wrong or each.startswith(f"{wrong}="):
-                words[place] = word + each.removeprefix(wrong)
+                words[index] = word + each.removeprefix(wrong)
                 break
         return ["Did you mean this?", f"  lockd {' '.join(map(shell_word, words))}"]
     return []

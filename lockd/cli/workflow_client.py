@@ -12,18 +12,18 @@ from typing import Any
 
 from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT, TIMEOUT_S
-from lockd.cli.diagnosis.health import plainly
+from lockd.cli.diagnosis.health import shorten_grpc_error
 from lockd.cli.output.hints import see
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password
 
-TRY_AGAIN_S = 0.5
+RETRY_PAUSE_S = 0.5
 """The pause before a call to an unavailable service is retried."""
 
-BACK_S = 60.0
+RESTART_WAIT_S = 60.0
 """How long `--follow` waits for a service that has gone away, because it may be restarting."""
 
-MISSING_S = 3.0
+STARTUP_WAIT_S = 3.0
 """How long a call waits for a service that refuses connections, because it may be starting."""
 
 
@@ -66,7 +66,7 @@ class Connection:
     _channel: Any = field(repr=False)
     _credentials: Any = field(repr=False)
 
-    def ask(self, call: str, message: Any, response: Any) -> Any:
+    def call(self, method: str, message: Any, response: Any) -> Any:
         """Makes a unary call, and decodes the reply as the message class `response`.
 
         The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
@@ -77,19 +77,19 @@ class Connection:
         while True:
             left = max(0.01, end - time.monotonic())
             try:
-                return self._method("unary_unary", call, response)(
+                return self._method("unary_unary", method, response)(
                     message, timeout=left, metadata=self._credentials.metadata
                 )
             except _rpc_error() as error:
                 failure = self._failure(error)
-                may_pass = failure.code == "UNAVAILABLE" and failure.patience and failure.reason != "OUTAGE"
+                is_transient = failure.code == "UNAVAILABLE" and failure.patience and failure.reason != "OUTAGE"
                 if not failure.sent:  # Nothing is listening, or not yet.
-                    end = min(end, began + MISSING_S)
-                if not may_pass or time.monotonic() + TRY_AGAIN_S > end:
-                    self._end(failure)
-                time.sleep(TRY_AGAIN_S)
+                    end = min(end, began + STARTUP_WAIT_S)
+                if not is_transient or time.monotonic() + RETRY_PAUSE_S > end:
+                    self._exit(failure)
+                time.sleep(RETRY_PAUSE_S)
 
-    def watch(self, call: str, message: Any, response: Any) -> Iterator[Any]:
+    def watch(self, method: str, message: Any, response: Any) -> Iterator[Any]:
         """Yields the replies of a streaming call.
 
         If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
@@ -97,25 +97,27 @@ class Connection:
         """
         from lockd_client._core.watch_cursor import as_lost_connection
 
-        fails_since: float | None = None
+        failing_since: float | None = None
         while True:
             try:
-                for each in self._method("unary_stream", call, response)(message, metadata=self._credentials.metadata):
-                    fails_since = None
+                for each in self._method("unary_stream", method, response)(
+                    message, metadata=self._credentials.metadata
+                ):
+                    failing_since = None
                     yield each
             except _rpc_error() as error:
                 failure = as_lost_connection(self._failure(error))
-                fails_since = fails_since or time.monotonic()
-                is_over = time.monotonic() - fails_since > max(self.access.timeout, BACK_S)
-                if failure.code != "UNAVAILABLE" or not failure.patience or is_over:
-                    self._end(failure)
-                time.sleep(TRY_AGAIN_S)
+                failing_since = failing_since or time.monotonic()
+                has_timed_out = time.monotonic() - failing_since > max(self.access.timeout, RESTART_WAIT_S)
+                if failure.code != "UNAVAILABLE" or not failure.patience or has_timed_out:
+                    self._exit(failure)
+                time.sleep(RETRY_PAUSE_S)
             else:
                 return
 
-    def _method(self, kind: str, call: str, response: Any) -> Any:
+    def _method(self, kind: str, method: str, response: Any) -> Any:
         return getattr(self._channel, kind)(
-            f"/{self.access.service.protocol}/{call}",
+            f"/{self.access.service.protocol}/{method}",
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=response.FromString,
         )
@@ -125,34 +127,36 @@ class Connection:
 
         return failure_of(self.endpoint, error, self._credentials.pem)
 
-    def _end(self, failure: Any) -> None:
+    def _exit(self, failure: Any) -> None:
         """Exits with the message and the exit code that belong to a failed call."""
-        name, said = self.access.service.name, escaped(failure.details)
+        name, details = self.access.service.name, escaped(failure.details)
         match failure.code:
             case "NOT_FOUND":
-                exits.fail(f"{said}; {see(name + ' list')}", exits.ANSWER_IS_NO)
+                exits.fail(f"{details}; {see(name + ' list')}", exits.ANSWER_IS_NO)
             case "FAILED_PRECONDITION":
-                exits.fail(f"refused, and nothing was changed: {said}", exits.ANSWER_IS_NO)
+                exits.fail(f"refused, and nothing was changed: {details}", exits.ANSWER_IS_NO)
             case "INVALID_ARGUMENT":
-                exits.fail(f"refused, and nothing was changed: {said}", exits.DATA)
+                exits.fail(f"refused, and nothing was changed: {details}", exits.DATA)
             case "UNAUTHENTICATED":
-                exits.fail(f"refused, and nothing was changed: {said}", exits.NOPERM)
+                exits.fail(f"refused, and nothing was changed: {details}", exits.NOPERM)
             case "PERMISSION_DENIED":
-                exits.fail(f"refused, and nothing was changed: {said}; {PERMISSION_HINT}", exits.NOPERM)
+                exits.fail(f"refused, and nothing was changed: {details}; {PERMISSION_HINT}", exits.NOPERM)
             case "UNIMPLEMENTED":
                 exits.fail(f"the {name} service at {self.endpoint} is too old for this; upgrade it", exits.UNAVAILABLE)
             case "RESOURCE_EXHAUSTED":
-                exits.fail(f"refused, and nothing was changed: {said}", exits.UNAVAILABLE)
+                exits.fail(f"refused, and nothing was changed: {details}", exits.UNAVAILABLE)
             case "DEADLINE_EXCEEDED":
                 exits.fail(f"no answer from {self.endpoint} in time; {see(name + ' list')}", exits.TEMPFAIL)
             case "UNAVAILABLE" if failure.reason:
-                exits.fail(f"nothing was changed: {said}", exits.UNAVAILABLE)
+                exits.fail(f"nothing was changed: {details}", exits.UNAVAILABLE)
             case "UNAVAILABLE":
-                why = escaped(plainly(f"{failure.code}: {failure.details}")).removeprefix(f"{failure.code}: ")
+                why = escaped(shorten_grpc_error(f"{failure.code}: {failure.details}")).removeprefix(
+                    f"{failure.code}: "
+                )
                 why = why.replace("(2080 by default)", f"({self.access.service.port} by default)")  # for an HTTP port
                 start = f"\nTo start one on this machine:\n  lockd {name} serve" if "refused" in why else ""
                 exits.fail(f"no {name} service answers at {self.endpoint}: {why}{start}", exits.UNAVAILABLE)
-        exits.fail(f"the call failed in the service: {said}", exits.SOFTWARE)
+        exits.fail(f"the call failed in the service: {details}", exits.SOFTWARE)
 
 
 def _rpc_error() -> type[Exception]:
@@ -173,10 +177,10 @@ def connected(access: Access) -> Iterator[Connection]:
     from lockd_client.errors import InvalidArgument
 
     service = access.service
-    at = access.address or os.environ.get(service.variable) or service.default
+    address = access.address or os.environ.get(service.variable) or service.default
     try:
         given = Given(
-            endpoints=[at if ":" in at else f"{at}:{service.port}"],
+            endpoints=[address if ":" in address else f"{address}:{service.port}"],
             cacert=access.cacert,
             token_file=access.token_file,
             insecure=access.insecure,
@@ -200,12 +204,12 @@ def refuse_password(name: str, text: str, instead: str) -> None:
         )
 
 
-def new_id() -> str:
+def new_request_id() -> str:
     """Returns a new ID for a request, by which the service recognises a retry of it."""
     return str(uuid.uuid4())
 
 
-def as_content(message: Any) -> Any:
+def as_dict(message: Any) -> Any:
     """Converts a protobuf message to a dict for JSON output. Unlike protobuf's own mapping, it keeps the field names
     and writes 64-bit integers as numbers.
     """
@@ -217,13 +221,13 @@ def as_content(message: Any) -> Any:
         elif each.message_type is None:
             found[each.name] = list(value) if each.is_repeated else value
         elif each.message_type.full_name == "google.protobuf.Struct":
-            found[each.name] = _object(value) if message.HasField(each.name) else None
+            found[each.name] = _struct_as_dict(value) if message.HasField(each.name) else None
         else:
-            found[each.name] = [as_content(one) for one in value]
+            found[each.name] = [as_dict(one) for one in value]
     return found
 
 
-def _object(struct: Any) -> Any:
+def _struct_as_dict(struct: Any) -> Any:
     """Converts a protobuf Struct to a dict. A Struct stores all numbers as floats, so whole ones become integers."""
     from google.protobuf import json_format
 

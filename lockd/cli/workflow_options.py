@@ -17,7 +17,7 @@ from lockd.workflows.passwords import has_password, hidden
 if TYPE_CHECKING:
     from lockd.logs import Format, Level
 
-MISSING = "this command requires extra packages: pip install 'lockd[workflows]'"
+MISSING_PACKAGES = "this command requires extra packages: pip install 'lockd[workflows]'"
 
 _options = combined(
     click.option(
@@ -56,8 +56,10 @@ def server_options(command: Command) -> Command:
         **rest: Any,
     ) -> object:
         if not settings:
-            _set_up(log_level, log_format)
-        options = dict(map(_pair, given)) | {name: value for name, value in rest.items() if value not in (None, "")}
+            _configure_logging(log_level, log_format)
+        options = dict(map(_parse_setting, given)) | {
+            name: value for name, value in rest.items() if value not in (None, "")
+        }
         return command(config=config, options=options, data_dir=data_dir, settings=settings)
 
     return _options(gathered)
@@ -77,7 +79,7 @@ def listen_options(service: Service) -> Decorator:
 
 
 def run(
-    kind: str, verb: str, config: Path | None, options: dict[str, Any], data_dir: Path | None, settings: bool
+    kind: str, command: str, config: Path | None, options: dict[str, Any], data_dir: Path | None, settings: bool
 ) -> None:
     """Runs the server or a worker (`command`) of the service `kind`, and exits with its exit code.
 
@@ -88,22 +90,22 @@ def run(
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("lockd"):
             raise
-        exits.fail(f"{MISSING} ({error.name} is missing)", exits.CONFIG)
+        exits.fail(f"{MISSING_PACKAGES} ({error.name} is missing)", exits.CONFIG)
     if settings:
         for name, help in main.names(kind).items():  # type: ignore[arg-type]  # kind is "handover" or "event"
             click.echo(f"# {help}\n#{name}:\n")
         return
-    sys.exit(getattr(main, verb)(kind, config, options, data_dir))
+    sys.exit(getattr(main, command)(kind, config, options, data_dir))
 
 
-def _set_up(level: "Level", format: "Format") -> None:
+def _configure_logging(level: "Level", format: "Format") -> None:
     from lockd import logs
 
     logs.configure(level, format, redact=hidden)
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 
-def _pair(text: str) -> tuple[str, str]:
+def _parse_setting(text: str) -> tuple[str, str]:
     """Splits the argument of --set into a setting's name and its value."""
     name, equals, value = text.partition("=")
     if not equals or not name:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from lockd.cli.diagnosis.convergence import Whole
-from lockd.cli.diagnosis.health import Asked, health
+from lockd.cli.diagnosis.convergence import Convergence
+from lockd.cli.diagnosis.health import StatusResult, health
 from lockd.machine.versions import IDENTITY
 from lockd_client import Problem
 from lockd_client.proto import lockd_pb2 as pb
@@ -92,14 +92,16 @@ def test_a_cluster_with_a_stray_node_or_a_problem_is_not_whole(nodes: list[Node]
 
 def test_a_cluster_is_not_whole_until_it_has_the_id_that_it_is_about_to_get():
     alone = replace(WELL[0], peers=(), machine_version=IDENTITY)
-    assert Whole().lacks((Asked("", alone),)) == ["node 1 does not have the cluster ID yet"]
-    assert Whole().lacks((Asked("", replace(alone, cluster_id=A)),)) == []
-    assert Whole().lacks((Asked("", replace(alone, peers=WELL[0].peers)),)) == []  # Its peers run an older lockd.
+    assert Convergence().missing((StatusResult("", alone),)) == ["node 1 does not have the cluster ID yet"]
+    assert Convergence().missing((StatusResult("", replace(alone, cluster_id=A)),)) == []
+    assert (
+        Convergence().missing((StatusResult("", replace(alone, peers=WELL[0].peers)),)) == []
+    )  # Its peers run an older lockd.
 
 
 def test_a_foreign_node_does_not_count_as_up():
     foreign = Problem(kind="foreign_node", node_id=3, message="")
-    answers = tuple(Asked("", replace(status, problems=(foreign,))) for status in WELL)
+    answers = tuple(StatusResult("", replace(status, problems=(foreign,))) for status in WELL)
     assert health(answers).startswith("2 of 3 nodes are up; node 1 is the leader; one more failure")
 
 

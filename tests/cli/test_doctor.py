@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lockd.cli.diagnosis import findings
-from lockd.cli.diagnosis.health import Asked
+from lockd.cli.diagnosis.health import StatusResult
 from lockd_client import Member, Peer, Status
 from tests.cli.command import run
 from tests.client.fake_node import FakeNode
@@ -37,7 +37,7 @@ WELL = tuple(status(id) for id in PLACES)
 def found(*changed: Status) -> list[str]:
     """Returns the findings for a healthy cluster in which the given statuses replace those of the same nodes."""
     known = {each.node_id: each for each in (*WELL, *changed)}
-    answers = tuple(Asked(PLACES.get(id, ""), each, asked_at=1000.0) for id, each in known.items())
+    answers = tuple(StatusResult(PLACES.get(id, ""), each, queried_at=1000.0) for id, each in known.items())
     checks = [*findings.nodes(answers), *findings.clocks(answers)]
     for check in findings.CHECKS:
         checks += check(list(known.values()))
@@ -99,9 +99,9 @@ def test_a_node_that_stands_by_sees_the_same_members():
 
 
 def test_a_slow_answer_is_no_wrong_clock():
-    answers = [Asked(place, status(id), asked_at=1000.0) for id, place in PLACES.items()]
-    for unsure_s, are_apart in ((0.1, True), (2.0, False)):
-        late = replace(answers[1], asked_at=1003.0, unsure_s=unsure_s)
+    answers = [StatusResult(place, status(id), queried_at=1000.0) for id, place in PLACES.items()]
+    for uncertainty_s, are_apart in ((0.1, True), (2.0, False)):
+        late = replace(answers[1], queried_at=1003.0, uncertainty_s=uncertainty_s)
         assert bool([*findings.clocks((answers[0], late, answers[2]))]) == are_apart
 
 

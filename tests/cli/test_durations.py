@@ -6,7 +6,7 @@ import click
 import pytest
 
 from lockd.cli import main
-from lockd.cli.output.hints import within_bounds
+from lockd.cli.output.hints import explain_range
 from lockd.cli.params import DURATION, parse_units
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import run
@@ -89,4 +89,4 @@ def test_an_option_of_the_child_command_is_not_mistaken_for_ours() -> None:
     ],
 )
 def test_the_limits_of_older_and_newer_nodes_are_understood(rejection: str, limits: str) -> None:
-    assert f"allows {limits} seconds" in (within_bounds(["a"], rejection) or "")
+    assert f"allows {limits} seconds" in (explain_range(["a"], rejection) or "")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lockd.cli.commands.status import _row
-from lockd.cli.diagnosis.health import Asked, expiring, held_back
+from lockd.cli.diagnosis.health import StatusResult, expiring, pending_upgrade
 from lockd_client import Member
 from lockd_client._rpc.translate import status_of
 from lockd_client.proto import lockd_pb2
@@ -15,11 +15,11 @@ from lockd_client.proto import lockd_pb2
 DAY_S = 24 * 3600
 
 
-def asked(days: float, **fields: object) -> Asked:
+def asked(days: float, **fields: object) -> StatusResult:
     """Returns a reply from node 2, whose certificate expires in `days` days."""
     expires_ms = int((time.time() + days * DAY_S) * 1000)
     response = lockd_pb2.StatusResponse(node_id=2, certificate_expires_ms=expires_ms, **fields)  # type: ignore[arg-type]
-    return Asked("db2:2080", status_of(response))
+    return StatusResult("db2:2080", status_of(response))
 
 
 @pytest.mark.parametrize(
@@ -43,11 +43,11 @@ def asked(days: float, **fields: object) -> Asked:
 def test_a_certificate_that_ends_soon_is_told_with_what_replaces_it(
     days: float, cluster: Path | None, line: str
 ) -> None:
-    assert expiring((Asked("db1:2080", None, "silent"), asked(days), asked(31)), cluster) == [line]
+    assert expiring((StatusResult("db1:2080", None, "silent"), asked(days), asked(31)), cluster) == [line]
 
 
 def test_a_node_without_tls_has_none_that_ends() -> None:
-    assert expiring((Asked("db2:2080", status_of(lockd_pb2.StatusResponse(node_id=2))),), None) == []
+    assert expiring((StatusResult("db2:2080", status_of(lockd_pb2.StatusResponse(node_id=2))),), None) == []
 
 
 def test_totals_that_a_caller_is_not_told_are_no_numbers() -> None:
@@ -60,14 +60,14 @@ def test_a_member_that_does_not_vote_is_shown_as_a_learner() -> None:
     assert status is not None
     for part, role in (("learns", "learner"), ("votes", "follower")):
         members = (Member(node_id=2, part=part, address="db2:2080", connected=True),)
-        assert _row(Asked("db2:2080", replace(status, members=members)))[2] == role
+        assert _row(StatusResult("db2:2080", replace(status, members=members)))[2] == role
 
 
-def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None = None) -> Asked:
+def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None = None) -> StatusResult:
     """Returns a node's reply. `peers` maps each peer to the machine version that the leader reports for it."""
     heard = [lockd_pb2.Peer(node_id=peer, machine_version=version) for peer, version in (peers or {}).items()]
     response = lockd_pb2.StatusResponse(node_id=id, machine_version=knows, version_in_force=in_force, peers=heard)
-    return Asked(f"db{id}:2080", status_of(response))
+    return StatusResult(f"db{id}:2080", status_of(response))
 
 
 @pytest.mark.parametrize(
@@ -78,9 +78,9 @@ def node(id: int, *, knows: int, in_force: int = 0, peers: dict[int, int] | None
         ((node(1, knows=2, in_force=1, peers={2: 2, 3: 2}),), ""),
         ((node(1, knows=2, in_force=2, peers={2: 2, 3: 0}),), ""),
         ((node(1, knows=1, peers={2: 0}), node(2, knows=1, in_force=1)), ""),
-        ((Asked("db1:2080", None, "silent"),), ""),
+        ((StatusResult("db1:2080", None, "silent"),), ""),
     ],
 )
-def test_who_holds_newer_rules_back_is_told(answers: tuple[Asked, ...], who: str) -> None:
+def test_who_holds_newer_rules_back_is_told(answers: tuple[StatusResult, ...], who: str) -> None:
     line = f"machine version 2 takes effect once {who} a newer lockd; until then, you can still downgrade"
-    assert held_back(answers) == ([line] if who else [])
+    assert pending_upgrade(answers) == ([line] if who else [])

@@ -14,7 +14,14 @@ import pytest
 from tests.cli.command import WITHIN_S
 from tests.cli.terminal import Terminal
 from tests.cli.test_run import quoted, shell
-from tests.cli.test_run_ends import as_root, lockd_run, of_another_user, redirected, renews_from_now_on, run_of
+from tests.cli.test_run_adverse_conditions import (
+    as_root,
+    lockd_run,
+    of_another_user,
+    redirected,
+    renews_from_now_on,
+    run_of,
+)
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 from tests.support.processes import has_ended

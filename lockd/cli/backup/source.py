@@ -10,9 +10,9 @@ from itertools import chain
 from typing import NamedTuple
 
 from lockd.backup.format import Head, read_head
-from lockd.cli.diagnosis.cluster_ids import clusters_of, several_clusters
-from lockd.cli.diagnosis.health import Asked
-from lockd.cli.output.terminal import say
+from lockd.cli.diagnosis.cluster_ids import endpoints_by_cluster, several_clusters
+from lockd.cli.diagnosis.health import StatusResult
+from lockd.cli.output.terminal import print_stderr
 from lockd.escape import escaped
 from lockd_client import ClusterMismatch, LockdClient, LockdError, Status, Unavailable
 from lockd_client._sync.operator import Part, backup
@@ -58,42 +58,42 @@ def open_backup(client: LockdClient, timeout: float) -> Source:
                 return _start(client, endpoint, timeout)
             except LockdError as error:
                 errors.append(error)
-    raise _most_telling(errors)
+    raise _most_relevant_error(errors)
 
 
-def _statuses(client: LockdClient, errors: list[LockdError]) -> Iterator[list[Asked]]:
+def _statuses(client: LockdClient, errors: list[LockdError]) -> Iterator[list[StatusResult]]:
     """Queries all endpoints in parallel. Yields the prompt replies together, and then each late one by itself.
 
     Failures are appended to `errors`.
     """
     pool = ThreadPoolExecutor(len(client.endpoints), "lockd-status")
-    asked = {pool.submit(client.status, endpoint): endpoint for endpoint in client.endpoints}
+    pending = {pool.submit(client.status, endpoint): endpoint for endpoint in client.endpoints}
     pool.shutdown(wait=False)  # Closing the client ends the calls that are still running.
-    prompt, late = wait(asked, PROMPT_S)
-    for futures in chain([[each for each in asked if each in prompt]], ([each] for each in as_completed(late))):
+    prompt, late = wait(pending, PROMPT_S)
+    for futures in chain([[each for each in pending if each in prompt]], ([each] for each in as_completed(late))):
         answers = []
         for future in futures:
             try:
-                answers.append(Asked(asked[future], future.result()))
+                answers.append(StatusResult(pending[future], future.result()))
             except LockdError as error:
                 errors.append(error)
         yield answers
 
 
-def _of_one_cluster(batches: Iterable[list[Asked]], endpoints: int) -> Iterator[tuple[str, Status]]:
+def _of_one_cluster(batches: Iterable[list[StatusResult]], endpoints: int) -> Iterator[tuple[str, Status]]:
     """Yields each endpoint with its status, but skips nodes of another cluster, whose backup would replace ours.
 
     It raises `ClusterMismatch` if several clusters answer and none of them has most of the endpoints.
     """
-    seen: list[Asked] = []
+    seen: list[StatusResult] = []
     for batch in batches:
         seen += batch
-        clusters = clusters_of(seen)
+        clusters = endpoints_by_cluster(seen)
         ours = next(iter(clusters), "")
         if batch and (several := several_clusters(seen)):
             if 2 * len(clusters[ours]) <= endpoints:
                 raise ClusterMismatch(several)
-            say(f"lockd: warning: {several}; the backup is of cluster {escaped(ours)}")
+            print_stderr(f"lockd: warning: {several}; the backup is of cluster {escaped(ours)}")
         for answer in batch:
             if answer.status is not None and answer.status.cluster_id in ("", ours):
                 yield answer.endpoint, answer.status
@@ -105,7 +105,7 @@ def _start(client: LockdClient, endpoint: str, timeout: float) -> Source:
     return Source(read_head(first.data), first, parts)
 
 
-def _most_telling(errors: list[LockdError]) -> LockdError:
+def _most_relevant_error(errors: list[LockdError]) -> LockdError:
     """Returns the last refusal, or else one error that names every endpoint that did not answer."""
     if refusals := [error for error in errors if not isinstance(error, Unavailable)]:
         return refusals[-1]

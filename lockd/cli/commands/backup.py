@@ -159,8 +159,8 @@ def restore_command(
     shown = "standard input" if file == STDIN else escaped(file)
     found = _read(file, shown)
     if check:
-        said = {"file": str(Path(file)), **asdict(found.head)}
-        click.echo(as_json(said) if output == "json" else f"{shown} is valid: {_about(found)}")
+        parts = {"file": str(Path(file)), **asdict(found.head)}
+        click.echo(as_json(parts) if output == "json" else f"{shown} is valid: {_summary(found)}")
         return
     from lockd.backup.rebase import ClockBehind, go_ahead
     from lockd.backup.restore import NotEmpty, make_directory, refuse_if_used
@@ -189,19 +189,21 @@ def restore_command(
         )
     others = [node.id for node in config.nodes if node.id != config.me.id]
     if output == "json":
-        said = {"data_dir": str(config.data_dir), "node": config.me.id, "others": others}
-        said |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.head)}
-        click.echo(as_json(said))
+        parts = {"data_dir": str(config.data_dir), "node": config.me.id, "others": others}
+        parts |= {"first_token": change.first_token, "grace_ms": grace_ms, "backup": asdict(found.head)}
+        click.echo(as_json(parts))
         return
     terminal.print_wrapped(
-        f"{escaped(str(config.data_dir))} has {_about(found)}",
+        f"{escaped(str(config.data_dir))} has {_summary(found)}",
         *_next_steps(found, others, change.first_token, grace_ms / 1000, without_tokens),
     )
 
 
-def _next_steps(found: "Backup", others: list[int], first_token: int, grace_s: float, without: bool) -> Iterator[str]:
+def _next_steps(
+    found: "Backup", others: list[int], first_token: int, grace_s: float, without_tokens: bool
+) -> Iterator[str]:
     yield f"Held locks stay held, and their leases restart. New fencing tokens start at {first_token}."
-    if found.head.tokens and not without:
+    if found.head.tokens and not without_tokens:
         yield "Access tokens that were revoked after the backup are valid again: see `lockd token list`."
     yield ""
     yield "Next steps:"
@@ -217,7 +219,7 @@ def _next_steps(found: "Backup", others: list[int], first_token: int, grace_s: f
         )
 
 
-def _about(found: "Backup") -> str:
+def _summary(found: "Backup") -> str:
     head = found.head
     missing = "" if head.is_complete else "; no leader was reachable, so the latest changes may be missing"
     return f"{_counts(head)}, as of {head.taken}, from node {head.node} of lockd {escaped(head.lockd)}{missing}"
@@ -225,5 +227,5 @@ def _about(found: "Backup") -> str:
 
 def _counts(head: "Head") -> str:
     counts = {"lock": head.locks, "waiter": head.waiters, "lease": head.leases, "access token": head.tokens}
-    said = [counted(count, noun) for noun, count in counts.items()]
-    return f"{', '.join(said[:-1])} and {said[-1]}"
+    parts = [counted(count, noun) for noun, count in counts.items()]
+    return f"{', '.join(parts[:-1])} and {parts[-1]}"

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from lockd.cli import exits
-from lockd.cli.groups import InOrder
+from lockd.cli.groups import OrderedGroup
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd.pki.issuing import Place, Written
 
-_AUTHORITY = "ca.crt"
+_CA_CERTIFICATE = "ca.crt"
 _DAYS_MAX = 3650
 _ID_MAX = 2**31  # A copy of validate.ID_MAX. Importing that would load YAML for every command.
 
@@ -49,7 +49,7 @@ def _days_option(default: int) -> Callable[[Any], Any]:
     )
 
 
-@click.group("certs", cls=InOrder, short_help="Create certificates and secrets.")
+@click.group("certs", cls=OrderedGroup, short_help="Create certificates and secrets.")
 def certs_command() -> None:
     """Create the certificates and secrets of a cluster, with its own certificate authority (CA).
 
@@ -79,20 +79,20 @@ def init_command(folder: Path | None, cluster: Path | None) -> None:
     """
     if (folder is None) == (cluster is None):
         raise click.UsageError("pass either --cluster FILE or a directory")
-    wrong: list[str] = []
-    with _failures():
+    problems: list[str] = []
+    with _reporting_errors():
         if cluster is not None:
             from lockd.config.generate import ClusterCertificates
 
-            of_cluster = ClusterCertificates(cluster)
-            _say(of_cluster.make_missing())
-            wrong = of_cluster.wrong()
+            certificates = ClusterCertificates(cluster)
+            _print_written(certificates.make_missing())
+            problems = certificates.wrong()
         elif folder is not None:
             from lockd.pki.issuing import Place, make_authority
 
-            _say(make_authority(Place.of_authority(folder / _AUTHORITY)))
-    if wrong:
-        exits.fail("\n".join(map(escaped, wrong)), exits.CONFIG)
+            _print_written(make_authority(Place.of_authority(folder / _CA_CERTIFICATE)))
+    if problems:
+        exits.fail("\n".join(map(escaped, problems)), exits.CONFIG)
 
 
 @certs_command.command("node", short_help="Create or renew a node's certificate.")
@@ -121,21 +121,21 @@ def node_command(
     from lockd.config.validate import check_host
     from lockd.pki.issuing import Place, issue_node
 
-    with _failures():
-        authority = _authority(cluster, ca)
+    with _reporting_errors():
+        ca_paths = _ca_paths(cluster, ca)
         if cluster is not None:
-            of_cluster = ClusterCertificates(cluster)
-            place, own = of_cluster.node(id)
+            certificates = ClusterCertificates(cluster)
+            paths, own = certificates.node(id)
             hosts = (*own, *hosts)
         else:
-            place = Place.named(authority.cert.parent, f"node-{id}")
+            paths = Place.named(ca_paths.cert.parent, f"node-{id}")
         if not hosts:
             raise click.UsageError("pass each of the node's names and addresses with --host HOST")
         for host in hosts:
             check_host("--host", host, "")
         if out is not None:
-            place = Place(out / place.cert.name, out / place.key.name)
-        _say(issue_node(authority, place, id, tuple(dict.fromkeys(hosts)), days=days, renew=renew))
+            paths = Place(out / paths.cert.name, out / paths.key.name)
+        _print_written(issue_node(ca_paths, paths, id, tuple(dict.fromkeys(hosts)), days=days, renew=renew))
 
 
 @certs_command.command("client", short_help="Create or renew a client certificate.")
@@ -160,13 +160,13 @@ def client_command(name: str, cluster: Path | None, ca: Path | None, out: Path |
 
     if not NAME.fullmatch(name):
         exits.fail(f"NAME: {name!r} is not {NAME_IS}", exits.DATA)
-    with _failures():
-        authority = _authority(cluster, ca)
-        place = Place.named(authority.cert.parent if out is None else out, f"client-{name}")
-        _say(issue_client(authority, place, name, days=days, renew=renew))
+    with _reporting_errors():
+        ca_paths = _ca_paths(cluster, ca)
+        paths = Place.named(ca_paths.cert.parent if out is None else out, f"client-{name}")
+        _print_written(issue_client(ca_paths, paths, name, days=days, renew=renew))
 
 
-def _authority(cluster: Path | None, ca: Path | None) -> "Place":
+def _ca_paths(cluster: Path | None, ca: Path | None) -> "Place":
     """Returns the paths of the CA's certificate and key, from either --cluster or --ca."""
     from lockd.config.generate import ClusterCertificates
     from lockd.pki.issuing import Place
@@ -174,18 +174,20 @@ def _authority(cluster: Path | None, ca: Path | None) -> "Place":
     if (cluster is None) == (ca is None):
         raise click.UsageError("pass either --cluster FILE or --ca DIR")
     return (
-        Place.of_authority(ca / _AUTHORITY) if ca is not None else ClusterCertificates(cast(Path, cluster)).authority()
+        Place.of_authority(ca / _CA_CERTIFICATE)
+        if ca is not None
+        else ClusterCertificates(cast(Path, cluster)).authority()
     )
 
 
-def _say(written: "Iterable[Written]") -> None:
+def _print_written(written: "Iterable[Written]") -> None:
     for each in written:
         note = f" ({each.note})" if each.note else ""
         click.echo(f"{each.done:<10}  {escaped(str(each.path))}{note}")
 
 
 @contextmanager
-def _failures() -> Iterator[None]:
+def _reporting_errors() -> Iterator[None]:
     """Turns configuration and certificate errors into a message and exit code 78."""
     from lockd.config import ConfigError
     from lockd.pki.x509 import CannotIssue

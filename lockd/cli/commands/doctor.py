@@ -13,9 +13,9 @@ import click
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis import findings
-from lockd.cli.diagnosis.cluster_ids import clusters_of
+from lockd.cli.diagnosis.cluster_ids import endpoints_by_cluster
 from lockd.cli.diagnosis.findings import Finding
-from lockd.cli.diagnosis.health import Asked, ask, expiring
+from lockd.cli.diagnosis.health import StatusResult, expiring, query_nodes
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -55,20 +55,23 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
       lockd doctor --cluster /etc/lockd/cluster.yml
     """
     with connected(cluster, timeout) as client:
-        answers = ask(client, client.endpoints)
-        known = {answer.status.node_id for answer in answers if answer.status}
+        answers = query_nodes(client, client.endpoints)
+        reported = {answer.status.node_id for answer in answers if answer.status}
         others = {
             peer.address: None
             for answer in answers
             if answer.status
             for peer in answer.status.peers
-            if peer.node_id not in known and peer.address not in client.endpoints
+            if peer.node_id not in reported and peer.address not in client.endpoints
         }
-        answers += ask(client, tuple(others))
+        answers += query_nodes(client, tuple(others))
         if refusal := next((answer.refusal for answer in answers if answer.refusal), None):
             raise refusal
-    found = [*_of_answers(answers, cluster.cluster), *(_of_file(cluster.cluster, answers) if cluster.cluster else ())]
-    clusters = clusters_of(answers)
+    found = [
+        *_check_nodes(answers, cluster.cluster),
+        *(_check_file(cluster.cluster, answers) if cluster.cluster else ()),
+    ]
+    clusters = endpoints_by_cluster(answers)
     if as_data or output == "json":
         cluster_id = next(iter(clusters)) if len(clusters) == 1 else None
         listed = [asdict(each) for each in found]
@@ -83,27 +86,27 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster, timeout: float)
     raise SystemExit(exits.ANSWER_IS_NO if found else 0)
 
 
-def _of_answers(answers: tuple[Asked, ...], file: Path | None) -> Iterator[Finding]:
+def _check_nodes(answers: tuple[StatusResult, ...], file: Path | None) -> Iterator[Finding]:
     """Yields the problems that the nodes' status replies reveal."""
     yield from findings.identity(answers)
-    answers = _of_largest_cluster(answers)
-    known = [answer.status for answer in answers if answer.status is not None]
+    answers = _largest_cluster(answers)
+    reported = [answer.status for answer in answers if answer.status is not None]
     yield from findings.nodes(answers)
     for check in findings.CHECKS:
-        yield from check(known)
+        yield from check(reported)
     yield from findings.clocks(answers)
     for line in expiring(answers, file):
         what, _, do = line.partition(". ")
         yield Finding("certificates", what, do)
 
 
-def _of_largest_cluster(answers: tuple[Asked, ...]) -> tuple[Asked, ...]:
+def _largest_cluster(answers: tuple[StatusResult, ...]) -> tuple[StatusResult, ...]:
     """Drops the replies of nodes from other clusters, because comparing with them gives misleading advice."""
-    ours = ("", next(iter(clusters_of(answers)), ""))
+    ours = ("", next(iter(endpoints_by_cluster(answers)), ""))
     return tuple(answer for answer in answers if answer.status is None or answer.status.cluster_id in ours)
 
 
-def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
+def _check_file(file: Path, answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     """Yields the problems in cluster.yml, which it loads the way that each node on this host would."""
     from lockd.config import ConfigError, Flags
     from lockd.config.cluster_file import parse, read_cluster
@@ -115,7 +118,7 @@ def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
     hosts.prefetch(node.host for node in nodes)
     for node in nodes:
         if not hosts.is_local(node.host):
-            yield from _of_name(node.host, hosts)
+            yield from _check_host_name(node.host, hosts)
             continue
         try:
             config, warnings = examined(Flags(cluster=file, id=node.id), hosts=hosts)
@@ -126,10 +129,10 @@ def _of_file(file: Path, answers: tuple[Asked, ...]) -> Iterator[Finding]:
         for warning in warnings:
             yield Finding("cluster.yml", f"node {node.id}: {escaped(warning)}", "The node also logs this at startup.")
         if node.id not in up:
-            yield from _of_disk(config)
+            yield from _check_disk(config)
 
 
-def _of_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
+def _check_host_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
     """Yields a problem if the name of another host does not resolve, or resolves to loopback."""
     from lockd.config.validate import is_loopback
 
@@ -140,18 +143,18 @@ def _of_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
         yield Finding("names", f"{escaped(host)} resolves to loopback", "It is another host, so fix /etc/hosts.")
 
 
-def _of_disk(config: "Config") -> Iterator[Finding]:
+def _check_disk(config: "Config") -> Iterator[Finding]:
     """Checks the free space and the write latency of a stopped node's data directory, using a temporary file."""
-    place = config.data_dir
-    if place is None or not os.access(place, os.W_OK):
+    data_dir = config.data_dir
+    if data_dir is None or not os.access(data_dir, os.W_OK):
         return
-    room = os.statvfs(place)
-    free, size = room.f_bavail * room.f_frsize, room.f_blocks * room.f_frsize
-    if free < min(findings.LITTLE_BYTES, size // findings.LITTLE_PART):
+    usage = os.statvfs(data_dir)
+    free, size = usage.f_bavail * usage.f_frsize, usage.f_blocks * usage.f_frsize
+    if free < min(findings.LOW_DISK_BYTES, size // findings.LOW_DISK_DIVISOR):
         left = f"{findings.amount(free)} of {findings.amount(size)} free"
-        yield Finding("disks", f"{escaped(str(place))} has {left}", "Free up disk space, then start the node.")
+        yield Finding("disks", f"{escaped(str(data_dir))} has {left}", "Free up disk space, then start the node.")
     try:
-        with tempfile.TemporaryFile(dir=place) as probe:
+        with tempfile.TemporaryFile(dir=data_dir) as probe:
             began = time.monotonic()
             for _ in range(PROBES):
                 probe.write(bytes(PROBE_BYTES))
@@ -161,10 +164,10 @@ def _of_disk(config: "Config") -> Iterator[Finding]:
     except OSError as error:
         yield Finding(
             "disks",
-            f"{escaped(str(place))} cannot be written: {error.strerror}",
+            f"{escaped(str(data_dir))} cannot be written: {error.strerror}",
             "The node cannot start until you fix this.",
         )
         return
     if took_s > findings.SLOW_WRITE_S:
-        what = f"a synced write to {escaped(str(place))} takes {took_s * 1000:.0f} ms"
+        what = f"a synced write to {escaped(str(data_dir))} takes {took_s * 1000:.0f} ms"
         yield Finding("disks", what, "Every lock waits for this disk. Check what else writes to it (iostat -x 1).")

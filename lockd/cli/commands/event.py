@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.groups import InOrder
+from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import (
     follow_option,
     last_option,
@@ -23,22 +23,22 @@ from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import aligned, duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (
     EVENT,
     Access,
     Connection,
-    as_content,
+    as_dict,
     connected,
-    new_id,
+    new_request_id,
     refuse_password,
 )
 from lockd.cli.workflow_options import listen_options, run, server_options
 from lockd.escape import escaped
 
-SUBMIT_S = 60.0
+SUBMIT_TIMEOUT_S = 60.0
 PAGE = 500
 EXACT_MAX = 2**53
 STATES = ("queued", "running", "waiting", "succeeded", "failed", "cancelled")
@@ -49,10 +49,10 @@ _SHOWN_AS = {"submitted": "queued", "complete": "succeeded"}
 _HEADINGS = ("PROCESS", "ID", "STATE", "EVENT", "GENOME", "AGE", "MESSAGE")
 _FLEXIBLE = ("GENOME", "PROCESS", "MESSAGE", "EVENT")
 _LAST_RESORT = ("EVENT", "MESSAGE", "AGE", "GENOME")  # The ID can be a UUID, and other commands need all of it.
-_ENDS = ("succeeded", "failed", "cancelled")
+_FINAL_STATES = ("succeeded", "failed", "cancelled")
 
 
-@click.group("event", cls=InOrder, short_help="Run Ensembl pipelines on data events.")
+@click.group("event", cls=OrderedGroup, short_help="Run Ensembl pipelines on data events.")
 def event_command() -> None:
     """Run Ensembl pipelines in response to data events, and track their jobs.
 
@@ -114,7 +114,7 @@ def worker_command(**given: Any) -> None:
 )
 @follow_option
 @output_option
-@service_options(EVENT, SUBMIT_S)
+@service_options(EVENT, SUBMIT_TIMEOUT_S)
 def submit_command(
     type: str, genome: str, fields: tuple[str, ...], if_running: str, follow: bool, output: str, access: Access
 ) -> None:
@@ -130,20 +130,20 @@ def submit_command(
     """
     from lockd_client.proto import event_pb2 as pb
 
-    message = pb.SubmitRequest(if_running=if_running.upper(), id=new_id())
+    message = pb.SubmitRequest(if_running=if_running.upper(), id=new_request_id())
     message.event.update({**dict(map(_field, fields)), "type": type, "genome": genome})
     with connected(access) as service:
-        jobs = service.ask("Submit", message, pb.SubmitResponse).jobs
+        jobs = service.call("Submit", message, pb.SubmitResponse).jobs
         if follow and jobs:
             _follow(service, jobs, output)
             return
     if output == "json":
-        click.echo(as_json({"jobs": list(map(as_content, jobs))}))
+        click.echo(as_json({"jobs": list(map(as_dict, jobs))}))
         return
     for job in jobs:
         click.echo(f"{escaped(job.process)} {escaped(job.id)}")
     if not jobs:
-        say(f"the event type {escaped(type)} starts no processes")
+        print_stderr(f"the event type {escaped(type)} starts no processes")
 
 
 def _field(text: str) -> tuple[str, Any]:
@@ -170,17 +170,17 @@ def _exact_integer(name: str, digits: str) -> int:
 
 def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
     """Prints the progress of the jobs until all have finished. Exits with 1 unless all of them succeeded."""
-    news: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    updates: queue.SimpleQueue[Any] = queue.SimpleQueue()
     for job in jobs:
-        arguments = (service, job.process, job.id, news)
+        arguments = (service, job.process, job.id, updates)
         threading.Thread(target=_watch, args=arguments, name=f"lockd-{job.process}", daemon=True).start()
     seen = {(job.process, job.id): job for job in jobs}
-    said = dict.fromkeys(seen, "")
+    printed = dict.fromkeys(seen, "")
     left = len(jobs)
     try:
         with Progress() as progress:
             while left:
-                found = news.get()
+                found = updates.get()
                 if found is None:
                     left -= 1
                     continue
@@ -188,31 +188,31 @@ def _follow(service: Connection, jobs: Sequence[Any], output: str) -> None:
                     raise found
                 key = (found.process, found.id)
                 seen[key] = found
-                line = f"{' '.join(map(escaped, key))}: {_how(found)}"
+                line = f"{' '.join(map(escaped, key))}: {_state_line(found)}"
                 if output == "json":
-                    progress.say(as_json(as_content(found)))
-                elif line != said[key]:
-                    progress.say(line)
-                said[key] = line
-                ended = sum(_state(job) in _ENDS for job in seen.values())
+                    progress.print_line(as_json(as_dict(found)))
+                elif line != printed[key]:
+                    progress.print_line(line)
+                printed[key] = line
+                ended = sum(_state(job) in _FINAL_STATES for job in seen.values())
                 progress.set("jobs finished", ended, len(seen))
     except KeyboardInterrupt:
-        say(f"\nThe jobs keep running. To list them:\n{command_line('event list')}")
+        print_stderr(f"\nThe jobs keep running. To list them:\n{command_line('event list')}")
         raise
     if bad := [job for job in seen.values() if _state(job) != "succeeded"]:
         exits.fail(f"{len(bad)} of {len(seen)} jobs did not succeed", exits.ANSWER_IS_NO)
 
 
-def _watch(service: Connection, process: str, id: str, news: "queue.SimpleQueue[Any]") -> None:
+def _watch(service: Connection, process: str, id: str, updates: "queue.SimpleQueue[Any]") -> None:
     """Puts the job into the queue after each change, then None once it has finished, or the error if the call fails."""
     from lockd_client.proto import event_pb2 as pb
 
     try:
         for each in service.watch("Watch", pb.WatchRequest(process=process, id=id), pb.WatchResponse):
-            news.put(each.job)
-        news.put(None)
+            updates.put(each.job)
+        updates.put(None)
     except exits.Failure as error:  # The main thread raises it, which ends the command.
-        news.put(error)
+        updates.put(error)
 
 
 @event_command.command("get", short_help="Show one job.")
@@ -231,21 +231,21 @@ def get_command(process: str, id: str, follow: bool, output: str, access: Access
     from lockd_client.proto import event_pb2 as pb
 
     with connected(access) as service:
-        job = service.ask("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
+        job = service.call("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
         if follow:
             _follow(service, [job], output)
             return
     if output == "json":
-        click.echo(as_json(as_content(job)))
+        click.echo(as_json(as_dict(job)))
         return
-    click.echo("\n".join(_described(job)))
+    click.echo("\n".join(_details(job)))
 
 
-def _described(job: Any) -> Iterator[str]:
-    content = as_content(job)
+def _details(job: Any) -> Iterator[str]:
+    content = as_dict(job)
     facts = {
         "Job": escaped(f"{job.process} {job.id}"),
-        "State": _how(job),
+        "State": _state_line(job),
         "Progress": f"{job.progress_complete} of {job.progress_total}" if job.progress_total else "",
         "Event": as_json(content["event"]) if content["event"] else "",
         "Output": as_json(content["output"]) if content["output"] else "",
@@ -258,7 +258,7 @@ def _described(job: Any) -> Iterator[str]:
             yield f"{name:10} {value}"
 
 
-def _how(job: Any) -> str:
+def _state_line(job: Any) -> str:
     """Describes a job's state in one line, with the owners that block it and its last message."""
     waits = f", blocked by {', '.join(job.waits_for)}" if job.waits_for else ""
     message = f": {job.message}" if job.message else ""
@@ -307,24 +307,24 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
         while len(found) < limit:
             size = min(PAGE, limit - len(found))
             message = pb.ListRequest(process=process, genome=genome, states=wanted, page_size=size, page_token=page)
-            answer = service.ask("List", message, pb.ListResponse)
+            answer = service.call("List", message, pb.ListResponse)
             found += answer.jobs
             if answer.missing:
-                say(escaped(answer.missing))
+                print_stderr(escaped(answer.missing))
             page = answer.next_page_token
             if not page:
                 break
     if output == "json":
-        click.echo(as_json({"jobs": list(map(as_content, found))}))
+        click.echo(as_json({"jobs": list(map(as_dict, found))}))
     elif found:
         rows = list(map(_row, found))
         click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)))
     else:
-        say("no matching jobs")
+        print_stderr("no matching jobs")
 
 
 def _row(job: Any) -> tuple[str, ...]:
-    event = as_content(job)["event"] or {}
+    event = as_dict(job)["event"] or {}
     return (
         escaped(job.process),
         escaped(job.id),
@@ -355,12 +355,12 @@ def retry_command(process: str, id: str, follow: bool, output: str, access: Acce
     from lockd_client.proto import event_pb2 as pb
 
     with connected(access) as service:
-        message = pb.RetryRequest(process=process, id=id, request_id=new_id())
-        job = service.ask("Retry", message, pb.RetryResponse).job
+        message = pb.RetryRequest(process=process, id=id, request_id=new_request_id())
+        job = service.call("Retry", message, pb.RetryResponse).job
         if follow:
             _follow(service, [job], output)
             return
-    click.echo(as_json(as_content(job)) if output == "json" else f"{escaped(job.process)} {escaped(job.id)}")
+    click.echo(as_json(as_dict(job)) if output == "json" else f"{escaped(job.process)} {escaped(job.id)}")
 
 
 @event_command.command("delete", short_help="Delete a job, and cancel it if it has not finished.")
@@ -381,7 +381,7 @@ def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
 
     with connected(access) as service:
         if not yes:
-            job = service.ask("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
-            click.echo("\n".join(_described(job)), err=True)
+            job = service.call("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
+            click.echo("\n".join(_details(job)), err=True)
             terminal.confirm("Delete it?")
-        service.ask("Delete", pb.DeleteRequest(process=process, id=id), pb.DeleteResponse)
+        service.call("Delete", pb.DeleteRequest(process=process, id=id), pb.DeleteResponse)

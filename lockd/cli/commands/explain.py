@@ -11,7 +11,15 @@ from lockd.cli.options import (
     output_option,
 )
 from lockd.cli.output.hints import break_line, note_wildcard, unlock_line
-from lockd.cli.output.locks import HOLDERS_SAID, as_json, held_line, in_the_way, info_json, is_free, renewals
+from lockd.cli.output.locks import (
+    HOLDERS_SHOWN,
+    as_json,
+    describe_blockers,
+    describe_holder,
+    describe_lease,
+    info_json,
+    is_free,
+)
 from lockd.cli.output.terminal import print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
@@ -20,7 +28,7 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Explanation, Holder, LockInfo, WaitingHolder
 
-WAITERS_SAID = 5
+WAITERS_SHOWN = 5
 
 
 @click.command("explain", short_help="Show why a lock is not free, and what would free it.")
@@ -54,27 +62,27 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
 
 
 def _lines(found: "Explanation") -> list[str]:
-    lines = _of_lock(found.lock)
+    lines = _describe_lock(found.lock)
     for each in found.chain:
-        lines += ["", _chained(each), *_of_lock(each.lock)]
+        lines += ["", _describe_waiting_holder(each), *_describe_lock(each.lock)]
     if not found.is_whole:
         lines += ["", "Not all waiters could be checked, so the chain may be longer."]
     return [*lines, "", "What would free it:", *(f"  {line}" for line in _remedies(found))]
 
 
-def _of_lock(lock: "LockInfo") -> list[str]:
+def _describe_lock(lock: "LockInfo") -> list[str]:
     lines = []
-    for holder in lock.holders[:HOLDERS_SAID]:
-        lines += [held_line(holder), *(f"  {line}" for line in renewals(holder))]
-    lines += in_the_way(lock)[min(len(lock.holders), HOLDERS_SAID) :]
-    for waiter in lock.waiters[:WAITERS_SAID]:
+    for holder in lock.holders[:HOLDERS_SHOWN]:
+        lines += [describe_holder(holder), *(f"  {line}" for line in describe_lease(holder))]
+    lines += describe_blockers(lock)[min(len(lock.holders), HOLDERS_SHOWN) :]
+    for waiter in lock.waiters[:WAITERS_SHOWN]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
-        turn = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {waiter.mode.lower()}"
-        lines.append(f"{turn}, waiting for {duration(waiter.waited)}{why}")
+        position = f"  position {waiter.position + 1}: {escaped(waiter.owner)}, {waiter.mode.lower()}"
+        lines.append(f"{position}, waiting for {duration(waiter.waited)}{why}")
     return lines
 
 
-def _chained(each: "WaitingHolder") -> str:
+def _describe_waiting_holder(each: "WaitingHolder") -> str:
     """Returns the line that introduces a holder who is itself waiting for another lock."""
     waits = each.waits
     who, what = escaped(each.holder.owner), escaped(waits.name)
@@ -85,9 +93,9 @@ def _remedies(found: "Explanation") -> list[str]:
     """Returns one line for each event or command that would free a lock in the chain."""
     lines: list[str] = []
     for lock in (found.lock, *(each.lock for each in found.chain)):
-        for holder in lock.holders[:HOLDERS_SAID]:
-            behind = [each for each in found.chain if _is_same(each.holder, holder)]
-            for line in _remedy(holder, behind):
+        for holder in lock.holders[:HOLDERS_SHOWN]:
+            pending_waits = [each for each in found.chain if _is_same(each.holder, holder)]
+            for line in _remedy(holder, pending_waits):
                 if line not in lines:
                     lines.append(line)
     if not lines:
@@ -101,10 +109,10 @@ def _is_same(one: "Holder", other: "Holder") -> bool:
     return (one.session_id, one.agent) == (other.session_id, other.agent)
 
 
-def _remedy(holder: "Holder", behind: "list[WaitingHolder]") -> list[str]:
+def _remedy(holder: "Holder", pending_waits: "list[WaitingHolder]") -> list[str]:
     name, who = escaped(holder.name), escaped(holder.owner)
-    if behind:
-        what = ", ".join(escaped(each.waits.name) for each in behind)
+    if pending_waits:
+        what = ", ".join(escaped(each.waits.name) for each in pending_waits)
         return [f"{name}: {who} continues once it gets {what}"]
     lines = [f"{name}: {who} releases it"]
     if not holder.session_id:

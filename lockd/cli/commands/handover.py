@@ -10,8 +10,8 @@ from typing import Any
 import click
 
 from lockd.cli import exits
-from lockd.cli.commands.handover_bulk import CHECKS_S, bulk_command
-from lockd.cli.groups import InOrder
+from lockd.cli.commands.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command
+from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import (
     follow_option,
     last_option,
@@ -23,33 +23,33 @@ from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, is_given
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import aligned, duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflow_client import (
     HANDOVER,
     Access,
     Connection,
-    as_content,
+    as_dict,
     connected,
-    new_id,
+    new_request_id,
     refuse_password,
 )
 from lockd.cli.workflow_options import listen_options, run, server_options
 from lockd.escape import escaped
 
-DRY_RUN_S = 3600.0  # A dry run includes the datachecks, which can take long.
+DRY_RUN_TIMEOUT_S = 3600.0  # A dry run includes the datachecks, which can take long.
 PAGE = 500
 STATES = ("queued", "running", "waiting", "retrying", "succeeded", "failed", "cancelled")
 
 _HEADINGS = ("DATABASE", "STATE", "PROGRESS", "AGE", "CONTACT", "MESSAGE", "ID")
 _FLEXIBLE = ("DATABASE", "MESSAGE", "CONTACT")
 _SPARE = ("ID", "CONTACT")
-_HOW_TO_GIVE = "Remove it and pass -p to be prompted for it, or put the URI in a file for `lockd handover bulk`"
-_ENDS = ("SUCCEEDED", "FAILED", "CANCELLED")
+_USE_THE_PROMPT = "Remove it and pass -p to be prompted for it, or put the URI in a file for `lockd handover bulk`"
+_FINAL_STATES = ("SUCCEEDED", "FAILED", "CANCELLED")
 
 
-@click.group("handover", cls=InOrder, short_help="Check, copy and announce Ensembl databases.")
+@click.group("handover", cls=OrderedGroup, short_help="Check, copy and announce Ensembl databases.")
 def handover_command() -> None:
     """Hand Ensembl databases over to the next team: check, copy and announce them.
 
@@ -108,7 +108,7 @@ def worker_command(**given: Any) -> None:
 @follow_option
 @click.option("--dry-run", is_flag=True, help="Run all checks and show what would change, without changing anything.")
 @output_option
-@service_options(HANDOVER, CHECKS_S)
+@service_options(HANDOVER, SUBMIT_TIMEOUT_S)
 def submit_command(
     uri: str,
     target: str,
@@ -136,21 +136,23 @@ def submit_command(
         --contact ann@example.org --comment "new assembly"
     """
     for name, each in (("URI", uri), ("--target", target)):
-        refuse_password(name, each, _HOW_TO_GIVE)
+        refuse_password(name, each, _USE_THE_PROMPT)
     if password:
         uri = _with_password(uri)
     from lockd_client.proto import handover_pb2 as pb
 
-    message = pb.SubmitRequest(src_uri=uri, tgt_uri=target, contact=contact, comment=comment, token=new_id())
+    message = pb.SubmitRequest(src_uri=uri, tgt_uri=target, contact=contact, comment=comment, token=new_request_id())
     if dry_run:
         _dry_run(message, output, access)
         return
     with connected(access) as service:
-        found = service.ask("Submit", message, pb.SubmitResponse).handover
+        found = service.call("Submit", message, pb.SubmitResponse).handover
         if not follow:
-            click.echo(as_json(as_content(found)) if output == "json" else found.token)
+            click.echo(as_json(as_dict(found)) if output == "json" else found.token)
             if output == "text" and terminal.is_terminal(sys.stderr):
-                say(f"{escaped(found.database)} was submitted. To follow its progress:\n{_follow_line(found.token)}")
+                print_stderr(
+                    f"{escaped(found.database)} was submitted. To follow its progress:\n{_follow_line(found.token)}"
+                )
             return
         _follow(service, found.token, output)
 
@@ -159,11 +161,11 @@ def _dry_run(message: Any, output: str, access: Access) -> None:
     from lockd_client.proto import handover_pb2 as pb
 
     if not is_given("timeout"):
-        access = replace(access, timeout=DRY_RUN_S)
+        access = replace(access, timeout=DRY_RUN_TIMEOUT_S)
     with connected(access) as service:
-        forecast = service.ask("DryRun", message, pb.DryRunResponse)
+        forecast = service.call("DryRun", message, pb.DryRunResponse)
     if output == "json":
-        click.echo(as_json(as_content(forecast)))
+        click.echo(as_json(as_dict(forecast)))
     else:
         rows = {
             "Source": [forecast.src_uri],
@@ -189,10 +191,10 @@ def _with_password(uri: str) -> str:
     else:
         secret = sys.stdin.readline().rstrip("\r\n")
     scheme, _, rest = uri.partition("://")
-    user, at, place = rest.rpartition("@")
+    user, at, location = rest.rpartition("@")
     if not at:
         exits.fail("-p requires a user in the URI: mysql://USER@HOST/DATABASE", exits.DATA)
-    return f"{scheme}://{user}:{quote(secret, safe='')}@{place}"
+    return f"{scheme}://{user}:{quote(secret, safe='')}@{location}"
 
 
 # ---- following
@@ -208,32 +210,34 @@ def _follow(service: Connection, token: str, output: str, *, after: int = 0, exp
     """
     from lockd_client.proto import handover_pb2 as pb
 
-    last, seen = after, None
+    last, handover = after, None
     try:
         with Progress() as progress:
             for response in service.watch("Watch", pb.WatchRequest(token=token), pb.WatchResponse):
-                seen = response.handover
-                news = [report for report in response.reports if report.id > last]
-                last = news[-1].id if news else last
+                handover = response.handover
+                new_reports = [report for report in response.reports if report.id > last]
+                last = new_reports[-1].id if new_reports else last
                 if output == "json":
                     del response.reports[:]
-                    response.reports.extend(news)
-                    progress.say(as_json({"handover": as_content(seen), "reports": list(map(as_content, news))}))
+                    response.reports.extend(new_reports)
+                    progress.print_line(
+                        as_json({"handover": as_dict(handover), "reports": list(map(as_dict, new_reports))})
+                    )
                 else:
-                    for report in news:
-                        progress.say(_report_line(report))
-                progress.set(_going_on(seen), seen.progress_complete, seen.progress_total)
+                    for report in new_reports:
+                        progress.print_line(_report_line(report))
+                progress.set(_activity(handover), handover.progress_complete, handover.progress_total)
     except KeyboardInterrupt:
-        say(f"\nThe handover keeps running. To follow it again:\n{_follow_line(token)}")
+        print_stderr(f"\nThe handover keeps running. To follow it again:\n{_follow_line(token)}")
         raise
-    if seen is not None and _state(seen) != expected:
+    if handover is not None and _state(handover) != expected:
         outcome = (
-            "was not handed over" if expected == "SUCCEEDED" else f"{_state(seen).lower()} before it was cancelled"
+            "was not handed over" if expected == "SUCCEEDED" else f"{_state(handover).lower()} before it was cancelled"
         )
-        exits.fail(f"{escaped(seen.database)} {outcome}", exits.ANSWER_IS_NO)
+        exits.fail(f"{escaped(handover.database)} {outcome}", exits.ANSWER_IS_NO)
 
 
-def _going_on(handover: Any) -> str:
+def _activity(handover: Any) -> str:
     """Returns the text for the progress bar: the handover's current step, or what it is waiting for."""
     if handover.waits_for:
         return f"waiting for {escaped(', '.join(handover.waits_for))}"
@@ -255,7 +259,7 @@ def _report_line(report: Any) -> str:
 @follow_option
 @output_option
 @service_options(HANDOVER)
-def get_command(what: str, follow: bool, output: str, access: Access) -> None:
+def get_command(id_or_database: str, follow: bool, output: str, access: Access) -> None:
     """Show a handover: its state, what it is waiting for, and its reports.
 
     Pass a handover ID, or the name of a database to see its latest handover.
@@ -268,33 +272,33 @@ def get_command(what: str, follow: bool, output: str, access: Access) -> None:
     from lockd_client.proto import handover_pb2 as pb
 
     with connected(access) as service:
-        token = _token_of(service, what)
+        token = _resolve_id(service, id_or_database)
         if follow:
             _follow(service, token, output)
             return
-        found = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse)
+        found = service.call("Get", pb.GetRequest(token=token), pb.GetResponse)
     if output == "json":
-        click.echo(as_json(as_content(found.handover) | {"reports": list(map(as_content, found.reports))}))
+        click.echo(as_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))}))
         return
-    click.echo("\n".join(_described(found.handover)))
+    click.echo("\n".join(_details(found.handover)))
     if found.reports:
         click.echo("\nReports")
     for report in found.reports:
         click.echo(f"  {_report_line(report)}")
 
 
-def _token_of(service: Connection, what: str) -> str:
+def _resolve_id(service: Connection, id_or_database: str) -> str:
     """Resolves a database name to the ID of its latest handover. Anything else is taken to be a handover ID."""
     from lockd_client.proto import handover_pb2 as pb
 
-    found = service.ask("List", pb.ListRequest(database=what, page_size=1), pb.ListResponse).handovers
-    return str(found[0].token) if found else what
+    found = service.call("List", pb.ListRequest(database=id_or_database, page_size=1), pb.ListResponse).handovers
+    return str(found[0].token) if found else id_or_database
 
 
-def _described(handover: Any) -> Iterator[str]:
+def _details(handover: Any) -> Iterator[str]:
     state = _state(handover)
     waits = f", blocked by {', '.join(handover.waits_for)}" if handover.waits_for else ""
-    step = f", step {handover.step}" if handover.step and state not in _ENDS else ""
+    step = f", step {handover.step}" if handover.step and state not in _FINAL_STATES else ""
     facts = {
         "Database": handover.database,
         "State": f"{state.lower()}{step}{waits}",
@@ -344,18 +348,18 @@ def list_command(
     """
     with connected(access) as service:
         wanted = [state.upper() for state in states]
-        found = _listed(service, limit, release=release or 0, contact=contact, states=wanted)
+        found = _list_handovers(service, limit, release=release or 0, contact=contact, states=wanted)
     _show(found, output)
 
 
-def _listed(service: Connection, limit: int, **fields: Any) -> list[Any]:
+def _list_handovers(service: Connection, limit: int, **fields: Any) -> list[Any]:
     from lockd_client.proto import handover_pb2 as pb
 
     found: list[Any] = []
     page = ""
     while len(found) < limit:
         message = pb.ListRequest(page_size=min(PAGE, limit - len(found)), page_token=page, **fields)
-        answer = service.ask("List", message, pb.ListResponse)
+        answer = service.call("List", message, pb.ListResponse)
         found += answer.handovers
         page = answer.next_page_token
         if not page:
@@ -365,10 +369,10 @@ def _listed(service: Connection, limit: int, **fields: Any) -> list[Any]:
 
 def _show(found: Sequence[Any], output: str) -> None:
     if output == "json":
-        click.echo(as_json({"handovers": list(map(as_content, found))}))
+        click.echo(as_json({"handovers": list(map(as_dict, found))}))
         return
     if not found:
-        say("no matching handovers")
+        print_stderr("no matching handovers")
         return
     click.echo(
         "\n".join(aligned(_HEADINGS, list(map(_row, found)), terminal.width(), flexible=_FLEXIBLE, spare=_SPARE))
@@ -402,7 +406,7 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
       lockd handover summary ann@example.org --release 100
     """
     with connected(access) as service:
-        found = _listed(service, 100_000, contact=contact, release=release or 0)
+        found = _list_handovers(service, 100_000, contact=contact, release=release or 0)
     last = {each.database: each for each in reversed(found)}
     latest = sorted(last.values(), key=lambda each: str(each.database))
     _show(latest, output)
@@ -417,7 +421,7 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
 @follow_option
 @output_option
 @service_options(HANDOVER)
-def retry_command(what: str, recheck: bool, follow: bool, output: str, access: Access) -> None:
+def retry_command(id_or_database: str, recheck: bool, follow: bool, output: str, access: Access) -> None:
     """Resume a failed or cancelled handover at the step that did not finish. It keeps its ID and its reports.
 
     A copy that was rolled back is made again. The datachecks are repeated if the source has changed since they passed.
@@ -429,14 +433,14 @@ def retry_command(what: str, recheck: bool, follow: bool, output: str, access: A
     from lockd_client.proto import handover_pb2 as pb
 
     with connected(access) as service:
-        token = _token_of(service, what)
+        token = _resolve_id(service, id_or_database)
         known = _last_report(service, token) if follow else 0
-        message = pb.RetryRequest(token=token, recheck=recheck, request_id=new_id())
-        found = service.ask("Retry", message, pb.RetryResponse).handover
+        message = pb.RetryRequest(token=token, recheck=recheck, request_id=new_request_id())
+        found = service.call("Retry", message, pb.RetryResponse).handover
         if follow:
             _follow(service, token, output, after=known)
         else:
-            click.echo(as_json(as_content(found)) if output == "json" else found.token)
+            click.echo(as_json(as_dict(found)) if output == "json" else found.token)
 
 
 @handover_command.command("cancel", short_help="Cancel a handover and keep its record.")
@@ -444,7 +448,7 @@ def retry_command(what: str, recheck: bool, follow: bool, output: str, access: A
 @click.option("-f", "--follow", is_flag=True, help="Wait until the rollback has finished.")
 @output_option
 @service_options(HANDOVER)
-def cancel_command(what: str, follow: bool, output: str, access: Access) -> None:
+def cancel_command(id_or_database: str, follow: bool, output: str, access: Access) -> None:
     """Cancel a handover. Its record and reports are kept, and `lockd handover retry` resumes it.
 
     The target is rolled back to its previous content, unless the metadata has already been loaded.
@@ -456,19 +460,19 @@ def cancel_command(what: str, follow: bool, output: str, access: Access) -> None
     from lockd_client.proto import handover_pb2 as pb
 
     with connected(access) as service:
-        token = _token_of(service, what)
+        token = _resolve_id(service, id_or_database)
         known = _last_report(service, token) if follow else 0
-        found = service.ask("Cancel", pb.CancelRequest(token=token), pb.CancelResponse).handover
+        found = service.call("Cancel", pb.CancelRequest(token=token), pb.CancelResponse).handover
         if follow:
             _follow(service, token, output, after=known, expected="CANCELLED")
         else:
-            click.echo(as_json(as_content(found)) if output == "json" else escaped(found.message))
+            click.echo(as_json(as_dict(found)) if output == "json" else escaped(found.message))
 
 
 def _last_report(service: Connection, token: str) -> int:
     from lockd_client.proto import handover_pb2 as pb
 
-    reports = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse).reports
+    reports = service.call("Get", pb.GetRequest(token=token), pb.GetResponse).reports
     return int(reports[-1].id) if reports else 0
 
 
@@ -476,7 +480,7 @@ def _last_report(service: Connection, token: str) -> int:
 @click.argument("what", metavar="ID|DATABASE", type=TEXT)
 @yes_option
 @service_options(HANDOVER)
-def delete_command(what: str, yes: bool, access: Access) -> None:
+def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
     """Delete a handover and its reports. A running handover stops before its next step, and its target is rolled back.
     Databases that were already handed over are not affected.
 
@@ -489,12 +493,12 @@ def delete_command(what: str, yes: bool, access: Access) -> None:
     from lockd_client.proto import handover_pb2 as pb
 
     with connected(access) as service:
-        token = _token_of(service, what)
+        token = _resolve_id(service, id_or_database)
         if not yes:
-            found = service.ask("Get", pb.GetRequest(token=token), pb.GetResponse).handover
-            click.echo("\n".join(_described(found)), err=True)
+            found = service.call("Get", pb.GetRequest(token=token), pb.GetResponse).handover
+            click.echo("\n".join(_details(found)), err=True)
             terminal.confirm("Delete it?")
-        service.ask("Delete", pb.DeleteRequest(token=token), pb.DeleteResponse)
+        service.call("Delete", pb.DeleteRequest(token=token), pb.DeleteResponse)
 
 
 handover_command.add_command(bulk_command)

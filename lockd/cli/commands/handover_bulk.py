@@ -17,12 +17,12 @@ from lockd.cli.options import (
     service_options,
 )
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.params import TEXT
-from lockd.cli.workflow_client import HANDOVER, Access, Connection, as_content, connected
+from lockd.cli.workflow_client import HANDOVER, Access, Connection, as_dict, connected
 from lockd.escape import escaped
 
-CHECKS_S = 120.0
+SUBMIT_TIMEOUT_S = 120.0
 """The default timeout of a submission. It is long because the service queries the databases before it replies."""
 
 _NAMESPACE = uuid.UUID("0f6d2f4c-8f0b-4f2e-9a57-0a9a5a3c2f10")
@@ -41,8 +41,8 @@ class Line(NamedTuple):
         The source's password is left out, so changing it does not change the ID.
         """
         scheme, _, rest = self.fields["src_uri"].partition("://")
-        user, _, place = rest.rpartition("@")
-        known = {**self.fields, "src_uri": f"{scheme}://{user.partition(':')[0]}@{place}", "attempt": str(attempt)}
+        user, _, location = rest.rpartition("@")
+        known = {**self.fields, "src_uri": f"{scheme}://{user.partition(':')[0]}@{location}", "attempt": str(attempt)}
         return str(uuid.uuid5(_NAMESPACE, json.dumps(known, sort_keys=True)))
 
 
@@ -51,7 +51,7 @@ class Line(NamedTuple):
 @click.option("--contact", type=TEXT, default="", metavar="EMAIL", help="Contact for lines that have none.")
 @click.option("--comment", type=TEXT, default="", help="Comment for lines that have none.")
 @output_option
-@service_options(HANDOVER, CHECKS_S)
+@service_options(HANDOVER, SUBMIT_TIMEOUT_S)
 def bulk_command(file: Path, contact: str, comment: str, output: str, access: Access) -> None:
     """Hand over the databases listed in FILE, one per line. With - as FILE, read stdin.
 
@@ -69,7 +69,7 @@ def bulk_command(file: Path, contact: str, comment: str, output: str, access: Ac
     """
     lines = list(_read(file, {"contact": contact, "comment": comment}))
     if not lines:
-        say(f"{escaped(str(file))} lists no databases")
+        print_stderr(f"{escaped(str(file))} lists no databases")
     refused, code = 0, exits.DATA
     with connected(access) as service:
         for line in lines:
@@ -81,9 +81,9 @@ def bulk_command(file: Path, contact: str, comment: str, output: str, access: Ac
                 elif error.code != exits.DATA:
                     raise
                 refused += 1
-                say(f"line {line.number}: {error.message}")
+                print_stderr(f"line {line.number}: {error.message}")
                 continue
-            _tell(line, found, output, is_new=is_new)
+            _print_result(line, found, output, is_new=is_new)
     if refused:
         exits.fail(f"{refused} of {len(lines)} handovers were refused", code)
 
@@ -97,15 +97,15 @@ def _submit(service: Connection, line: Line) -> tuple[Any, bool]:
 
     for attempt in itertools.count(1):
         message = pb.SubmitRequest(token=line.token(attempt), **line.fields)
-        found = service.ask("Submit", message, pb.SubmitResponse)
+        found = service.call("Submit", message, pb.SubmitResponse)
         if not (found.existed and found.handover.state in (pb.FAILED, pb.CANCELLED)):
             break
     return found.handover, not found.existed
 
 
-def _tell(line: Line, found: Any, output: str, *, is_new: bool) -> None:
+def _print_result(line: Line, found: Any, output: str, *, is_new: bool) -> None:
     if output == "json":
-        click.echo(as_json({"line": line.number, "is_new": is_new, **as_content(found)}))
+        click.echo(as_json({"line": line.number, "is_new": is_new, **as_dict(found)}))
     else:
         word = "submitted" if is_new else "exists"
         click.echo(f"{word:9}  {escaped(found.token)}  {escaped(found.database)}")
@@ -114,7 +114,7 @@ def _tell(line: Line, found: Any, output: str, *, is_new: bool) -> None:
 # ---- the file
 
 
-def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
+def _read(file: Path, defaults: Mapping[str, str]) -> Iterator[Line]:
     """Yields the handovers in a file, with `defaults` for any fields that they lack. Exits if a line is invalid."""
     from lockd_client._config import files
 
@@ -130,14 +130,14 @@ def _read(file: Path, others: Mapping[str, str]) -> Iterator[Line]:
     except BadLine as error:
         exits.fail(f"{escaped(str(error))}; nothing was submitted", exits.DATA)
     for number, given in found:
-        fields = {**others, **given}
+        fields = {**defaults, **given}
         for name in ("src_uri", "contact", "comment"):
-            fields[name] = fields.get(name) or others.get(name, "")
+            fields[name] = fields.get(name) or defaults.get(name, "")
             if not fields[name]:
                 # It may be a title, or have its columns in another order.
                 if name != "src_uri" and "://" not in fields["src_uri"]:
                     advice = "start it with # if it is a title"
                     exits.fail(f"line {number} does not start with a URI; {advice}. Nothing was submitted", exits.DATA)
-                option = f": pass --{name}" if name in others else ""
+                option = f": pass --{name}" if name in defaults else ""
                 exits.fail(f"line {number} has no {name}{option}; nothing was submitted", exits.DATA)
         yield Line(number, fields)

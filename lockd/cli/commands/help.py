@@ -2,22 +2,22 @@
 
 import click
 
-from lockd.cli.usage_errors import NoSuchVerb
+from lockd.cli.usage_errors import UnknownCommand
 
 
-def _verbs(context: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+def _complete_commands(context: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
     group = context.find_root().command
     return (
-        [verb for verb in group.list_commands(context) if verb.startswith(incomplete)]
+        [name for name in group.list_commands(context) if name.startswith(incomplete)]
         if isinstance(group, click.Group)
         else []
     )
 
 
 @click.command("help", short_help="Show the help of a command.")
-@click.argument("verbs", metavar="[COMMAND]...", nargs=-1, shell_complete=_verbs)
+@click.argument("verbs", metavar="[COMMAND]...", nargs=-1, shell_complete=_complete_commands)
 @click.pass_context
-def help_command(context: click.Context, verbs: tuple[str, ...]) -> None:
+def help_command(context: click.Context, names: tuple[str, ...]) -> None:
     """Show the help of COMMAND, like `lockd COMMAND --help`. Without COMMAND, list all commands and the connection
     options.
 
@@ -27,10 +27,10 @@ def help_command(context: click.Context, verbs: tuple[str, ...]) -> None:
       lockd help token create
     """
     shown = context.find_root()
-    for verb in verbs:
+    for name in names:
         group = shown.command
-        found = group.get_command(shown, verb) if isinstance(group, click.Group) else None
+        found = group.get_command(shown, name) if isinstance(group, click.Group) else None
         if found is None:
-            raise NoSuchVerb(verb, shown)
-        shown = click.Context(found, shown, verb)
+            raise UnknownCommand(name, shown)
+        shown = click.Context(found, shown, name)
     click.echo(shown.get_help())

@@ -10,16 +10,16 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.filters import seen_prefixes
+from lockd.cli.filters import visible_prefixes_with_note
 from lockd.cli.options import (
     cluster_options,
     last_option,
     output_option,
 )
 from lockd.cli.output import terminal
-from lockd.cli.output.hints import SHORTENED, note_wildcard, same_with
+from lockd.cli.output.hints import SHORTENED, note_wildcard, with_options
 from lockd.cli.output.locks import SHARED, as_json
-from lockd.cli.output.terminal import is_terminal, say
+from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import CUT, aligned, duration
 from lockd.cli.params import NAME, NumberType, parse_units
 from lockd.escape import escaped
@@ -32,10 +32,10 @@ _FLEXIBLE = ("OWNER", "NAME", "ENDED", "IDENTITY", "REASON")
 _SPARE = ("IDENTITY", "REASON", "MODE")
 
 _TIMES = ("%H:%M", "%H:%M:%S")
-_MOMENTS = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
+_DATES = ("%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S")
 
 
-class Moment(NumberType):
+class PointInTime(NumberType):
     """Parses the argument of --at or --since into a Unix time."""
 
     name = "moment"
@@ -57,12 +57,12 @@ def moment(text: str, now: float) -> float | None:
     """
     if (ago := parse_units(text)) is not None:
         return max(1.0, now - ago)  # The protocol has no times before 1970, and 0 would mean "no limit".
-    for form in (*_TIMES, *_MOMENTS):
+    for form in (*_TIMES, *_DATES):
         try:
             then = time.strptime(text, form)
         except ValueError:
             continue
-        if form in _MOMENTS:
+        if form in _DATES:
             return _local(then[:3], then)
         today = time.localtime(now)
         passed = _local(today[:3], then)
@@ -78,8 +78,10 @@ def _local(day: tuple[int, ...], then: time.struct_time) -> float:
 @click.argument("name", type=NAME, required=False)
 @click.option("--prefix", is_flag=True, help="Show all locks whose names begin with NAME.")
 @last_option
-@click.option("--at", "moment", type=Moment(), metavar="WHEN", help="Show only entries that were active at WHEN.")
-@click.option("--since", type=Moment(), metavar="WHEN", help="Show only entries that were active at or after WHEN.")
+@click.option("--at", "moment", type=PointInTime(), metavar="WHEN", help="Show only entries that were active at WHEN.")
+@click.option(
+    "--since", type=PointInTime(), metavar="WHEN", help="Show only entries that were active at or after WHEN."
+)
 @output_option
 @cluster_options
 def history_command(
@@ -125,22 +127,23 @@ def history_command(
     for line in lines:
         click.echo(line)
     if not lines:
-        say(f"no history{f' for {escaped(name)}' if name else ''}{' at that time' if begin else ''}")
+        print_stderr(f"no history{f' for {escaped(name)}' if name else ''}{' at that time' if begin else ''}")
         if name and name.endswith("/") and not prefix:
-            say(f"To include all locks that begin with it:\n  {same_with('--prefix')}")
+            print_stderr(f"To include all locks that begin with it:\n  {with_options('--prefix')}")
     if found.complete_since is not None and found.is_whole and begin < found.complete_since:
-        say(f"Entries before {_time(found.complete_since)} may be missing.")
+        print_stderr(f"Entries before {_time(found.complete_since)} may be missing.")
     if lines and is_terminal(sys.stdout):
         if not found.is_whole:
-            say(f"There are more entries. To see them, pass -n {min(10 * limit, 100_000)}.")
+            print_stderr(f"There are more entries. To see them, pass -n {min(10 * limit, 100_000)}.")
         if any(CUT in line for line in lines):
-            say(SHORTENED)
+            print_stderr(SHORTENED)
 
 
 def _by_prefix(client: "LockdClient", prefix: str, limit: int, since: float, until: float) -> "History":
     """Returns the history of all locks under a prefix that the caller may see, sorted by name."""
     first, *others = (
-        client.history(prefix=each, limit=limit, since=since, until=until) for each in seen_prefixes(client, prefix)
+        client.history(prefix=each, limit=limit, since=since, until=until)
+        for each in visible_prefixes_with_note(client, prefix)
     )
     entries = first.entries + tuple(entry for other in others for entry in other.entries)
     is_whole = len(entries) <= limit and all(each.is_whole for each in (first, *others))
@@ -166,7 +169,7 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
             each.mode.lower() if shared else "",
             escaped(each.owner),
             escaped(each.identity),
-            _end(each),
+            _describe_end(each),
             escaped(each.reason),
         )
         for each in entries
@@ -174,7 +177,7 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
     return aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE)
 
 
-def _end(each: "HistoryEntry") -> str:
+def _describe_end(each: "HistoryEntry") -> str:
     """Describes how a hold or a wait ended, for the ENDED column."""
     if each.end is None:
         return "still held"

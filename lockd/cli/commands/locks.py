@@ -10,7 +10,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.filters import without_process
+from lockd.cli.filters import user_at_host
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -21,22 +21,22 @@ from lockd.cli.output.hints import (
     break_line,
     command_line,
     note_wildcard,
-    same_with,
     timeout_looks_like_wait,
     timeout_note,
     unlock_line,
+    with_options,
 )
-from lockd.cli.output.locks import all_json, as_json, held_line, in_the_way, info_json, is_free
-from lockd.cli.output.terminal import confirm, is_terminal, say
+from lockd.cli.output.locks import all_json, as_json, describe_blockers, describe_holder, info_json, is_free
+from lockd.cli.output.terminal import confirm, is_terminal, print_stderr
 from lockd.cli.output.text import duration, since
-from lockd.cli.output.wait_status import told
+from lockd.cli.output.wait_status import showing_wait_status
 from lockd.cli.params import DURATION, NAME, TEXT, TOKEN, WAIT
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import Holder, Lock, LockdClient, LockInfo, UnlockAnswer
 
-HOLDERS_LOOKED_AT = 1000
+HOLDERS_MAX = 1000
 """`break` fetches this many holders, which is the most that a node returns."""
 
 
@@ -54,16 +54,16 @@ class Attempt:
     wait: float
     token: int = 0
     remaining: float = 0.0
-    ways: "tuple[LockInfo, ...] | None" = None
+    blockers: "tuple[LockInfo, ...] | None" = None
 
-    def make(self, client: "LockdClient", lock: "Lock") -> None:
+    def acquire(self, client: "LockdClient", lock: "Lock") -> None:
         """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""
         from lockd_client import LockdError
 
-        bound = -1 if self.wait in (0, math.inf) else self.wait
-        tells = self.wait > 0 and is_terminal(sys.stderr)
-        with told(client, lock, self.names) if tells else nullcontext():
-            acquired = lock.acquire(blocking=self.wait > 0, timeout=bound)
+        timeout = -1 if self.wait in (0, math.inf) else self.wait
+        shows_status = self.wait > 0 and is_terminal(sys.stderr)
+        with showing_wait_status(client, lock, self.names) if shows_status else nullcontext():
+            acquired = lock.acquire(blocking=self.wait > 0, timeout=timeout)
         if acquired:
             self.token = lock.token
             self.remaining = lock.remaining() if self.ttl else 0.0
@@ -72,7 +72,7 @@ class Attempt:
             infos = [client.get(name) for name in self.names]
         except LockdError:
             return  # The attempt has failed either way; only the details are missing.
-        self.ways = tuple(info for info in infos if not is_free(info))
+        self.blockers = tuple(info for info in infos if not is_free(info))
 
     def show(self, output: str) -> None:
         if output == "json":
@@ -82,34 +82,34 @@ class Attempt:
 
     def refusal(self) -> str:
         """Returns the message that says why the locks were not acquired."""
-        what = self._what
-        if self.ways == ():
+        what = self._joined_names
+        if self.blockers == ():
             return f"{what} was held by someone else, but is free now; try again"
-        lines = [line for info in self.ways or () for line in in_the_way(info)]
+        lines = [line for info in self.blockers or () for line in describe_blockers(info)]
         return "\n".join(lines) or f"{what} was not acquired"
 
-    def how_to_undo(self) -> str:
+    def unprinted_token_message(self) -> str:
         """Returns the message for a lock that was acquired but whose fencing token could not be printed."""
         return (
-            f"lockd: {self._what} is held, but its token could not be printed. To release it:\n"
+            f"lockd: {self._joined_names} is held, but its token could not be printed. To release it:\n"
             f"{unlock_line(self.names[0], self.token)}"
         )
 
-    def how_to_give_back(self) -> str:
+    def confirmation(self) -> str:
         """Returns the message that confirms a new hold on a terminal, with the command that releases it."""
         until = f"for {duration(self.ttl)}, until {since(-self.remaining)}" if self.ttl else "until you unlock it"
-        return f"You hold {self._what} {until}. To release it:\n{unlock_line(self.names[0], self.token)}"
+        return f"You hold {self._joined_names} {until}. To release it:\n{unlock_line(self.names[0], self.token)}"
 
-    def what_next(self) -> str:
+    def hint_after_failure(self) -> str:
         """Returns a hint after a failed attempt: how to release the user's own earlier hold, or how to wait."""
-        own = without_process()
-        yours = [hold for info in self.ways or () for hold in info.holders if hold.owner == own]
+        own = user_at_host()
+        yours = [hold for info in self.blockers or () for hold in info.holders if hold.owner == own]
         if yours:
-            return "\n".join(_how_to_free(yours[0], "unlock"))
-        return "" if self.wait else f"To wait for it:\n{same_with('--wait', 'forever')}"
+            return "\n".join(_release_hint(yours[0], "unlock"))
+        return "" if self.wait else f"To wait for it:\n{with_options('--wait', 'forever')}"
 
     @property
-    def _what(self) -> str:
+    def _joined_names(self) -> str:
         return escaped(", ".join(self.names))
 
     def _json(self) -> dict[str, object]:
@@ -121,7 +121,7 @@ class Attempt:
             "token": self.token,
             "ttl": self.ttl,
             "lease_remaining": self.remaining,
-            "in_the_way": [info_json(info) for info in self.ways or ()],
+            "in_the_way": [info_json(info) for info in self.blockers or ()],
         }
 
 
@@ -184,22 +184,22 @@ def lock_command(
     try:
         with connected(cluster, timeout) as client:
             wanted = [(name, shared) for name in names]
-            owner = without_process() if owner is None else owner
+            owner = user_at_host() if owner is None else owner
             lock = client.lock_all(wanted, ttl, auto_renew=False, owner=owner, reason=reason, lock_delay=lock_delay)
-            attempt.make(client, lock)
+            attempt.acquire(client, lock)
         attempt.show(output)
     except (OSError, KeyboardInterrupt):
         if attempt.token:
-            click.echo(attempt.how_to_undo(), err=True)
+            click.echo(attempt.unprinted_token_message(), err=True)
         raise
-    reads = is_terminal(sys.stderr)
+    is_interactive = is_terminal(sys.stderr)
     if not attempt.token:
-        more = attempt.what_next() if reads else ""
+        more = attempt.hint_after_failure() if is_interactive else ""
         if timeout_looks_like_wait():
             more = timeout_note(timeout)
         exits.fail(f"{attempt.refusal()}\n{more}".rstrip(), exits.ANSWER_IS_NO)
-    if reads:
-        say(attempt.how_to_give_back())
+    if is_interactive:
+        print_stderr(attempt.confirmation())
 
 
 @click.command("unlock", short_help="Release a lock that `lockd lock` acquired.")
@@ -219,12 +219,12 @@ def unlock_command(name: str, token: int | None, output: str, cluster: Cluster, 
     """
     with connected(cluster, timeout) as client:
         if token is None:
-            exits.fail(_which_hold("unlock", name, _seen(client, name)), exits.USAGE)
+            exits.fail(_missing_token_message("unlock", name, _get_for_unlock(client, name)), exits.USAGE)
         answer = client.unlock(token, name=name)
     _show_freed(name, token, answer, output)
 
 
-def _seen(client: "LockdClient", name: str) -> "LockInfo":
+def _get_for_unlock(client: "LockdClient", name: str) -> "LockInfo":
     """Fetches a lock for `unlock`. If the caller may not read it, exits with a hint that its token releases it."""
     from lockd_client import PermissionDenied
 
@@ -265,21 +265,21 @@ def break_command(
     """
     may_ask = is_terminal(sys.stdin)
     with connected(cluster, timeout) as client:
-        info = client.get(name, limit=HOLDERS_LOOKED_AT)
+        info = client.get(name, limit=HOLDERS_MAX)
         if token is None:
-            exits.fail(_which_hold("break", name, info, reason), exits.USAGE)
+            exits.fail(_missing_token_message("break", name, info, reason), exits.USAGE)
         hold = next((holder for holder in info.holders if holder.token == token), None)
         if hold is None:
-            exits.fail(_not_its_token(name, token, info.holders), exits.ANSWER_IS_NO)
+            exits.fail(_wrong_token_message(name, token, info.holders), exits.ANSWER_IS_NO)
         if not reason.strip() and not may_ask:
             exits.fail("break requires --reason, which is recorded in the lock's history", exits.USAGE)
-        click.echo(held_line(hold), err=True)
+        click.echo(describe_holder(hold), err=True)
         if not reason.strip() or (reason == WHY and may_ask):
             reason = click.prompt("Reason for breaking it (others will see this)", err=True)
         if not yes:
             what = f"all {hold.names} locks" if hold.names > 1 else "the lock"
             confirm(f"Break {what} of {escaped(hold.owner)}?")
-        answer = client.break_hold(token, reason=reason, owner=without_process() if owner is None else owner)
+        answer = client.break_hold(token, reason=reason, owner=user_at_host() if owner is None else owner)
     _show_freed(name, token, answer, output)
 
 
@@ -294,24 +294,26 @@ def _show_freed(name: str, token: int, answer: "UnlockAnswer", output: str) -> N
         }
         click.echo(as_json(content))
     if not answer.released:
-        exits.fail(_not_its_token(name, token, answer.holders), exits.ANSWER_IS_NO)
+        exits.fail(_wrong_token_message(name, token, answer.holders), exits.ANSWER_IS_NO)
 
 
-def _not_its_token(name: str, token: int, holders: "tuple[Holder, ...]") -> str:
-    return "\n".join([f"token {token} does not hold {escaped(name)}", *map(held_line, holders)])
+def _wrong_token_message(name: str, token: int, holders: "tuple[Holder, ...]") -> str:
+    return "\n".join([f"token {token} does not hold {escaped(name)}", *map(describe_holder, holders)])
 
 
-def _which_hold(verb: str, name: str, info: "LockInfo", reason: str = "") -> str:
+def _missing_token_message(command: str, name: str, info: "LockInfo", reason: str = "") -> str:
     """Returns the message for `unlock` or `break` without --token: each holder, and the command that frees the lock."""
     if not info.holders:
         note_wildcard(name, "list")
-        return f"{verb} requires --token. Besides, {escaped(name)} is not held, so there is nothing to {verb}"
-    return "\n".join(line for each in info.holders for line in (held_line(each), *_how_to_free(each, verb, reason)))
+        return f"{command} requires --token. Besides, {escaped(name)} is not held, so there is nothing to {command}"
+    return "\n".join(
+        line for each in info.holders for line in (describe_holder(each), *_release_hint(each, command, reason))
+    )
 
 
-def _how_to_free(holder: "Holder", verb: str, reason: str = "") -> list[str]:
+def _release_hint(holder: "Holder", command: str, reason: str = "") -> list[str]:
     """Returns lines that suggest `unlock` for the user's own hold, and `break` otherwise."""
-    if verb == "unlock" and holder.owner == without_process():
+    if command == "unlock" and holder.owner == user_at_host():
         return ["To release it:", unlock_line(holder.name, holder.token)]
     return [
         "To break it:",

@@ -10,8 +10,8 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.diagnosis.health import ask
-from lockd.cli.groups import InOrder
+from lockd.cli.diagnosis.health import query_nodes
+from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -19,7 +19,7 @@ from lockd.cli.options import (
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, see
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import aligned
 from lockd.cli.params import DurationRange
 from lockd.escape import escaped
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _HEADINGS = ("NODE", "ROLE", "ADDRESS", "LINK")
 _ROLES = {"votes": "voter", "learns": "learner", "waits": "waiting"}  # by the value of Member.part
-_LOOK_EVERY_S = 0.2
+_POLL_S = 0.2
 _SETTLE_S = 120.0
 _APPEAR_S = 5.0
 """A newly started node needs up to this long to ask to join and to be found by the members."""
@@ -44,7 +44,7 @@ wait_option = click.option(
 )
 
 
-@click.group("member", cls=InOrder, short_help="Show and change the cluster's members.")
+@click.group("member", cls=OrderedGroup, short_help="Show and change the cluster's members.")
 def member_command() -> None:
     """Show and change the cluster's members. Every lock is decided by a quorum: more than half of the voters.
 
@@ -75,7 +75,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     rows = [_row(member) for member in status.members]
     click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=("ADDRESS",))))
     if status.members_complaint:
-        say(f"node {status.node_id}: {escaped(status.members_complaint)}")
+        print_stderr(f"node {status.node_id}: {escaped(status.members_complaint)}")
 
 
 @member_command.command("add", short_help="Add waiting nodes to the cluster.")
@@ -97,16 +97,16 @@ def add_command(nodes: tuple[int, ...], wait_s: float, cluster: Cluster, timeout
       lockd member add 2 3
     """
     with connected(cluster, timeout) as client:
-        until = time.monotonic() + wait_s
+        deadline = time.monotonic() + wait_s
         for node in nodes:
             if not _is_member(_status(client), node):
-                _change(client, node, until, _came(node), lets_in=True)
-        _await(client, until, lambda status: _have_come(status, nodes), f"still catching up; {see('member list')}")
+                _change(client, node, deadline, _has_joined(node), lets_in=True)
+        _await(client, deadline, lambda status: _are_voters(status, nodes), f"still catching up; {see('member list')}")
         status = _status(client)
     for node in nodes:
-        if _part(status, node) == "learns":
-            say(f"node {node} stays a learner until you add another node or remove a voter")
-    _warn_of_two(status)
+        if _role(status, node) == "learns":
+            print_stderr(f"node {node} stays a learner until you add another node or remove a voter")
+    _warn_if_two_voters(status)
 
 
 @member_command.command("replace", short_help="Replace a member's lost data directory.")
@@ -124,14 +124,14 @@ def replace_command(node: int, wait_s: float, cluster: Cluster, timeout: float) 
       lockd member replace 3
     """
     with connected(cluster, timeout) as client:
-        status, until = _status(client), time.monotonic() + wait_s
+        status, deadline = _status(client), time.monotonic() + wait_s
         if not _is_member(status, node):
             exits.fail(
                 f"node {node} is not a member. To add it: {command_line('member add', str(node))}", exits.ANSWER_IS_NO
             )
-        _change(client, node, until, lambda status: _part(status, node) == "learns", lets_in=True)
-        _await(client, until, lambda status: _have_come(status, (node,)), f"node {node} is still catching up")
-        _warn_of_two(_status(client))
+        _change(client, node, deadline, lambda status: _role(status, node) == "learns", lets_in=True)
+        _await(client, deadline, lambda status: _are_voters(status, (node,)), f"node {node} is still catching up")
+        _warn_if_two_voters(_status(client))
 
 
 @member_command.command("remove", short_help="Remove a member.")
@@ -149,20 +149,20 @@ def remove_command(node: int, wait_s: float, cluster: Cluster, timeout: float) -
       lockd member remove 3
     """
     with connected(cluster, timeout) as client:
-        status, until = _status(client), time.monotonic() + wait_s
+        status, deadline = _status(client), time.monotonic() + wait_s
         if not _is_member(status, node):
-            known = ", ".join(str(member.node_id) for member in status.members if member.part != "waits")
-            exits.fail(f"node {node} is not a member (members: {known})", exits.ANSWER_IS_NO)
-        _ask_to_leave(client, status, node, until)
+            reported = ", ".join(str(member.node_id) for member in status.members if member.part != "waits")
+            exits.fail(f"node {node} is not a member (members: {reported})", exits.ANSWER_IS_NO)
+        _request_own_removal(client, status, node, deadline)
         if _is_member(_status(client), node):
-            _change(client, node, until, lambda status: not _is_member(status, node), lets_in=False)
+            _change(client, node, deadline, lambda status: not _is_member(status, node), lets_in=False)
         _await(
             client,
-            until,
+            deadline,
             lambda status: status.members_settled and not _is_member(status, node),
             f"node {node} may still be needed: leave it running",
         )
-        _warn_of_two(_status(client))
+        _warn_if_two_voters(_status(client))
 
 
 # ---- steps
@@ -177,9 +177,9 @@ def _status(client: "LockdClient") -> "Status":
 
     status = client.status()
     if not status.leader_id or not status.members:
-        known = [answer.status for answer in ask(client, client.endpoints) if answer.status]
-        known = [each for each in known if each.cluster_id in ("", client.cluster_id) or not client.cluster_id]
-        status = max([status, *known], key=lambda each: (bool(each.members), each.leader_id > 0))
+        reported = [answer.status for answer in query_nodes(client, client.endpoints) if answer.status]
+        reported = [each for each in reported if each.cluster_id in ("", client.cluster_id) or not client.cluster_id]
+        status = max([status, *reported], key=lambda each: (bool(each.members), each.leader_id > 0))
     if status.leader_id != status.node_id and status.leader_address:
         with suppress(LockdError):  # The leader may be down, or unreachable from here.
             leader = client.status(status.leader_address)
@@ -194,21 +194,21 @@ def _status(client: "LockdClient") -> "Status":
 
 
 def _change(
-    client: "LockdClient", node: int, until: float, is_done: "Callable[[Status], bool]", *, lets_in: bool
+    client: "LockdClient", node: int, deadline: float, is_done: "Callable[[Status], bool]", *, lets_in: bool
 ) -> None:
     """Requests a membership change, and retries it after temporary refusals. Exits after a permanent one.
 
     `is_done` is checked after each refusal, because an earlier attempt may have succeeded although its reply was lost.
     """
     may_appear_until = time.monotonic() + _APPEAR_S if lets_in else 0.0
-    while (done := _ask(client, node, lets_in=lets_in)).refused and not is_done(_status(client)):
+    while (done := _request_change(client, node, lets_in=lets_in)).refused and not is_done(_status(client)):
         now = time.monotonic()
-        if now > until or not (done.is_passing or now < may_appear_until):
+        if now > deadline or not (done.is_passing or now < may_appear_until):
             exits.fail(f"nothing was changed: {escaped(done.refused)}", exits.ANSWER_IS_NO)
-        time.sleep(_LOOK_EVERY_S)
+        time.sleep(_POLL_S)
 
 
-def _ask_to_leave(client: "LockdClient", status: "Status", node: int, until: float) -> None:
+def _request_own_removal(client: "LockdClient", status: "Status", node: int, deadline: float) -> None:
     """Asks a node to request its own removal, so that it drains its clients first.
 
     Failures are ignored, because the caller then requests the removal through the other nodes.
@@ -223,17 +223,17 @@ def _ask_to_leave(client: "LockdClient", status: "Status", node: int, until: flo
         if (own.node_id, own.term, own.leader_address) != (node, status.term, status.leader_address):
             return  # From this host, the address may lead to another cluster.
         while client.change_member(node, lets_in=False, endpoint=member.address).is_passing:
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 return
-            time.sleep(_LOOK_EVERY_S)
+            time.sleep(_POLL_S)
 
 
-def _came(node: int) -> "Callable[[Status], bool]":
+def _has_joined(node: int) -> "Callable[[Status], bool]":
     """Returns a predicate that tests whether a node is a member."""
     return lambda status: _is_member(status, node)
 
 
-def _ask(client: "LockdClient", node: int, *, lets_in: bool) -> "MemberChange":
+def _request_change(client: "LockdClient", node: int, *, lets_in: bool) -> "MemberChange":
     from lockd_client import CallFailed
 
     try:
@@ -244,32 +244,32 @@ def _ask(client: "LockdClient", node: int, *, lets_in: bool) -> "MemberChange":
         exits.fail("nothing was changed: a node is too old for this command; upgrade it first", exits.ANSWER_IS_NO)
 
 
-def _await(client: "LockdClient", until: float, is_done: "Callable[[Status], bool]", or_else: str) -> None:
+def _await(client: "LockdClient", deadline: float, is_done: "Callable[[Status], bool]", timeout_message: str) -> None:
     """Polls the status until `is_done` accepts it. At the deadline `until`, exits with the message `or_else`."""
     while not is_done(_status(client)):
-        if time.monotonic() > until:
-            exits.fail(or_else, exits.TEMPFAIL)
-        time.sleep(_LOOK_EVERY_S)
+        if time.monotonic() > deadline:
+            exits.fail(timeout_message, exits.TEMPFAIL)
+        time.sleep(_POLL_S)
 
 
-def _have_come(status: "Status", nodes: tuple[int, ...]) -> bool:
+def _are_voters(status: "Status", nodes: tuple[int, ...]) -> bool:
     """Returns whether the change has settled and the nodes are voters.
 
     One of them may remain a learner, if that keeps the number of voters odd.
     """
     if not status.members_settled:
         return False
-    learning = [member.node_id for member in status.members if member.part == "learns"]
-    voting = [member.node_id for member in status.members if member.part == "votes"]
-    late = set(nodes) - set(voting)
-    return not late or (late == set(learning) and len(learning) == 1 and len(voting) % 2 == 1)
+    learners = [member.node_id for member in status.members if member.part == "learns"]
+    voters = [member.node_id for member in status.members if member.part == "votes"]
+    late = set(nodes) - set(voters)
+    return not late or (late == set(learners) and len(learners) == 1 and len(voters) % 2 == 1)
 
 
 def _is_member(status: "Status", node: int) -> bool:
-    return _part(status, node) not in ("", "waits")
+    return _role(status, node) not in ("", "waits")
 
 
-def _part(status: "Status", node: int) -> str:
+def _role(status: "Status", node: int) -> str:
     return next((member.part for member in status.members if member.node_id == node), "")
 
 
@@ -285,7 +285,7 @@ def _row(member: "Member") -> tuple[str, ...]:
     )
 
 
-def _warn_of_two(status: "Status") -> None:
-    voting = [member for member in status.members if member.part == "votes"]
-    if len(voting) == 2:
-        say("warning: with two voters, the cluster tolerates no failure and no lost disk")
+def _warn_if_two_voters(status: "Status") -> None:
+    voters = [member for member in status.members if member.part == "votes"]
+    if len(voters) == 2:
+        print_stderr("warning: with two voters, the cluster tolerates no failure and no lost disk")

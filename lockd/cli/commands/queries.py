@@ -13,18 +13,18 @@ import click
 from lockd.cli import exits
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster, connected
-from lockd.cli.filters import is_of, is_whole, seen_prefixes
+from lockd.cli.filters import is_full_label, owner_matches, visible_prefixes_with_note
 from lockd.cli.options import (
     cluster_options,
     cluster_options_without_timeout,
     output_option,
 )
 from lockd.cli.output.hints import SHORTENED, note_wildcard
-from lockd.cli.output.locks import all_json, as_json, in_the_way, info_json, is_free, state_line
-from lockd.cli.output.tables import holders_table, listed, waiters_table
-from lockd.cli.output.terminal import is_terminal, say
+from lockd.cli.output.locks import all_json, as_json, describe_blockers, info_json, is_free, summarise_lock
+from lockd.cli.output.tables import holders_table, locks_table, waiters_table
+from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import CUT
-from lockd.cli.output.wait_status import Change
+from lockd.cli.output.wait_status import WaitReporter
 from lockd.cli.params import NAME, TEXT, WAIT
 from lockd.escape import escaped
 
@@ -36,7 +36,7 @@ SHOWN_MAX = 1000
 NODE_TIMEOUT_MIN_S = 1.0
 """`wait` gives a node at least this long to respond, even if --timeout is shorter."""
 
-_FREE_NOTHING = ("GRANTED", "WAITING")
+_NON_FREEING_EVENTS = ("GRANTED", "WAITING")
 """Events of these kinds cannot make a lock free."""
 
 
@@ -77,22 +77,24 @@ def list_command(
         from lockd_client import Mode
 
         only = Mode(mode.upper()) if mode else None
-        exact = owner if is_whole(owner) else ""  # The node can filter only by a full label.
+        exact = owner if is_full_label(owner) else ""  # The node can filter only by a full label.
         held: tuple[Holder, ...] = ()
         waiting: tuple[Waiter, ...] = ()
-        for each in seen_prefixes(client, prefix):
-            held += tuple(hold for hold in client.list(each, exact, mode=only) if is_of(hold.owner, owner))
+        for each in visible_prefixes_with_note(client, prefix):
+            held += tuple(hold for hold in client.list(each, exact, mode=only) if owner_matches(hold.owner, owner))
             if waiters:
-                waiting += tuple(one for one in client.waiters(each, exact, mode=only) if is_of(one.owner, owner))
+                waiting += tuple(
+                    one for one in client.waiters(each, exact, mode=only) if owner_matches(one.owner, owner)
+                )
     if output == "json":
         content = {"holders": all_json(held)}
         click.echo(as_json(content | {"waiters": all_json(waiting)} if waiters else content))
     elif held or waiting:
-        lines = listed(held, waiting)
+        lines = locks_table(held, waiting)
         for line in lines:
             click.echo(line)
         if is_terminal(sys.stdout) and any(CUT in line for line in lines):
-            say(SHORTENED)
+            print_stderr(SHORTENED)
     else:
         click.echo("no matching locks are held" if prefix or owner or mode else "no locks are held", err=True)
     if not held and not waiting:
@@ -119,7 +121,7 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
     if output == "json":
         click.echo(as_json(info_json(info)))
         return
-    click.echo(state_line(info), err=is_free(info))
+    click.echo(summarise_lock(info), err=is_free(info))
     if info.holders:
         click.echo("\nHolders")
         click.echo("\n".join(holders_table(info.holders)))
@@ -153,18 +155,18 @@ def wait_command(name: str, timeout: float, output: str, cluster: Cluster) -> No
     note_wildcard(name, "list")
     began = time.monotonic()
     with connected(cluster, max(NODE_TIMEOUT_MIN_S, min(timeout, TIMEOUT_S))) as client:
-        tell = Change().tell if timeout and is_terminal(sys.stderr) else _keep_quiet
-        info = _wait_until_free(client, name, began + timeout, tell)
+        report = WaitReporter().report if timeout and is_terminal(sys.stderr) else _report_nothing
+        info = _wait_until_free(client, name, began + timeout, report)
     if output == "json":
         click.echo(as_json({**info_json(info), "waited": round(time.monotonic() - began, 3)}))
     if not is_free(info):
-        exits.fail("\n".join([f"{escaped(name)} is not free", *in_the_way(info)]), exits.ANSWER_IS_NO)
+        exits.fail("\n".join([f"{escaped(name)} is not free", *describe_blockers(info)]), exits.ANSWER_IS_NO)
 
 
-def _keep_quiet(_info: "LockInfo") -> None: ...
+def _report_nothing(_info: "LockInfo") -> None: ...
 
 
-def _wait_until_free(client: "LockdClient", name: str, end: float, tell: "Callable[[LockInfo], None]") -> "LockInfo":
+def _wait_until_free(client: "LockdClient", name: str, end: float, report: "Callable[[LockInfo], None]") -> "LockInfo":
     """Waits until the lock is free or the monotonic time `end`, and returns its last state.
 
     `report` is called with each state in which the lock is not free.
@@ -176,27 +178,29 @@ def _wait_until_free(client: "LockdClient", name: str, end: float, tell: "Callab
         info = client.get(name)
         if is_free(info) or time.monotonic() >= end:
             return info
-        tell(info)
-        news = _News(client, name, revision + 1)  # The revision was read before get(), so no change can be missed.
+        report(info)
+        events = _LockEvents(
+            client, name, revision + 1
+        )  # The revision was read before get(), so no change can be missed.
         try:
-            while news.wait(end):
+            while events.wait(end):
                 info = client.get(name)
                 if is_free(info):
                     return info
-                tell(info)
+                report(info)
         except Compacted:
             continue
         return info
 
 
-class _News:
+class _LockEvents:
     """Watches for events that may have freed a lock, starting at a revision.
 
     It reads them in a background thread, because a watch has no timeout.
     """
 
     def __init__(self, client: "LockdClient", name: str, revision: int) -> None:
-        self._came: queue.SimpleQueue[LockdError | None] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[LockdError | None] = queue.SimpleQueue()
         arguments = (client, name, revision)
         threading.Thread(target=self._read, args=arguments, name="lockd-wait", daemon=True).start()
 
@@ -205,16 +209,16 @@ class _News:
 
         try:
             for event in client.watch(name, revision):
-                if event.kind not in _FREE_NOTHING and any(name == of for of, _ in event.wants):
-                    self._came.put(None)
+                if event.kind not in _NON_FREEING_EVENTS and any(name == of for of, _ in event.wants):
+                    self._queue.put(None)
         except LockdError as error:  # This includes the client being closed.
-            self._came.put(error)
+            self._queue.put(error)
 
     def wait(self, end: float) -> bool:
         """Returns whether an event arrives before the monotonic time `end`. An error of the watch is raised here."""
         left = max(0.0, end - time.monotonic())
         try:
-            error = self._came.get(timeout=None if math.isinf(left) else left)
+            error = self._queue.get(timeout=None if math.isinf(left) else left)
         except queue.Empty:
             return False
         if error is not None:

@@ -9,7 +9,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.groups import InOrder
+from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -17,7 +17,7 @@ from lockd.cli.options import (
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import note_wildcard, see
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import aligned
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from lockd_client import Quota
 
 _HEADINGS = ("PREFIX", "IDENTITY", "HOLDS", "WAITERS", "SESSIONS")
-_COUNTED = ("holds", "waiters", "sessions")
+_LIMIT_FIELDS = ("holds", "waiters", "sessions")
 """These fields of a `Quota` hold its limits."""
 
-_MOST = click.IntRange(min=0, max=2**32 - 1)
+_LIMIT = click.IntRange(min=0, max=2**32 - 1)
 
 
-def _whose(command: Callable[..., Any]) -> Callable[..., Any]:
+def _selector_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds the options --prefix and --identity, which select a quota."""
     prefix = click.option("--prefix", type=TEXT, default="", metavar="PREFIX", help="Apply to locks under this prefix.")
     identity = click.option("--identity", type=TEXT, default="", metavar="NAME", help="Apply to this identity.")
     return prefix(identity(command))
 
 
-@click.group("quota", cls=InOrder, short_help="Manage quotas.")
+@click.group("quota", cls=OrderedGroup, short_help="Manage quotas.")
 def quota_command() -> None:
     """Manage quotas, which limit the holds and waiters under a prefix or of one identity.
 
@@ -55,10 +55,10 @@ def quota_command() -> None:
 
 
 @quota_command.command("set", short_help="Set or change a quota.")
-@_whose
-@click.option("--holds", type=_MOST, metavar="N", help="Maximum number of held locks. 0 allows no new ones.")
-@click.option("--waiters", type=_MOST, metavar="N", help="Maximum number of waiters.")
-@click.option("--sessions", type=_MOST, metavar="N", help="Maximum number of open sessions. Requires --identity.")
+@_selector_options
+@click.option("--holds", type=_LIMIT, metavar="N", help="Maximum number of held locks. 0 allows no new ones.")
+@click.option("--waiters", type=_LIMIT, metavar="N", help="Maximum number of waiters.")
+@click.option("--sessions", type=_LIMIT, metavar="N", help="Maximum number of open sessions. Requires --identity.")
 @cluster_options
 def set_command(
     prefix: str,
@@ -83,16 +83,16 @@ def set_command(
       lockd quota set --prefix ci/ --holds 500 --waiters 200
       lockd quota set --identity ci-runner --sessions 50
     """
-    _check_whose(prefix, identity)
+    _check_selector(prefix, identity)
     if holds is waiters is sessions is None:
         raise click.UsageError("pass --holds, --waiters or --sessions")
     if prefix and sessions is not None:
         raise click.UsageError("--sessions requires --identity, because sessions do not belong to a prefix")
     note_wildcard(prefix)
-    with connected(cluster, timeout) as client, _older_nodes():
+    with connected(cluster, timeout) as client, _requiring_quota_support():
         quota = client.set_quota(prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions)
-    for line in _beyond(quota):
-        say(line)
+    for line in _exceeded_limits(quota):
+        print_stderr(line)
 
 
 @quota_command.command("list", short_help="List the quotas and their usage.")
@@ -100,7 +100,7 @@ def set_command(
 @cluster_options
 def list_command(output: str, cluster: Cluster, timeout: float) -> None:
     """List the quotas that you may see, with their usage, such as `12 of 500`."""
-    with connected(cluster, timeout) as client, _older_nodes():
+    with connected(cluster, timeout) as client, _requiring_quota_support():
         quotas = client.list_quotas()
     if output == "json":
         click.echo(as_json({"quotas": [asdict(quota) for quota in quotas]}))
@@ -108,11 +108,11 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
         rows = [_row(quota) for quota in quotas]
         click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=("PREFIX", "IDENTITY"))))
     else:
-        say("there are no quotas")
+        print_stderr("there are no quotas")
 
 
 @quota_command.command("remove", short_help="Remove a quota.")
-@_whose
+@_selector_options
 @cluster_options
 def remove_command(prefix: str, identity: str, cluster: Cluster, timeout: float) -> None:
     """Remove the quota of a prefix or an identity. If there is none, the exit code is 1.
@@ -121,20 +121,20 @@ def remove_command(prefix: str, identity: str, cluster: Cluster, timeout: float)
     Example:
       lockd quota remove --prefix ci/
     """
-    _check_whose(prefix, identity)
-    with connected(cluster, timeout) as client, _older_nodes():
+    _check_selector(prefix, identity)
+    with connected(cluster, timeout) as client, _requiring_quota_support():
         was_there = client.remove_quota(prefix=prefix, identity=identity)
     if not was_there:
         exits.fail(f"there is no quota for {escaped(prefix or identity)}; {see('quota list')}", exits.ANSWER_IS_NO)
 
 
-def _check_whose(prefix: str, identity: str) -> None:
+def _check_selector(prefix: str, identity: str) -> None:
     if bool(prefix) == bool(identity):
         raise click.UsageError("pass either --prefix or --identity")
 
 
 @contextmanager
-def _older_nodes() -> Iterator[None]:
+def _requiring_quota_support() -> Iterator[None]:
     """Exits with a request to upgrade if a node is too old for quotas. Nodes report that in two different ways."""
     from lockd_client import CallFailed
 
@@ -154,18 +154,18 @@ def _older_nodes() -> Iterator[None]:
 
 
 def _row(quota: "Quota") -> tuple[str, ...]:
-    bounds = [getattr(quota, field) for field in _COUNTED]
-    used = [f"{bound.used} of {bound.most}" if bound else "" for bound in bounds]
+    limits = [getattr(quota, field) for field in _LIMIT_FIELDS]
+    used = [f"{limit.used} of {limit.most}" if limit else "" for limit in limits]
     return (escaped(quota.prefix), escaped(quota.identity), *used)
 
 
-def _beyond(quota: "Quota") -> Iterator[str]:
+def _exceeded_limits(quota: "Quota") -> Iterator[str]:
     """Yields a warning for each limit of a quota that the current usage already exceeds."""
-    whose = escaped(quota.prefix or quota.identity)
-    for field in _COUNTED:
-        bound = getattr(quota, field)
-        if bound and bound.used > bound.most:
+    subject = escaped(quota.prefix or quota.identity)
+    for field in _LIMIT_FIELDS:
+        limit = getattr(quota, field)
+        if limit and limit.used > limit.most:
             yield (
-                f"{whose} is over its quota ({field}: {bound.used} of {bound.most}). Existing ones are kept, "
+                f"{subject} is over its quota ({field}: {limit.used} of {limit.most}). Existing ones are kept, "
                 "and new ones are refused until usage drops"
             )

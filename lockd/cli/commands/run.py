@@ -21,20 +21,20 @@ from lockd.cli.options import (
     cluster_options,
 )
 from lockd.cli.output import hints
-from lockd.cli.output.terminal import clock, is_terminal, say, stamp
+from lockd.cli.output.terminal import is_terminal, log_time, print_stderr, time_of_day
 from lockd.cli.output.text import duration
 from lockd.cli.params import DURATION, NAME, TEXT, WAIT
 from lockd.cli.run.child import NOT_FOUND, Child
-from lockd.cli.run.loss_reason import how_it_ended
+from lockd.cli.run.loss_reason import describe_loss
 from lockd.cli.run.signals import Signals
-from lockd.cli.run.supervisor import Holding, Why
+from lockd.cli.run.supervisor import Supervisor, Termination
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import Lock, LockdClient
 
 TTL_S = 30.0
-GRACE_PART = 6
+GRACE_DIVISOR = 6
 """By default, the grace period is the TTL divided by this number."""
 GRACE_MAX_S = 10.0
 SHORT_TTL_S = 10.0
@@ -55,12 +55,14 @@ class _WithCommand(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.UsageError as error:  # The unknown option often belongs to the command to run.
-            raise click.UsageError(f"{error.format_message().rstrip('.')}. {self.without_dashes(ctx)}", ctx) from None
+            raise click.UsageError(
+                f"{error.format_message().rstrip('.')}. {self.missing_dashes_message(ctx)}", ctx
+            ) from None
 
-    def without_dashes(self, ctx: click.Context) -> str:
+    def missing_dashes_message(self, ctx: click.Context) -> str:
         """Returns the message for a command line that lacks `--`, with the corrected command."""
-        meant = hints.with_dashes(self, ctx, hints.arguments_of(ctx))
-        return f"Put `--` between the lock names and the command. Try:\n  {meant}"
+        corrected = hints.insert_dashes(self, ctx, hints.arguments_of(ctx))
+        return f"Put `--` between the lock names and the command. Try:\n  {corrected}"
 
 
 @click.command("run", cls=_WithCommand, short_help="Run a command while holding a lock.")
@@ -154,14 +156,14 @@ def run_command(
     command: list[str] = ctx.meta.get(_COMMAND, [])
     if not command:
         assert isinstance(ctx.command, _WithCommand)
-        raise click.UsageError(ctx.command.without_dashes(ctx))
+        raise click.UsageError(ctx.command.missing_dashes_message(ctx))
     arguments = hints.arguments_of(ctx)
     if no_wait and not math.isinf(wait):
         raise click.UsageError("--no-wait and --wait cannot be combined")
     if at_least and not hints.is_given("wait"):
         no_wait = True  # A host that waited would run the job a second time.
     if any(pair in (("-o", "json"), ("-o", "text")) for pair in pairwise(arguments[: arguments.index("--")])):
-        say("lockd: note: for run, -o means --close, not --output. The word after it is the name of a lock.")
+        print_stderr("lockd: note: for run, -o means --close, not --output. The word after it is the name of a lock.")
     if shutil.which(command[0]) is None:
         exits.fail(_not_found(ctx, names, command), NOT_FOUND)
     if ttl is None:
@@ -179,29 +181,29 @@ def run_command(
                 reason=_reason(command, at_least) if reason is None else reason,
                 lock_delay=lock_delay,
             )
-            holding = Holding(child, lock, escaped(os.path.basename(command[0])), given, signals, not close)
-            least = _AtLeast(client, lock, at_least, signals, may_expire=not lock_delay)
+            supervisor = Supervisor(child, lock, escaped(os.path.basename(command[0])), given, signals, not close)
+            minimum = _MinimumHold(client, lock, at_least, signals, may_expire=not lock_delay)
             try:
-                with _times_explained(ctx, "--ttl"), _timeout_explained(names, timeout, quiet=quiet):
-                    attempt.make(client, lock)
+                with _explaining_ranges(ctx, "--ttl"), _explaining_timeout(names, timeout, quiet=quiet):
+                    attempt.acquire(client, lock)
                 warn_if_cluster_changed(client)
                 if not attempt.token:
                     if quiet:
                         return conflict_code
                     exits.fail(attempt.refusal(), conflict_code)
-                with _times_explained(ctx, "--at-least"):
-                    least.begin(ttl)
+                with _explaining_ranges(ctx, "--at-least"):
+                    minimum.begin(ttl)
                 lock.on_lost(signals.wake)
                 with signals.job_control():
-                    child.go({"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)})
-                    why = holding.watch()
+                    child.start({"LOCKD_NAME": "\n".join(names), "LOCKD_FENCE": str(lock.token)})
+                    termination = supervisor.watch()
             except BaseException:
-                holding.end(releases=not (child.runs and least.left() > 0))
+                supervisor.end(releases=not (child.is_started and minimum.left() > 0))
                 raise
-            return _end(client, holding, least, attempt.token, why)
+            return _finish(client, supervisor, minimum, attempt.token, termination)
     finally:
-        if not child.runs:
-            child.give_up()
+        if not child.is_started:
+            child.abandon()
 
 
 def _reason(command: list[str], at_least: float) -> str:
@@ -213,8 +215,8 @@ def _reason(command: list[str], at_least: float) -> str:
 def _not_found(ctx: click.Context, names: tuple[str, ...], command: list[str]) -> str:
     text = f"{escaped(command[0])}: not found or not executable"
     if any(shutil.which(name) for name in names[1:]):  # The command's own `--` was mistaken for ours.
-        meant = hints.with_dashes(ctx.command, ctx, hints.arguments_of(ctx))
-        text += f". If that `--` belongs to the command, put another before the command. Try:\n  {meant}"
+        corrected = hints.insert_dashes(ctx.command, ctx, hints.arguments_of(ctx))
+        text += f". If that `--` belongs to the command, put another before the command. Try:\n  {corrected}"
     return text
 
 
@@ -222,23 +224,23 @@ def _grace(ctx: click.Context, ttl: float, grace: float | None) -> float:
     """Returns the grace period in seconds. Exits if --ttl is 0, or if --grace is too long for it."""
     if ttl == 0:
         text = "--ttl must be more than 0. For a lock that never expires, use `lockd lock`"
-        exits.fail(f"{text}. {hints.instead(hints.arguments_of(ctx), '--ttl', TTL_S)}", exits.DATA)
+        exits.fail(f"{text}. {hints.suggest_value(hints.arguments_of(ctx), '--ttl', TTL_S)}", exits.DATA)
     if grace is None:
-        return min(GRACE_MAX_S, ttl / GRACE_PART)
+        return min(GRACE_MAX_S, ttl / GRACE_DIVISOR)
     if grace > ttl / 2:
         text = f"--grace is {grace:g}s, but it must be at most half of the TTL of {ttl:g}s"
-        exits.fail(f"{text}. {hints.instead(hints.arguments_of(ctx), '--grace', ttl / 2)}", exits.DATA)
+        exits.fail(f"{text}. {hints.suggest_value(hints.arguments_of(ctx), '--grace', ttl / 2)}", exits.DATA)
     return grace
 
 
 @contextmanager
-def _timeout_explained(names: tuple[str, ...], timeout: float, *, quiet: bool) -> Iterator[None]:
+def _explaining_timeout(names: tuple[str, ...], timeout: float, *, quiet: bool) -> Iterator[None]:
     """Points to --wait if the wait for the lock outlasts a --timeout that was probably meant to limit it.
 
     The note comes a second late, so that it does not appear when the timeout does expire because no node responds.
     """
     note = f"lockd: still waiting for {escaped(', '.join(names))}. {hints.timeout_note(timeout)}"
-    timer = threading.Timer(timeout + 1, say, [note])
+    timer = threading.Timer(timeout + 1, print_stderr, [note])
     if hints.timeout_looks_like_wait() and not quiet:
         timer.start()
     try:
@@ -248,21 +250,21 @@ def _timeout_explained(names: tuple[str, ...], timeout: float, *, quiet: bool) -
 
 
 @contextmanager
-def _times_explained(ctx: click.Context, ttl_option: str) -> Iterator[None]:
+def _explaining_ranges(ctx: click.Context, ttl_option: str) -> Iterator[None]:
     """Rewords a node's rejection of a duration in terms of the option that set it."""
     from lockd_client import InvalidArgument
 
     try:
         yield
     except InvalidArgument as error:
-        text = hints.within_bounds(hints.arguments_of(ctx), error.last_error, ttl_option=ttl_option)
+        text = hints.explain_range(hints.arguments_of(ctx), error.last_error, ttl_option=ttl_option)
         if text is None:
             raise
         exits.fail(text, exits.DATA)
 
 
 @dataclass(slots=True)
-class _AtLeast:
+class _MinimumHold:
     """Implements --at-least, which keeps a lock held for a minimum time even if the command finishes sooner.
 
     `seconds` is 0 if there is no minimum. If `may_expire` is true, the process may exit and let the lease expire,
@@ -294,7 +296,7 @@ class _AtLeast:
 
         return max(0.0, self._until - now()) if self._until else 0.0
 
-    def is_left(self) -> bool:
+    def leave_or_wait(self) -> bool:
         """Returns true if the lock should be left to expire. Otherwise waits out the minimum time and returns false."""
         left = self.left()
         if not left:
@@ -302,44 +304,50 @@ class _AtLeast:
         leaves = self.may_expire and left >= self.lock.remaining()
         if is_terminal(sys.stderr):
             how = "" if leaves else "; press Ctrl-C to exit and let it expire"
-            say(f"lockd: --at-least keeps the lock for another {duration(left)}, until {clock(left)}{how}")
+            print_stderr(
+                f"lockd: --at-least keeps the lock for another {duration(left)}, until {time_of_day(left)}{how}"
+            )
         while not leaves and (left := self.left()) and self.lock.remaining() > 0:
             self.signals.sleep(min(left, 1.0))
             leaves = self.signals.ended_by > 0
         return leaves
 
 
-def _end(client: "LockdClient", holding: Holding, least: _AtLeast, token: int, why: Why | None) -> int:
+def _finish(
+    client: "LockdClient", supervisor: Supervisor, minimum: _MinimumHold, token: int, termination: Termination | None
+) -> int:
     """Releases the lock after the command has exited, and returns the command's exit code.
 
     If the lock was lost, or the command was terminated because of that risk, it exits with 75 instead.
     """
     from lockd_client import LockdError, LockLost
 
-    lock, code = holding.lock, holding.code()
+    lock, code = supervisor.lock, supervisor.code()
     names = [name for name, _ in lock.names]
-    if why is None:
-        holding.tell_of_daemons()
+    if termination is None:
+        supervisor.warn_about_daemons()
     was_held = False  # Whether the lock was still held when the command exited.
     try:
-        if why is None and least.left() > 0:
+        if termination is None and minimum.left() > 0:
             if not client.check_token(names[0], token):
                 raise LockLost
             was_held = True
-            if least.is_left():
+            if minimum.leave_or_wait():
                 return code
-        if why is None or not least.left():
+        if termination is None or not minimum.left():
             lock.release()
     except LockLost:
         if was_held:
-            how = how_it_ended(client, names, token)
-            say(f"lockd: {stamp()}: {how}, before --at-least was over. Someone else may hold it now")
-        elif why is None:
-            how = how_it_ended(client, names, token)
-            exits.fail(f"{stamp()}: {how}, before {holding.what} exited", exits.TEMPFAIL)
+            how = describe_loss(client, names, token)
+            print_stderr(f"lockd: {log_time()}: {how}, before --at-least was over. Someone else may hold it now")
+        elif termination is None:
+            how = describe_loss(client, names, token)
+            exits.fail(f"{log_time()}: {how}, before {supervisor.what} exited", exits.TEMPFAIL)
     except LockdError as error:
-        say(f"lockd: {stamp()}: {holding.names()} was not released, and will expire: {escaped(error.last_error)}")
-    if why is not None:
-        how = holding.names() if why.is_cut_off else how_it_ended(client, names, token)
-        exits.fail(why.told(how), exits.TEMPFAIL)
+        print_stderr(
+            f"lockd: {log_time()}: {supervisor.names()} was not released, and will expire: {escaped(error.last_error)}"
+        )
+    if termination is not None:
+        how = supervisor.names() if termination.is_cut_off else describe_loss(client, names, token)
+        exits.fail(termination.message(how), exits.TEMPFAIL)
     return code

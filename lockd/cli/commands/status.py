@@ -10,17 +10,25 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.diagnosis.cluster_ids import clusters_of, problems_of, several_clusters
-from lockd.cli.diagnosis.convergence import Whole
+from lockd.cli.diagnosis.cluster_ids import endpoints_by_cluster, reported_problems, several_clusters
+from lockd.cli.diagnosis.convergence import Convergence
 from lockd.cli.diagnosis.findings import quotas
-from lockd.cli.diagnosis.health import Asked, ask, expiring, health, held_back, plainly, why_no_leader
+from lockd.cli.diagnosis.health import (
+    StatusResult,
+    expiring,
+    health,
+    pending_upgrade,
+    query_nodes,
+    shorten_grpc_error,
+    why_no_leader,
+)
 from lockd.cli.options import (
     cluster_options,
     output_option,
 )
 from lockd.cli.output import terminal
 from lockd.cli.output.locks import as_json
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import aligned, duration
 from lockd.cli.params import DurationRange
 from lockd.escape import escaped
@@ -79,13 +87,13 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     """
     with connected(cluster, timeout) as client:
         is_default = client.endpoints == _DEFAULT and not cluster.endpoints and not os.environ.get("LOCKD_ENDPOINTS")
-        whole, end = Whole(), time.monotonic() + (wait or 0)
+        convergence, end = Convergence(), time.monotonic() + (wait or 0)
         while True:
-            answers = ask(client, client.endpoints)
+            answers = query_nodes(client, client.endpoints)
             if is_default:
-                answers += ask(client, _peers(answers))
-            lacking = [] if wait is None or answers[0].refusal else whole.lacks(answers)
-            if not lacking or time.monotonic() >= end:
+                answers += query_nodes(client, _peers(answers))
+            missing = [] if wait is None or answers[0].refusal else convergence.missing(answers)
+            if not missing or time.monotonic() >= end:
                 break
             time.sleep(WAIT_PAUSE_S)
         refusals = [answer.refusal for answer in answers]
@@ -96,28 +104,30 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     else:
         rows = [_row(answer) for answer in answers]
         click.echo("\n".join(aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE)))
-    known = [answer.status for answer in answers if answer.status is not None]
-    for line in filter(None, [several_clusters(answers), *(escaped(each.message) for each in problems_of(known))]):
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    for line in filter(
+        None, [several_clusters(answers), *(escaped(each.message) for each in reported_problems(statuses))]
+    ):
         click.echo(f"lockd: {line}", err=True)
-    silent = [escaped(plainly(answer.error)) for answer in answers if answer.status is None]
+    unreachable = [escaped(shorten_grpc_error(answer.error)) for answer in answers if answer.status is None]
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):
-        exits.fail("\n".join([why_no_leader(answers), *silent]), exits.UNAVAILABLE)
-    used_up = [finding.what for finding in quotas(known)]
-    for line in (*silent, *expiring(answers, cluster.cluster), *held_back(answers), *used_up):
+        exits.fail("\n".join([why_no_leader(answers), *unreachable]), exits.UNAVAILABLE)
+    used_up = [finding.what for finding in quotas(statuses)]
+    for line in (*unreachable, *expiring(answers, cluster.cluster), *pending_upgrade(answers), *used_up):
         click.echo(f"lockd: {line}", err=True)
-    if lacking:
-        exits.fail("\n".join([f"the cluster is not ready after {duration(wait or 0)}:", *lacking]), exits.ANSWER_IS_NO)
+    if missing:
+        exits.fail("\n".join([f"the cluster is not ready after {duration(wait or 0)}:", *missing]), exits.ANSWER_IS_NO)
     if output == "text" and terminal.is_terminal(sys.stdout):
-        ids = list(clusters_of(answers))
+        ids = list(endpoints_by_cluster(answers))
         if len(ids) < 2:  # A narrow terminal has no CLUSTER column.
-            say("".join(f"cluster {escaped(id)}: " for id in ids) + health(answers))
+            print_stderr("".join(f"cluster {escaped(id)}: " for id in ids) + health(answers))
 
 
-def _peers(answers: tuple[Asked, ...]) -> tuple[str, ...]:
+def _peers(answers: tuple[StatusResult, ...]) -> tuple[str, ...]:
     return tuple(peer.address for answer in answers if answer.status for peer in answer.status.peers)
 
 
-def _row(answer: Asked) -> tuple[str, ...]:
+def _row(answer: StatusResult) -> tuple[str, ...]:
     status = answer.status
     if status is None:
         return ("?", answer.endpoint, "no answer", *["-"] * (len(_HEADINGS) - 4), "")
@@ -145,7 +155,7 @@ def _totals(status: "Status") -> tuple[str, str, str]:
     return str(status.held_locks), str(status.waiters), str(status.sessions)
 
 
-def _json(answer: Asked) -> dict[str, object]:
+def _json(answer: StatusResult) -> dict[str, object]:
     if answer.status is None:
         return {"endpoint": answer.endpoint, "error": answer.error}
     return {"endpoint": answer.endpoint, **asdict(answer.status)}

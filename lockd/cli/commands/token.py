@@ -11,7 +11,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.groups import InOrder
+from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -47,7 +47,7 @@ class _Id(click.IntRange):
 _ID = _Id(min=1, max=_ID_MAX)
 
 
-@click.group("token", cls=InOrder, short_help="Create, list and revoke access tokens.")
+@click.group("token", cls=OrderedGroup, short_help="Create, list and revoke access tokens.")
 def token_command() -> None:
     """Create, list and revoke access tokens, with which clients authenticate.
 
@@ -158,15 +158,15 @@ def revoke_command(id: int, yes: bool, cluster: Cluster, timeout: float) -> None
     """
     with connected(cluster, timeout) as client:
         if not yes:
-            _ask(client, id)
+            _confirm_revocation(client, id)
         if not client.revoke_token(id):
-            exits.fail(_no_such(id), exits.ANSWER_IS_NO)
+            exits.fail(_not_found(id), exits.ANSWER_IS_NO)
 
 
 # ---- writing the secret
 
 
-class _Secret:
+class _SecretWriter:
     """Writes a new token's secret to a file descriptor, or to stdout, and remembers whether that succeeded."""
 
     def __init__(self, descriptor: int | None) -> None:
@@ -185,20 +185,20 @@ class _Secret:
 
 
 @contextmanager
-def _destination(out: Path | None) -> Iterator[_Secret]:
+def _destination(out: Path | None) -> Iterator[_SecretWriter]:
     """Yields a writer for the secret of a new access token.
 
     The --out file is created before the token, so that no token is created whose secret cannot be stored. The file is
     removed again if no secret is written.
     """
     if out is None:
-        yield _Secret(None)
+        yield _SecretWriter(None)
         return
     try:
         descriptor = os.open(out, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         exits.fail(f"--out: {escaped(str(out))}: {error.strerror}; nothing was changed", exits.IO)
-    secret = _Secret(descriptor)
+    secret = _SecretWriter(descriptor)
     try:
         yield secret
     finally:
@@ -212,10 +212,10 @@ def _destination(out: Path | None) -> Iterator[_Secret]:
 
 def _how_to_use(made: "NewToken", out: Path | None) -> str:
     names = ", ".join(map(escaped, made.prefixes)) or "all names"
-    is_made = f"created token {made.id} for {escaped(made.name)} (role {made.role}, {names})"
+    created = f"created token {made.id} for {escaped(made.name)} (role {made.role}, {names})"
     if out is None:
-        return f"{is_made}. To use it, set LOCKD_TOKEN to the secret, which is not shown again."
-    return f"{is_made}. To use it:\nexport LOCKD_TOKEN_FILE={shell_word(str(out.absolute()))}"
+        return f"{created}. To use it, set LOCKD_TOKEN to the secret, which is not shown again."
+    return f"{created}. To use it:\nexport LOCKD_TOKEN_FILE={shell_word(str(out.absolute()))}"
 
 
 def _row(token: "AccessToken") -> tuple[str, ...]:
@@ -228,15 +228,15 @@ def _row(token: "AccessToken") -> tuple[str, ...]:
     )
 
 
-def _no_such(id: int) -> str:
+def _not_found(id: int) -> str:
     return f"there is no token {id}; {see('token list')}"
 
 
-def _ask(client: "LockdClient", id: int) -> None:
+def _confirm_revocation(client: "LockdClient", id: int) -> None:
     """Shows an access token, and exits unless the user confirms that it should be revoked."""
     token = next((token for token in client.list_tokens() if token.id == id), None)
     if token is None:
-        exits.fail(_no_such(id), exits.ANSWER_IS_NO)
+        exits.fail(_not_found(id), exits.ANSWER_IS_NO)
     for line in aligned(_HEADINGS, [_row(token)]):
         click.echo(line, err=True)
     terminal.confirm(f"Revoke the token of {escaped(token.name)}?")

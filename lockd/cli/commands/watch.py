@@ -12,14 +12,14 @@ import click
 from lockd.cli import exits
 from lockd.cli.completion import candidates
 from lockd.cli.connect import Cluster, connected
-from lockd.cli.filters import seen_prefixes
+from lockd.cli.filters import visible_prefixes_with_note
 from lockd.cli.options import (
     cluster_options,
     output_option,
 )
 from lockd.cli.output.hints import command_line, note_wildcard
 from lockd.cli.output.locks import SHARED, as_json
-from lockd.cli.output.terminal import is_terminal, say
+from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
 
@@ -61,9 +61,9 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
             show: Callable[[Event], str] = _json if output == "json" else _line
             if output == "text" and is_terminal(sys.stdout):
                 status = client.status()
-                show, revision = _for_people(status), revision or status.revision + 1
+                show, revision = _formatter_with_local_time(status), revision or status.revision + 1
                 what = f"locks that begin with {escaped(watched)}" if watched else "all locks"
-                say(f"Watching {what}. Times are {time.strftime('%Z')}. Press Ctrl-C to stop.")
+                print_stderr(f"Watching {what}. Times are {time.strftime('%Z')}. Press Ctrl-C to stop.")
             for event in client.watch(watched, revision or 0):
                 click.echo(show(event))
     except KeyboardInterrupt:
@@ -73,7 +73,7 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
 
 def _one_prefix(client: "LockdClient", prefix: str) -> str:
     """Narrows a prefix to what the caller's access token may see. Exits if that leaves several prefixes."""
-    seen = seen_prefixes(client, prefix)
+    seen = visible_prefixes_with_note(client, prefix)
     if len(seen) > 1:
         lines = [command_line("watch", each) for each in seen]
         exits.fail("\n".join(["a watch covers only one prefix. Try one of these:", *lines]), exits.NOPERM)
@@ -87,10 +87,10 @@ def _json(event: "Event") -> str:
 
 
 def _line(event: "Event") -> str:
-    return _said(event, f"{event.clock_ms / 1000:.3f}s")
+    return _format(event, f"{event.clock_ms / 1000:.3f}s")
 
 
-def _for_people(status: "Status") -> "Callable[[Event], str]":
+def _formatter_with_local_time(status: "Status") -> "Callable[[Event], str]":
     """Returns a function that formats events with the time of day.
 
     New events get this host's current time. For past events, the time is estimated from the cluster clock.
@@ -101,12 +101,12 @@ def _for_people(status: "Status") -> "Callable[[Event], str]":
         moment = time.time() if event.revision > status.revision else began + event.clock_ms / 1000
         then, today = time.localtime(moment), time.localtime()
         day = "" if then[:3] == today[:3] else time.strftime("%d %b ", then)
-        return _said(event, day + time.strftime("%H:%M:%S", then))
+        return _format(event, day + time.strftime("%H:%M:%S", then))
 
     return line
 
 
-def _said(event: "Event", moment: str) -> str:
+def _format(event: "Event", moment: str) -> str:
     kind = event.kind.lower().replace("_", " ")
     names = ", ".join(escaped(name) + (" (shared)" if mode == SHARED else "") for name, mode in event.wants)
     who = [f"token {event.token}"] if event.token else []

@@ -13,8 +13,8 @@ import click
 from click.shell_completion import CompletionItem
 
 from lockd.cli.connect import Cluster
-from lockd.cli.filters import own_prefixes
-from lockd.cli.output.locks import held_line
+from lockd.cli.filters import visible_prefixes
+from lockd.cli.output.locks import describe_holder
 from lockd.cli.output.text import duration
 from lockd.escape import escaped
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 TIMEOUT_S = 1.0
 """The timeout for fetching candidates is short, because the user is waiting after pressing Tab."""
-MOST = 200
+CANDIDATES_MAX = 200
 
 
 def names(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
@@ -45,7 +45,7 @@ def tokens(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Ite
     name = ctx.params.get("name")
     held = [holder for holder in _held(ctx, str(name)) if holder.name == name] if name else []
     return [
-        CompletionItem(str(holder.token), help=held_line(holder))
+        CompletionItem(str(holder.token), help=describe_holder(holder))
         for holder in held
         if str(holder.token).startswith(incomplete)
     ]
@@ -60,27 +60,27 @@ def owners(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Ite
 def endpoints(ctx: click.Context, _param: click.Parameter, incomplete: str) -> "Items":
     """Completes the addresses of the configured nodes and their peers."""
 
-    def ask(client: "LockdClient") -> list[str]:
+    def query(client: "LockdClient") -> list[str]:
         return [*client.endpoints, *(peer.address for peer in client.status().peers)]
 
-    return [CompletionItem(each) for each in dict.fromkeys(_asked(ctx, ask)) if each.startswith(incomplete)]
+    return [CompletionItem(each) for each in dict.fromkeys(_query(ctx, query)) if each.startswith(incomplete)]
 
 
 def _held(ctx: click.Context, prefix: str) -> "list[Holder]":
-    def ask(client: "LockdClient") -> "list[Holder]":
-        return [hold for seen in own_prefixes(client, prefix) for hold in islice(client.list(seen), MOST)]
+    def query(client: "LockdClient") -> "list[Holder]":
+        return [hold for seen in visible_prefixes(client, prefix) for hold in islice(client.list(seen), CANDIDATES_MAX)]
 
-    return _asked(ctx, ask)
+    return _query(ctx, query)
 
 
-def _asked(ctx: click.Context, ask: "Callable[[LockdClient], list[T]]") -> "list[T]":
+def _query(ctx: click.Context, query: "Callable[[LockdClient], list[T]]") -> "list[T]":
     """Runs a query with the connection options that are already on the command line. Returns nothing if it fails."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from lockd_client import LockdError
 
     given: dict[str, Any] = {each.name: ctx.params[each.name] for each in fields(Cluster) if ctx.params.get(each.name)}
     try:
-        with Cluster(**given).with_its_file().client(TIMEOUT_S) as client:
-            return ask(client)
+        with Cluster(**given).with_cluster_file().client(TIMEOUT_S) as client:
+            return query(client)
     except (LockdError, click.ClickException, OSError):
         return []

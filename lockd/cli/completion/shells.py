@@ -15,7 +15,7 @@ VARIABLE = "_LOCKD_COMPLETE"
 """A completion script sets this environment variable when it asks `lockd` for candidates."""
 
 _SPECIAL = re.compile(r"([^\w@%+=:,./-])")  # These characters must be escaped for bash.
-_ITSELF = "\x01"
+_PATH_MARKER = "\x01"
 _BREAKS = (":", "=")  # characters at which bash begins a new word
 
 _BASH = r"""# lockd completion for bash
@@ -104,13 +104,13 @@ class _Shell(ShellComplete):
         option, equals, _ = incomplete.partition("=")
         # click completes only the part after the `=`.
         before = option + equals if equals and option.startswith("--") else ""
-        asked = incomplete
+        partial_word = incomplete
         if words and words[-1].startswith("-") and words[-1] != "--" and not incomplete.startswith("-"):
             # click does not parse the arguments if the last option lacks its value.
-            asked = f"{words.pop()}={incomplete}"
-        items = self.get_completions(words, asked)
+            partial_word = f"{words.pop()}={incomplete}"
+        items = self.get_completions(words, partial_word)
         return "\n".join(
-            f"{_ITSELF}{item.type}" if item.type != "plain" else self.shown(before + item.value, item, incomplete)
+            f"{_PATH_MARKER}{item.type}" if item.type != "plain" else self.shown(before + item.value, item, incomplete)
             for item in items
         )
 
@@ -143,18 +143,18 @@ class _Bash(_Shell):
     name = "lockd-bash"
 
     def get_completion_args(self) -> tuple[list[str], str]:
-        words = _taken_apart(os.environ["COMP_LINE"])
+        words = _split_words(os.environ["COMP_LINE"])
         return words[1:-1], words[-1]
 
     def shown(self, value: str, _item: CompletionItem[str], incomplete: str) -> str:
         current = os.environ["COMP_WORDS"]  # the last word, as bash sees it
         is_quoted = current[:1] in ("'", '"')
-        inserted = "" if current in _BREAKS else _taken_apart(current)[-1]
+        inserted = "" if current in _BREAKS else _split_words(current)[-1]
         rest = value[len(incomplete) - len(inserted) :]
         return rest if is_quoted else _SPECIAL.sub(r"\\\1", rest)
 
 
-def _taken_apart(line: str) -> list[str]:
+def _split_words(line: str) -> list[str]:
     """Splits a line into words as a shell does. The last word may be incomplete, and is empty after a space."""
     lexer = shlex.shlex(line, posix=True, punctuation_chars=False)
     lexer.whitespace_split, lexer.commenters = True, ""

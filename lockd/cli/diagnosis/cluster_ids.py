@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lockd.cli.diagnosis.health import Asked
+from lockd.cli.diagnosis.health import StatusResult
 from lockd.cli.output.hints import see
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 class _Warnings(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
-        say(f"lockd: warning: {escaped(record.getMessage())}")
+        print_stderr(f"lockd: warning: {escaped(record.getMessage())}")
 
 
 @contextmanager
@@ -51,7 +51,7 @@ def warn_if_cluster_changed(client: "LockdClient") -> None:
     if previous == present:
         return
     if previous:
-        say(
+        print_stderr(
             f"lockd: warning: this command used cluster {escaped(present)}, but the last one with these endpoints "
             f"({', '.join(client.endpoints)}) used cluster {escaped(previous)}. Unless the cluster was restored or set "
             f"up again, a lock may be held in both: {see('doctor')}."
@@ -79,7 +79,7 @@ def _state_file(endpoints: Sequence[str]) -> Path | None:
 # ---- what status and doctor show
 
 
-def clusters_of(answers: Iterable[Asked]) -> dict[str, list[str]]:
+def endpoints_by_cluster(answers: Iterable[StatusResult]) -> dict[str, list[str]]:
     """Groups the endpoints by cluster ID. The cluster with the most endpoints comes first."""
     found: dict[str, list[str]] = {}
     for answer in answers:
@@ -88,12 +88,12 @@ def clusters_of(answers: Iterable[Asked]) -> dict[str, list[str]]:
     return dict(sorted(found.items(), key=lambda each: -len(each[1])))
 
 
-def several_clusters(answers: Iterable[Asked]) -> str:
+def several_clusters(answers: Iterable[StatusResult]) -> str:
     """Returns a message that names each cluster and its endpoints, or an empty string if there is at most one."""
-    places = [f"cluster {id} at {', '.join(endpoints)}" for id, endpoints in clusters_of(answers).items()]
-    return escaped(f"the endpoints lead to {' and to '.join(places)}") if len(places) > 1 else ""
+    groups = [f"cluster {id} at {', '.join(endpoints)}" for id, endpoints in endpoints_by_cluster(answers).items()]
+    return escaped(f"the endpoints lead to {' and to '.join(groups)}") if len(groups) > 1 else ""
 
 
-def problems_of(known: Iterable["Status"]) -> list["Problem"]:
+def reported_problems(statuses: Iterable["Status"]) -> list["Problem"]:
     """Returns the problems that the nodes report, without duplicates."""
-    return list(dict.fromkeys(problem for status in known for problem in status.problems))
+    return list(dict.fromkeys(problem for status in statuses for problem in status.problems))

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from itertools import combinations
 from typing import TYPE_CHECKING
 
-from lockd.cli.diagnosis.cluster_ids import problems_of, several_clusters
-from lockd.cli.diagnosis.health import Asked, plainly, waiting_in, why_no_leader
+from lockd.cli.diagnosis.cluster_ids import reported_problems, several_clusters
+from lockd.cli.diagnosis.health import StatusResult, shorten_grpc_error, waiting_nodes, why_no_leader
 from lockd.cli.output.hints import command_line
 from lockd.cli.output.text import counted, duration, shell_word
 from lockd.escape import escaped
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 CLOCKS_APART_S = 2.0
 LAG_ENTRIES = 1_000
 SLOW_WRITE_S, LONG_WRITE_S = 0.05, 1.0
-STATE_PART = 0.8
-LITTLE_BYTES, LITTLE_PART = 1024**3, 5  # These copy metrics.disk, which would load structlog.
+STATE_WARNING_RATIO = 0.8
+LOW_DISK_BYTES, LOW_DISK_DIVISOR = 1024**3, 5  # These copy metrics.disk, which would load structlog.
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,31 +33,31 @@ class Finding:
     do: str
 
 
-Known = Sequence["Status"]
+Statuses = Sequence["Status"]
 
 
-def identity(answers: tuple[Asked, ...]) -> Iterator[Finding]:
+def identity(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     """Reports endpoints that lead to different clusters, and each problem that a node has noticed itself."""
     if several := several_clusters(answers):
         do = "Remove the endpoints that do not belong, or restart those nodes with the right data directory."
         yield Finding("clusters", several, f"The same lock can be granted in each cluster. {do}")
-    for problem in problems_of(answer.status for answer in answers if answer.status):
+    for problem in reported_problems(answer.status for answer in answers if answer.status):
         what, _, do = escaped(problem.message).partition(". ")
         yield Finding(escaped(problem.kind), what, do or f"See the log of node {problem.node_id}.")
 
 
-def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
+def nodes(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
     """Reports nodes that are unreachable or have not joined, and the lack of a leader."""
-    known = [answer.status for answer in answers if answer.status]
-    waiting = waiting_in(known)
-    if ids := [str(status.node_id) for status in known if status.role == "joining" and status.node_id in waiting]:
+    statuses = [answer.status for answer in answers if answer.status]
+    waiting = waiting_nodes(statuses)
+    if ids := [str(status.node_id) for status in statuses if status.role == "joining" and status.node_id in waiting]:
         what = f"node {ids[0]} is" if len(ids) == 1 else f"nodes {', '.join(ids)} are"
         add = command_line("member add", options=" ".join(ids))
         yield Finding("nodes", f"{what} waiting to be added to the cluster", f"Run: {add}")
     for answer in answers:
         if answer.status is None:
-            error = escaped(plainly(answer.error))
-            yield Finding("nodes", f"a node does not answer: {error}", _why_silent(error))
+            error = escaped(shorten_grpc_error(answer.error))
+            yield Finding("nodes", f"a node does not answer: {error}", _connection_advice(error))
         elif answer.status.role == "joining" and answer.status.node_id not in waiting:
             yield Finding(
                 "nodes",
@@ -73,7 +73,7 @@ def nodes(answers: tuple[Asked, ...]) -> Iterator[Finding]:
         yield Finding("nodes", why_no_leader(answers), do)
 
 
-def _why_silent(error: str) -> str:
+def _connection_advice(error: str) -> str:
     """Returns advice for a node that did not answer, based on the text of the error."""
     if "HTTP port" in error:
         return "Correct the port in --endpoint, LOCKD_ENDPOINTS or client.toml."
@@ -86,11 +86,11 @@ def _why_silent(error: str) -> str:
     return "Check that the host is up, and that no firewall blocks its client port (2080 by default)."
 
 
-def links(known: Known) -> Iterator[Finding]:
+def links(statuses: Statuses) -> Iterator[Finding]:
     """Reports nodes that cannot reach each other, and followers that lag far behind the leader."""
-    up = {status.node_id for status in known}
-    explained = {problem.node_id for problem in problems_of(known)}  # A firewall is not the reason for these.
-    for status in known:
+    up = {status.node_id for status in statuses}
+    explained = {problem.node_id for problem in reported_problems(statuses)}  # A firewall is not the reason for these.
+    for status in statuses:
         for peer in status.peers:
             if explained & {status.node_id, peer.node_id}:
                 continue
@@ -108,27 +108,27 @@ def links(known: Known) -> Iterator[Finding]:
                 )
 
 
-def files(known: Known) -> Iterator[Finding]:
+def files(statuses: Statuses) -> Iterator[Finding]:
     """Reports nodes whose copies of cluster.yml disagree with each other or with the actual membership."""
-    waiting = waiting_in(known)
-    members = {status.node_id: _members(status) for status in known if status.node_id not in waiting}
+    waiting = waiting_nodes(statuses)
+    members = {status.node_id: _members(status) for status in statuses if status.node_id not in waiting}
     do = "Put the same cluster.yml on all nodes, and restart the nodes whose file changed."
     for one, other in combinations(sorted(members), 2):
         if members[one] != members[other]:
             lists = [f"node {id} has the members {', '.join(map(str, members[id]))}" for id in (one, other)]
             yield Finding("files", " and ".join(lists), do)
-    for status in known:
+    for status in statuses:
         if status.members_complaint:
             what = f"node {status.node_id}: {escaped(status.members_complaint)}"
             yield Finding("files", what, "Fix that file, and reload the node (systemctl reload lockd).")
-    places: dict[int, dict[str, int]] = {}
-    for status in known:
+    addresses: dict[int, dict[str, int]] = {}
+    for status in statuses:
         for peer in status.peers:
-            places.setdefault(peer.node_id, {}).setdefault(peer.address, status.node_id)
-    for id, found in sorted(places.items()):
+            addresses.setdefault(peer.node_id, {}).setdefault(peer.address, status.node_id)
+    for id, found in sorted(addresses.items()):
         if len(found) > 1:
-            said = " and ".join(f"at {escaped(place)} according to node {by}" for place, by in found.items())
-            yield Finding("files", f"node {id} is {said}", do)
+            listed = " and ".join(f"at {escaped(address)} according to node {by}" for address, by in found.items())
+            yield Finding("files", f"node {id} is {listed}", do)
 
 
 def _members(status: "Status") -> list[int]:
@@ -138,18 +138,24 @@ def _members(status: "Status") -> list[int]:
     return sorted({status.node_id, *(peer.node_id for peer in status.peers)})
 
 
-def versions(known: Known) -> Iterator[Finding]:
-    found = {status.version: status.node_id for status in known}
+def versions(statuses: Statuses) -> Iterator[Finding]:
+    found = {status.version: status.node_id for status in statuses}
     if len(found) > 1:
-        said = ", ".join(f"{escaped(version)} on node {id}" for version, id in sorted(found.items()))
-        yield Finding("versions", f"the nodes run different versions of lockd: {said}", "Upgrade the older nodes.")
+        listed = ", ".join(f"{escaped(version)} on node {id}" for version, id in sorted(found.items()))
+        yield Finding("versions", f"the nodes run different versions of lockd: {listed}", "Upgrade the older nodes.")
 
 
-def clocks(answers: tuple[Asked, ...]) -> Iterator[Finding]:
-    told = [(each.status, each.asked_at, each.unsure_s) for each in answers if each.status and each.status.unix_time]
-    least = {status.node_id: status.unix_time - asked_at - unsure_s for status, asked_at, unsure_s in told}
-    most = {status.node_id: status.unix_time - asked_at + unsure_s for status, asked_at, unsure_s in told}
-    if told and (apart := max(least.values()) - min(most.values())) > CLOCKS_APART_S:
+def clocks(answers: tuple[StatusResult, ...]) -> Iterator[Finding]:
+    readings = [
+        (each.status, each.queried_at, each.uncertainty_s) for each in answers if each.status and each.status.unix_time
+    ]
+    least = {
+        status.node_id: status.unix_time - queried_at - uncertainty_s for status, queried_at, uncertainty_s in readings
+    }
+    most = {
+        status.node_id: status.unix_time - queried_at + uncertainty_s for status, queried_at, uncertainty_s in readings
+    }
+    if readings and (apart := max(least.values()) - min(most.values())) > CLOCKS_APART_S:
         first, last = max(least, key=least.__getitem__), min(most, key=most.__getitem__)
         yield Finding(
             "clocks",
@@ -159,9 +165,9 @@ def clocks(answers: tuple[Asked, ...]) -> Iterator[Finding]:
         )
 
 
-def disks(known: Known) -> Iterator[Finding]:
-    for status in known:
-        if status.disk_free < min(LITTLE_BYTES, status.disk_size // LITTLE_PART):
+def disks(statuses: Statuses) -> Iterator[Finding]:
+    for status in statuses:
+        if status.disk_free < min(LOW_DISK_BYTES, status.disk_size // LOW_DISK_DIVISOR):
             yield Finding(
                 "disks",
                 f"node {status.node_id} has {amount(status.disk_free)} of {amount(status.disk_size)} free for its data",
@@ -176,8 +182,8 @@ def disks(known: Known) -> Iterator[Finding]:
             )
 
 
-def limits(known: Known) -> Iterator[Finding]:
-    for status in known:
+def limits(statuses: Statuses) -> Iterator[Finding]:
+    for status in statuses:
         for limit, count in sorted(status.refused.items()):
             if not limit.isupper():
                 yield Finding(
@@ -187,7 +193,7 @@ def limits(known: Known) -> Iterator[Finding]:
                     f"Find the client that got LIMIT_REACHED. If it needs more, raise limits.{escaped(limit)} in "
                     "cluster.yml.",
                 )
-        if status.state_bytes_max and status.state_bytes > STATE_PART * status.state_bytes_max:
+        if status.state_bytes_max and status.state_bytes > STATE_WARNING_RATIO * status.state_bytes_max:
             used, most = amount(status.state_bytes), amount(status.state_bytes_max)
             yield Finding(
                 "limits",
@@ -197,23 +203,23 @@ def limits(known: Known) -> Iterator[Finding]:
             )
 
 
-def quotas(known: Known) -> Iterator[Finding]:
+def quotas(statuses: Statuses) -> Iterator[Finding]:
     """Reports each quota that is used up or nearly so. Every node lists the same quotas, so duplicates are dropped."""
-    found = {(quota.prefix, quota.identity): quota for status in known for quota in status.quotas}
+    found = {(quota.prefix, quota.identity): quota for status in statuses for quota in status.quotas}
     for (prefix, identity), quota in sorted(found.items()):
-        whose, option = escaped(prefix or identity), "--prefix" if prefix else "--identity"
+        subject, option = escaped(prefix or identity), "--prefix" if prefix else "--identity"
         for field in ("holds", "waiters", "sessions"):
-            if bound := getattr(quota, field):
-                what = "is used up" if bound.used >= bound.most else "is nearly used up"
+            if quota_limit := getattr(quota, field):
+                what = "is used up" if quota_limit.used >= quota_limit.most else "is nearly used up"
                 command = command_line("quota set", options=f"{option} {shell_word(prefix or identity)} --{field} N")
                 yield Finding(
                     "quotas",
-                    f"the quota for {whose} {what}: {bound.used} of {bound.most} {field}",
+                    f"the quota for {subject} {what}: {quota_limit.used} of {quota_limit.most} {field}",
                     f"Find out who uses it ({command_line('list', prefix)}), or raise it: {command}",
                 )
 
 
-CHECKS: tuple[Callable[[Known], Iterator[Finding]], ...] = (links, files, versions, disks, limits, quotas)
+CHECKS: tuple[Callable[[Statuses], Iterator[Finding]], ...] = (links, files, versions, disks, limits, quotas)
 
 
 def amount(size: int) -> str:

@@ -13,7 +13,7 @@ from lockd.cli.output.text import counted, duration, shell_word
 if TYPE_CHECKING:
     from lockd_client import LockdClient, LockdError, Status
 
-_ASKED_AT_ONCE = 9
+_PARALLEL_QUERIES = 9
 _IGNORED = ("foreign_node", "rolled_back")  # A node with one of these problems does not count towards the quorum.
 EXPIRES_SOON_S = 30 * 24 * 3600
 _CONNECTING = re.compile(
@@ -22,7 +22,7 @@ _CONNECTING = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class StatusResult:
     """The result of querying one endpoint for its status.
 
     If the query failed, `status` is None and `error` says why. `refusal` is also set if the node rejected the caller's
@@ -33,86 +33,86 @@ class Asked:
     status: "Status | None"
     error: str = ""
     refusal: "LockdError | None" = None
-    asked_at: float = 0.0
+    queried_at: float = 0.0
     """The Unix time halfway between the request and the reply."""
-    unsure_s: float = 0.0
+    uncertainty_s: float = 0.0
     """The node answered at most this many seconds before or after `queried_at`."""
 
 
-def ask(client: "LockdClient", endpoints: tuple[str, ...]) -> tuple[Asked, ...]:
+def query_nodes(client: "LockdClient", endpoints: tuple[str, ...]) -> tuple[StatusResult, ...]:
     """Queries all endpoints for their status in parallel, so that the timeouts of unreachable nodes overlap."""
-    with ThreadPoolExecutor(_ASKED_AT_ONCE) as pool:
-        return tuple(pool.map(lambda endpoint: _ask_one(client, endpoint), endpoints))
+    with ThreadPoolExecutor(_PARALLEL_QUERIES) as pool:
+        return tuple(pool.map(lambda endpoint: _query_node(client, endpoint), endpoints))
 
 
-def _ask_one(client: "LockdClient", endpoint: str) -> Asked:
+def _query_node(client: "LockdClient", endpoint: str) -> StatusResult:
     from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
 
     began = time.time()
     try:
         status = client.status(endpoint)
         ended = time.time()
-        return Asked(endpoint, status, asked_at=(began + ended) / 2, unsure_s=(ended - began) / 2)
+        return StatusResult(endpoint, status, queried_at=(began + ended) / 2, uncertainty_s=(ended - began) / 2)
     except InvalidArgument:
         raise
     except (PermissionDenied, Unauthenticated) as error:
-        return Asked(endpoint, None, error.last_error, error)
+        return StatusResult(endpoint, None, error.last_error, error)
     except LockdError as error:
-        return Asked(endpoint, None, error.last_error)
+        return StatusResult(endpoint, None, error.last_error)
 
 
-def _count(answers: tuple[Asked, ...]) -> tuple[int, int]:
+def _count(answers: tuple[StatusResult, ...]) -> tuple[int, int]:
     """Returns how many nodes are up, according to themselves or their peers, and how many there are in total.
 
     The result is (0, 0) if no node answered.
     """
-    known = [answer.status for answer in answers if answer.status is not None]
-    up = {status.node_id for status in known}
-    linked = {peer.node_id for status in known for peer in status.peers if peer.connected}
-    of = up | {peer.node_id for status in known for peer in status.peers}
-    ignored = {problem.node_id for status in known for problem in status.problems if problem.kind in _IGNORED}
-    return len((up | linked) - ignored), len(of)
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    up = {status.node_id for status in statuses}
+    linked = {peer.node_id for status in statuses for peer in status.peers if peer.connected}
+    total = up | {peer.node_id for status in statuses for peer in status.peers}
+    ignored = {problem.node_id for status in statuses for problem in status.problems if problem.kind in _IGNORED}
+    return len((up | linked) - ignored), len(total)
 
 
-def waiting_in(known: Iterable["Status"]) -> set[int]:
+def waiting_nodes(statuses: Iterable["Status"]) -> set[int]:
     """Returns the IDs of the nodes that are running and waiting to be added as members."""
-    return {member.node_id for status in known for member in status.members if member.part == "waits"}
+    return {member.node_id for status in statuses for member in status.members if member.part == "waits"}
 
 
-def no_majority(up: int, of: int) -> str:
+def no_quorum(up: int, total: int) -> str:
     """Returns a message that `up` of `total` nodes are not a quorum. It is empty if they are, or if `up` is 0."""
-    if not 0 < up <= of // 2:
+    if not 0 < up <= total // 2:
         return ""
-    needed = of // 2 + 1
+    needed = total // 2 + 1
     return (
-        f"no quorum: {_are_up(up, of)}, but {needed} are required. No lock can be granted or released until "
+        f"no quorum: {_are_up(up, total)}, but {needed} are required. No lock can be granted or released until "
         f"{needed - up} more {'is' if needed - up == 1 else 'are'} up"
     )
 
 
-def why_no_leader(answers: tuple[Asked, ...]) -> str:
+def why_no_leader(answers: tuple[StatusResult, ...]) -> str:
     """Returns a message that explains why no node reports a leader."""
-    up, of = _count(answers)
-    if not of:
+    up, total = _count(answers)
+    if not total:
         return "no node answered: check that lockd is running, and that the addresses are right"
-    return no_majority(up, of) or f"there is no leader, but {_are_up(up, of)}: they should elect one within seconds"
+    return no_quorum(up, total) or f"there is no leader, but {_are_up(up, total)}: they should elect one within seconds"
 
 
-def health(answers: tuple[Asked, ...]) -> str:
+def health(answers: tuple[StatusResult, ...]) -> str:
     """Summarises how many nodes are up and how many more may fail. At least one node must report a leader."""
-    up, of = _count(answers)
-    if why := no_majority(up, of):
+    up, total = _count(answers)
+    if why := no_quorum(up, total):
         return why
     leader = next(answer.status.leader_id for answer in answers if answer.status and answer.status.leader_id)
-    spare = up - (of // 2 + 1)
+    spare = up - (total // 2 + 1)
     if spare:
-        bears = f"; the cluster tolerates {counted(spare, 'failure')}"
+        tolerance = f"; the cluster tolerates {counted(spare, 'failure')}"
     else:
-        bears = "; one more failure would lose the quorum" if of > 1 else ""
-    return f"{_are_up(up, of)}; node {leader} is the leader{bears}"
+        tolerance = "; one more failure would lose the quorum" if total > 1 else ""
+    return f"{_are_up(up, total)}; node {leader} is the leader{tolerance}"
 
 
-def expiring(answers: tuple[Asked, ...], cluster: Path | None) -> list[str]:
+def expiring(answers: tuple[StatusResult, ...], cluster: Path | None) -> list[str]:
     """Returns a warning for each node whose certificate expires soon, with the command that renews it.
 
     `cluster` is the path of cluster.yml, if it is known.
@@ -121,34 +121,36 @@ def expiring(answers: tuple[Asked, ...], cluster: Path | None) -> list[str]:
     for status in (answer.status for answer in answers if answer.status is not None):
         left = status.certificate_expires - time.time()
         if status.certificate_expires and left < EXPIRES_SOON_S:
-            ends = f"expires in {duration(left)}" if left > 0 else "has expired"
+            expiry = f"expires in {duration(left)}" if left > 0 else "has expired"
             found.append(
-                f"the certificate of node {status.node_id} {ends}. Run on its host: "
+                f"the certificate of node {status.node_id} {expiry}. Run on its host: "
                 f"lockd certs node --cluster {file} --id {status.node_id} --renew"
             )
     return found
 
 
-def held_back(answers: tuple[Asked, ...]) -> list[str]:
+def pending_upgrade(answers: tuple[StatusResult, ...]) -> list[str]:
     """Returns a note that names the nodes whose old release keeps a newer machine version from taking effect."""
-    known = [answer.status for answer in answers if answer.status is not None]
-    newest = max((status.machine_version for status in known), default=0)
-    if newest <= max([1, *(status.version_in_force for status in known)]):
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    newest = max((status.machine_version for status in statuses), default=0)
+    if newest <= max([1, *(status.version_in_force for status in statuses)]):
         return []
-    knows = {peer.node_id: 0 for status in known for peer in status.peers}
-    knows |= {peer.node_id: peer.machine_version for status in known for peer in status.peers if peer.machine_version}
-    knows |= {status.node_id: status.machine_version for status in known}
-    behind = [str(id) for id, version in sorted(knows.items()) if version < newest]
+    supported = {peer.node_id: 0 for status in statuses for peer in status.peers}
+    supported |= {
+        peer.node_id: peer.machine_version for status in statuses for peer in status.peers if peer.machine_version
+    }
+    supported |= {status.node_id: status.machine_version for status in statuses}
+    behind = [str(id) for id, version in sorted(supported.items()) if version < newest]
     if not behind:
         return []  # The new version takes effect within moments.
-    whom = f"node {behind[0]} runs" if len(behind) == 1 else f"nodes {', '.join(behind)} run"
-    return [f"machine version {newest} takes effect once {whom} a newer lockd; until then, you can still downgrade"]
+    nodes = f"node {behind[0]} runs" if len(behind) == 1 else f"nodes {', '.join(behind)} run"
+    return [f"machine version {newest} takes effect once {nodes} a newer lockd; until then, you can still downgrade"]
 
 
-def _are_up(up: int, of: int) -> str:
-    return f"{up} of {counted(of, 'node')} {'is' if up == 1 else 'are'} up"
+def _are_up(up: int, total: int) -> str:
+    return f"{up} of {counted(total, 'node')} {'is' if up == 1 else 'are'} up"
 
 
-def plainly(error: str) -> str:
+def shorten_grpc_error(error: str) -> str:
     """Shortens gRPC's long message for a failed connection to its cause, such as `connection refused`."""
     return _CONNECTING.sub(lambda found: found[1].lower(), error)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 import click
 from click.core import ParameterSource
 
-from lockd.cli.output.terminal import say
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
@@ -77,7 +77,7 @@ def note_wildcard(text: str, command: str = "", options: str = "") -> None:
             if prefix
             else "Leave it out to match all names"
         )
-        say(f"{note}:\n  {command_line(command, prefix, options)}" if command else f"{note}.")
+        print_stderr(f"{note}:\n  {command_line(command, prefix, options)}" if command else f"{note}.")
 
 
 def is_given(parameter: str) -> bool:
@@ -111,14 +111,14 @@ def arguments_of(context: click.Context) -> list[str]:
     return typed[len(context.command_path.split()) - 1 :]
 
 
-def same_with(*options: str) -> str:
+def with_options(*options: str) -> str:
     """Returns the running command line with more options added."""
     typed: list[str] = click.get_current_context().meta.get(ARGUMENTS, [])
     end = typed.index("--") if "--" in typed else len(typed)
     return " ".join(map(shell_word, ["lockd", *typed[:end], *options, *typed[end:]]))
 
 
-def with_dashes(command: click.Command, ctx: click.Context, arguments: Sequence[str]) -> str:
+def insert_dashes(command: click.Command, ctx: click.Context, arguments: Sequence[str]) -> str:
     """Returns the `lockd run` command that the user meant if they left out `--`.
 
     It assumes that the command to run starts at the first word, after the first lock name, that is a program on the
@@ -151,11 +151,10 @@ def with_dashes(command: click.Command, ctx: click.Context, arguments: Sequence[
     return f"{typed(before)} -- COMMAND" if names else "lockd run NAME -- COMMAND"
 
 
-def within_bounds(
-    arguments: Sequence[str], refusal: str, *, ttl_option: str = "--ttl", verb: str = "run"
+def explain_range(
+    arguments: Sequence[str], refusal: str, *, ttl_option: str = "--ttl", command_name: str = "run"
 ) -> str | None:
-    """Rewords a node's rejection of a duration in terms of the option that set it, and suggests the nearest valid
-    value.
+    """Rewords a node's rejection of a duration in terms of its option, and suggests the nearest valid value.
 
     It returns None if the rejection is about something else.
     """
@@ -164,23 +163,23 @@ def within_bounds(
         return None
     option = ttl_option if found["field"] == "ttl" else "--" + found["field"].replace("_", "-")
     given, least, most = (int(found[part] or 0) / 1000 for part in ("given", "least", "most"))
-    bounds = f"{_number(least)} to {_number(most)}" if least else f"at most {_number(most)}"
+    limits = f"{_number(least)} to {_number(most)}" if least else f"at most {_number(most)}"
     what, nearest = ("short", least) if given < least else ("long", most)
     typed_value = _locate(arguments, option)[2] or _number(given)
     return (
-        f"{option} {typed_value} is too {what}: the cluster allows {bounds} seconds. "
-        f"{instead(arguments, option, nearest, verb=verb)}"
+        f"{option} {typed_value} is too {what}: the cluster allows {limits} seconds. "
+        f"{suggest_value(arguments, option, nearest, command_name=command_name)}"
     )
 
 
-def instead(arguments: Sequence[str], option: str, value: float, *, verb: str = "run") -> str:
+def suggest_value(arguments: Sequence[str], option: str, value: float, *, command_name: str = "run") -> str:
     """Returns text that suggests the same command with another value for one option."""
-    return f"Try:\n  {typed(_replaced(arguments, option, _number(value)), verb=verb)}"
+    return f"Try:\n  {typed(_replaced(arguments, option, _number(value)), command_name=command_name)}"
 
 
-def typed(arguments: Sequence[str], *, verb: str = "run") -> str:
+def typed(arguments: Sequence[str], *, command_name: str = "run") -> str:
     """Joins a command's name and its arguments into a quoted command line."""
-    return " ".join([f"lockd {verb}", *map(shell_word, arguments)])
+    return " ".join([f"lockd {command_name}", *map(shell_word, arguments)])
 
 
 def _number(seconds: float) -> str:

@@ -12,7 +12,7 @@ from lockd.escape import escaped
 if TYPE_CHECKING:
     from lockd_client import Holder, LockInfo, Waiter
 
-HOLDERS_SAID = 5
+HOLDERS_SHOWN = 5
 """A message lists at most this many holders of one lock."""
 
 MINUTE_S = 60.0
@@ -28,11 +28,11 @@ SHARED = "SHARED"
 # ---- sentences
 
 
-def held_line(holder: "Holder") -> str:
+def describe_holder(holder: "Holder") -> str:
     """Returns a line that says who holds a lock, for how long, until when and why."""
     shared = " shared" if holder.mode == SHARED else ""
     age = duration(holder.age) + (f" (since {since(holder.age)})" if holder.age >= MINUTE_S else "")
-    parts = [f"token {holder.token}", _until(holder)]
+    parts = [f"token {holder.token}", _describe_expiry(holder)]
     if holder.identity:
         parts.append(f"identity {escaped(holder.identity)}")
     if holder.names > 1:
@@ -42,14 +42,14 @@ def held_line(holder: "Holder") -> str:
     return f"{escaped(holder.name)} is held{shared} by {escaped(holder.owner)} for {age}: {', '.join(parts)}"
 
 
-def _until(holder: "Holder") -> str:
+def _describe_expiry(holder: "Holder") -> str:
     if not holder.ttl:
         return "no TTL"
     remain = f"expires in {duration(holder.lease_remaining)}"
     return f"{remain} unless its session is kept alive" if holder.session_id else remain
 
 
-def renewals(holder: "Holder") -> list[str]:
+def describe_lease(holder: "Holder") -> list[str]:
     """Returns a line that gives a holder's TTL and the time of its last renewal."""
     since = max(0.0, holder.ttl - holder.lease_remaining)
     if not holder.ttl:
@@ -59,20 +59,20 @@ def renewals(holder: "Holder") -> list[str]:
     return [f"TTL {duration(holder.ttl)}, renewed {duration(since)} ago"]
 
 
-def in_the_way(info: "LockInfo") -> list[str]:
+def describe_blockers(info: "LockInfo") -> list[str]:
     """Returns lines that describe a lock's holders, lock delay and number of waiters. A free lock has none."""
-    lines = [held_line(holder) for holder in info.holders[:HOLDERS_SAID]]
+    lines = [describe_holder(holder) for holder in info.holders[:HOLDERS_SHOWN]]
     more = info.holders_count - len(lines)
     if more > 0:
         lines.append(f"{escaped(info.name)} is held by {more} more: {command_line('info', info.name)}")
     if info.delayed_until_ms:
-        lines.append(f"{escaped(info.name)} is blocked by a lock delay for another {duration(delay(info))}")
+        lines.append(f"{escaped(info.name)} is blocked by a lock delay for another {duration(delay_remaining(info))}")
     if info.waiters_count:
         lines.append(f"{escaped(info.name)} has {counted(info.waiters_count, 'waiter')}")
     return lines
 
 
-def delay(info: "LockInfo") -> float:
+def delay_remaining(info: "LockInfo") -> float:
     """Returns the seconds that remain of a lock's lock delay, or 0 if it has none."""
     return max(0, info.delayed_until_ms - info.clock_ms) / 1000
 
@@ -82,7 +82,7 @@ def is_free(info: "LockInfo") -> bool:
     return not (info.holders_count or info.waiters_count or info.delayed_until_ms)
 
 
-def state_line(info: "LockInfo") -> str:
+def summarise_lock(info: "LockInfo") -> str:
     """Returns a one-line summary of a lock, such as `db/main: held, 2 waiters`."""
     parts = []
     if info.holders_count:
@@ -92,7 +92,7 @@ def state_line(info: "LockInfo") -> str:
         parts.append("free" if is_free(info) else "not held")
     parts.append(counted(info.waiters_count, "waiter") if info.waiters_count else "no waiters")
     if info.delayed_until_ms:
-        parts.append(f"lock delay for another {duration(delay(info))}")
+        parts.append(f"lock delay for another {duration(delay_remaining(info))}")
     return f"{escaped(info.name)}: {', '.join(parts)}"
 
 
@@ -109,4 +109,4 @@ def all_json(values: "Iterable[Holder | Waiter]") -> list[dict[str, object]]:
 
 
 def info_json(info: "LockInfo") -> dict[str, object]:
-    return {**asdict(info), "is_free": is_free(info), "delay_remaining": delay(info)}
+    return {**asdict(info), "is_free": is_free(info), "delay_remaining": delay_remaining(info)}

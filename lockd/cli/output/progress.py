@@ -21,22 +21,22 @@ class Progress:
     def __init__(self) -> None:
         self._is_shown = terminal.is_terminal(sys.stderr)
         self._began = time.monotonic()
-        self._text, self._done, self._all = "", 0, 0
+        self._text, self._done, self._total = "", 0, 0
         self._lock = threading.Lock()
-        self._ends = threading.Event()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._tick, name="lockd-progress", daemon=True)
 
-    def say(self, line: str) -> None:
+    def print_line(self, line: str) -> None:
         """Prints a line on stdout, above the progress bar."""
         with self._lock:
             self._clear()
             click.echo(line)
             self._draw()
 
-    def set(self, text: str, done: int, all: int) -> None:
+    def set(self, text: str, done: int, total: int) -> None:
         """Updates the progress bar. `text` describes the current activity."""
         with self._lock:
-            self._text, self._done, self._all = text, done, all
+            self._text, self._done, self._total = text, done, total
             self._clear()
             self._draw()
 
@@ -48,13 +48,13 @@ class Progress:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._ends.set()
+        self._stopped.set()
         with self._lock:
             self._clear()
             self._is_shown = False
 
     def _tick(self) -> None:
-        while not self._ends.wait(TICK_S):
+        while not self._stopped.wait(TICK_S):
             with self._lock:
                 self._clear()
                 self._draw()
@@ -65,12 +65,12 @@ class Progress:
 
     def _draw(self) -> None:
         if self._is_shown and self._text:
-            click.echo(bar(self._text, self._done, self._all, time.monotonic() - self._began), nl=False, err=True)
+            click.echo(bar(self._text, self._done, self._total, time.monotonic() - self._began), nl=False, err=True)
 
 
-def bar(text: str, done: int, all: int, seconds: float) -> str:
+def bar(text: str, done: int, total: int, seconds: float) -> str:
     """Formats a progress bar, such as `[======>             ] 1 of 3, 45s: copy`."""
-    filled = BAR * done // all if all else 0
+    filled = BAR * done // total if total else 0
     head = "" if filled >= BAR else ">"
-    head = f"[{'=' * filled}{head}{' ' * (BAR - filled - len(head))}] {done} of {all}, {duration(seconds)}: "
+    head = f"[{'=' * filled}{head}{' ' * (BAR - filled - len(head))}] {done} of {total}, {duration(seconds)}: "
     return head + shortened(text, 78 - len(head))

@@ -21,7 +21,7 @@ INDENT = "  "
 """The indentation of a table that stands under a title."""
 
 
-def listed(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> list[str]:
+def locks_table(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> list[str]:
     """Returns the table of `lockd list`, sorted by name, with each lock's holders and then its waiters in order."""
     shared = _any_shared(holders) or _any_shared(waiters)
     rows = [
@@ -115,8 +115,8 @@ def _fitted(
     return [f"{indent}{line}".rstrip() for line in lines]
 
 
-def _any_shared(those: "Sequence[Holder | Waiter]") -> bool:
-    return any(each.mode == SHARED for each in those)
+def _any_shared(entries: "Sequence[Holder | Waiter]") -> bool:
+    return any(each.mode == SHARED for each in entries)
 
 
 def _mode(each: "Holder | Waiter", is_shown: bool) -> str:

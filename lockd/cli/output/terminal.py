@@ -17,7 +17,7 @@ import click
 from lockd.cli import exits
 from lockd.cli.output.text import wrapped
 
-_STOPS_WRITERS = {signal.SIGTTOU}
+_TTY_OUTPUT_SIGNALS = {signal.SIGTTOU}
 """Unless it is blocked, this signal stops a background process that writes to a terminal with `stty tostop`."""
 
 
@@ -31,9 +31,9 @@ def width() -> float:
     if not is_terminal(sys.stdout):
         return math.inf
     try:
-        return int(os.environ.get("COLUMNS", "")) or _asked()
+        return int(os.environ.get("COLUMNS", "")) or _reported_width()
     except ValueError:
-        return _asked()
+        return _reported_width()
 
 
 def print_wrapped(*lines: str) -> None:
@@ -42,7 +42,7 @@ def print_wrapped(*lines: str) -> None:
         click.echo("\n".join(wrapped(line, width())))
 
 
-def _asked() -> float:
+def _reported_width() -> float:
     """Returns the width that the terminal reports, or infinity if it reports none."""
     try:
         return os.get_terminal_size(sys.stdout.fileno()).columns or math.inf
@@ -50,35 +50,35 @@ def _asked() -> float:
         return math.inf
 
 
-def say(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Prints a line on stderr, and ignores a failure to do so."""
-    tell(lambda: click.echo(text, err=True))
+    write_stderr(lambda: click.echo(text, err=True))
 
 
-def stamp() -> str:
+def log_time() -> str:
     """Returns the current local date and time, for messages that may end up in a log."""
     return time.strftime("%Y-%m-%d %H:%M:%S")
 
 
-def clock(later: float = 0.0) -> str:
+def time_of_day(later: float = 0.0) -> str:
     """Returns the local time of day that is `later` seconds from now."""
     return time.strftime("%H:%M:%S", time.localtime(time.time() + later))
 
 
-def tell(show: Callable[[], object]) -> None:
+def write_stderr(show: Callable[[], object]) -> None:
     """Calls `show`, which writes to stderr. A failure is ignored, because the exit code still reports the outcome."""
     if sys.stderr is None:  # stderr is closed, and click would print some errors on stdout instead.
         return
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, _STOPS_WRITERS)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _TTY_OUTPUT_SIGNALS)
     try:
         show()
     except OSError:
-        give_up(sys.stderr)
+        discard_output(sys.stderr)
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
-def give_up(stream: TextIO | None) -> None:
+def discard_output(stream: TextIO | None) -> None:
     """Redirects a stream that can no longer be written to /dev/null.
 
     Otherwise the interpreter would try to flush its buffer at exit, fail, and change the exit code to 120.

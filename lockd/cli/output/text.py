@@ -14,7 +14,7 @@ CUT = "…"
 _TENTHS_BELOW_S = 10.0
 _NO_WIDTH = ("Mn", "Me", "Cf")
 _GAP = "  "  # between two columns
-_LEAST = 10
+_MIN_CELL_WIDTH = 10
 """A cell is never shortened to fewer than this many terminal columns."""
 
 
@@ -22,11 +22,11 @@ def duration(seconds: float) -> str:
     """Formats a duration with its two largest units, such as 0.4s, 45s, 1m03s, 2h05m or 3d04h."""
     if 0 < seconds < _TENTHS_BELOW_S:
         return f"{seconds:.1f}s"
-    whole = max(0, int(seconds))
+    total = max(0, int(seconds))
     for size, unit, part, part_unit in ((86400, "d", 3600, "h"), (3600, "h", 60, "m"), (60, "m", 1, "s")):
-        if whole >= size:
-            return f"{whole // size}{unit}{whole % size // part:02}{part_unit}"
-    return f"{whole}s"
+        if total >= size:
+            return f"{total // size}{unit}{total % size // part:02}{part_unit}"
+    return f"{total}s"
 
 
 def since(age: float) -> str:
@@ -46,7 +46,7 @@ def counted(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
-def _column(character: str) -> int:
+def _character_width(character: str) -> int:
     if unicodedata.category(character) in _NO_WIDTH:
         return 0
     return 2 if unicodedata.east_asian_width(character) in "WF" else 1
@@ -54,7 +54,7 @@ def _column(character: str) -> int:
 
 def columns(text: str) -> int:
     """Returns the number of terminal columns that a string occupies."""
-    return len(text) if text.isascii() else sum(map(_column, text))
+    return len(text) if text.isascii() else sum(map(_character_width, text))
 
 
 def shortened(text: str, width: int) -> str:
@@ -62,14 +62,14 @@ def shortened(text: str, width: int) -> str:
     if columns(text) <= width:
         return text
     tail = (width - 1) // 2
-    return _first(text, width - 1 - tail) + CUT + _first(text[::-1], tail)[::-1]
+    return _head(text, width - 1 - tail) + CUT + _head(text[::-1], tail)[::-1]
 
 
-def _first(characters: Iterable[str], width: int) -> str:
+def _head(characters: Iterable[str], width: int) -> str:
     """Returns the leading characters that fit in `width` columns."""
     kept = ""
     for each in characters:
-        width -= _column(each)
+        width -= _character_width(each)
         if width < 0:
             break
         kept += each
@@ -93,13 +93,13 @@ def aligned(
     """
     kept = [column for column in range(len(headings)) if any(row[column] for row in rows) or not rows]
     cells = [[row[column] for column in kept] for row in (headings, *rows)]
-    widths = [max(columns(line[place]) for line in cells) for place in range(len(kept))]
+    widths = [max(columns(line[index]) for line in cells) for index in range(len(kept))]
     for heading in spare:
         if _total(widths) > width and heading in cells[0]:
-            place = cells[0].index(heading)
+            index = cells[0].index(heading)
             for line in cells:
-                del line[place]
-            del widths[place]
+                del line[index]
+            del widths[index]
     if _total(widths) > width:
         _squeeze(widths, [cells[0].index(heading) for heading in flexible if heading in cells[0]], width)
     if _total(widths) > width:
@@ -122,14 +122,16 @@ def _total(widths: Sequence[int]) -> int:
     return sum(widths) + len(_GAP) * (len(widths) - 1)
 
 
-def _squeeze(widths: list[int], places: Sequence[int], width: float) -> None:
+def _squeeze(widths: list[int], indexes: Sequence[int], width: float) -> None:
     """Narrows the columns at `indexes` in place, widest first, until the table fits.
 
     The first of them stays twice as wide as the others.
     """
     while _total(widths) > width:
         weights = {
-            place: widths[place] * (1 if place == places[0] else 2) for place in places if widths[place] > _LEAST
+            index: widths[index] * (1 if index == indexes[0] else 2)
+            for index in indexes
+            if widths[index] > _MIN_CELL_WIDTH
         }
         if not weights:
             return

@@ -23,7 +23,7 @@ import sys
 from collections.abc import Callable, Mapping, Set
 from typing import NoReturn
 
-from lockd.cli.run.processes import Process, below, group_of
+from lockd.cli.run.processes import Process, descendants, group_of
 from lockd.escape import escaped
 
 CANNOT_RUN = 126
@@ -35,7 +35,7 @@ _IS_LINUX = sys.platform == "linux"
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _ENVIRONMENT_MAX = 1 << 20
-_LEFT_TO_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
+_IGNORED_BY_PYTHON = (signal.SIGPIPE, getattr(signal, "SIGXFSZ", signal.SIGPIPE))
 """Python ignores these signals. The command must not inherit that, so their default action is restored."""
 
 
@@ -45,7 +45,7 @@ class Child:
     def __init__(self, command: list[str]) -> None:
         # Some parents leave SIGCHLD ignored, which would discard the exit code.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        self._others = {os.getpgrp()} | {process.group for process in _started()}
+        self._foreign_groups = {os.getpgrp()} | {process.group for process in _own_descendants()}
         """The process groups that are not the command's: our own, and those that a shell started before it exec'd us.
         """
         if _IS_LINUX:
@@ -53,35 +53,35 @@ class Child:
         self._terminal = next((fd for fd in (0, 1, 2) if os.isatty(fd)), None)
         # In a pipeline, another process such as a pager may need the terminal too.
         self._wants_terminal = not (_is_pipe(0) or _is_pipe(1))
-        self._waits, self._go = os.pipe()
+        self._read_fd, self._write_fd = os.pipe()
         parent = os.getpid()
         self.pid = os.fork()
         if self.pid == 0:
-            os.close(self._go)
-            _become(command, self._waits, parent)
-        os.close(self._waits)
+            os.close(self._write_fd)
+            _run_child(command, self._read_fd, parent)
+        os.close(self._read_fd)
         with contextlib.suppress(OSError):  # The child has already done this, or has exited.
             os.setpgid(self.pid, self.pid)
-        self.runs = False
+        self.is_started = False
         self.is_stopped = False
         self.code: int | None = None
-        self._stopped_apart: list[int] = []
+        self._stopped_outside: list[int] = []
         self._sessions = {os.getsid(0)}
         """Processes in these sessions are tracked. Those in any other session count as daemons."""
 
-    def go(self, environment: Mapping[str, str]) -> None:
+    def start(self, environment: Mapping[str, str]) -> None:
         """Lets the child execute the command, with `environment` added to the inherited variables."""
-        self.runs = True
+        self.is_started = True
         if self._wants_terminal:
             self._give_terminal()
         text = b"".join(_packed(part) for pair in environment.items() for part in pair)
         # A signal may already have killed the child.
-        with contextlib.suppress(BrokenPipeError), open(self._go, "wb") as go:
-            go.write(text + _packed(""))
+        with contextlib.suppress(BrokenPipeError), open(self._write_fd, "wb") as pipe:
+            pipe.write(text + _packed(""))
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Makes the child exit without executing the command, and reaps it."""
-        os.close(self._go)
+        os.close(self._write_fd)
         with contextlib.suppress(ChildProcessError):
             os.waitpid(self.pid, 0)
 
@@ -91,15 +91,15 @@ class Child:
         It returns false if permission is denied, which happens if the command has switched to another user.
         """
         if self.code is not None:  # The group may be gone, and its ID may have been reused.
-            return False not in [_sent(os.kill, process.pid, number) for process in self.rest()]
-        return _sent(os.killpg, self.pid, number)
+            return False not in [_try_signal(os.kill, process.pid, number) for process in self.tracked()]
+        return _try_signal(os.killpg, self.pid, number)
 
     def signal_all(self, number: int) -> bool:
         """Works like `signal()`, but also reaches tracked processes that have left the group, as `timeout` does."""
         allowed = self.signal(number)
         if self.code is None:
-            for process in self._apart():
-                _sent(os.kill, process.pid, number)
+            for process in self._outside_group():
+                _try_signal(os.kill, process.pid, number)
         return allowed
 
     def end(self, number: int) -> bool:
@@ -111,7 +111,7 @@ class Child:
         self._sessions |= {process.session for process in self._attached()}
         return self.signal_all(number)
 
-    def rest(self) -> list[Process]:
+    def tracked(self) -> list[Process]:
         """Returns the tracked processes that are still alive, including the command itself."""
         found = [process for process in self._descendants() if process.session in self._sessions]
         if found or (_IS_LINUX and not _has_children()):
@@ -122,7 +122,7 @@ class Child:
         """Returns the command's descendants that have left its session."""
         return [process for process in self._descendants() if process.session not in self._sessions]
 
-    def look(self) -> bool:
+    def poll(self) -> bool:
         """Collects the status changes of child processes, and returns whether job control (Ctrl-Z) stopped the command.
 
         If the command was stopped or has exited, this process takes the terminal back. After the exit, `code` is its
@@ -144,10 +144,10 @@ class Child:
 
     def stop(self) -> None:
         """Stops the command and its descendants with SIGSTOP, which they cannot ignore, and takes the terminal back."""
-        apart = (process for process in self._attached() if process.group != self.pid)
-        self._stopped_apart = [process.pid for process in apart if not process.is_stopped]
-        for pid in self._stopped_apart:
-            _sent(os.kill, pid, signal.SIGSTOP)
+        outside = (process for process in self._attached() if process.group != self.pid)
+        self._stopped_outside = [process.pid for process in outside if not process.is_stopped]
+        for pid in self._stopped_outside:
+            _try_signal(os.kill, pid, signal.SIGSTOP)
         self.signal(signal.SIGSTOP)
         self.take_terminal()
 
@@ -155,8 +155,8 @@ class Child:
         """Continues the processes that `stop()` stopped, and gives the terminal back to the command if it wants it."""
         if self._wants_terminal:
             self._give_terminal()
-        for pid in self._stopped_apart:
-            _sent(os.kill, pid, signal.SIGCONT)
+        for pid in self._stopped_outside:
+            _try_signal(os.kill, pid, signal.SIGCONT)
         self._continue()
 
     def lend_terminal(self) -> bool:
@@ -183,11 +183,11 @@ class Child:
             return None
         return (pid, status) if pid else None
 
-    def _apart(self) -> list[Process]:
+    def _outside_group(self) -> list[Process]:
         """Returns the tracked processes outside of the command's process group, as long as the command is running."""
         if self.code is not None or not _IS_LINUX:
             return []
-        return [process for process in self.rest() if process.group != self.pid]
+        return [process for process in self.tracked() if process.group != self.pid]
 
     def _attached(self) -> list[Process]:
         """Returns the tracked processes, plus those in new sessions whose parents are still running."""
@@ -216,7 +216,7 @@ class Child:
         return not os.path.exists("/proc/self/stat")
 
     def _descendants(self) -> list[Process]:
-        return _started(but_groups=self._others)
+        return _own_descendants(except_groups=self._foreign_groups)
 
     # ---- the terminal
 
@@ -267,9 +267,9 @@ class Child:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def _started(*, but_groups: Set[int] = frozenset()) -> list[Process]:
+def _own_descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
     """Returns the living descendants of this process, including adopted orphans. Outside Linux, it returns none."""
-    return below(os.getpid(), but_groups=but_groups) if _IS_LINUX and _has_children() else []
+    return descendants(os.getpid(), except_groups=except_groups) if _IS_LINUX and _has_children() else []
 
 
 def _has_children() -> bool:
@@ -281,7 +281,7 @@ def _has_children() -> bool:
     return True
 
 
-def _sent(send: Callable[[int, int], None], to: int, number: int) -> bool:
+def _try_signal(send: Callable[[int, int], None], to: int, number: int) -> bool:
     """Sends a signal with `send`, and returns false only if permission is denied."""
     try:
         send(to, number)
@@ -312,34 +312,34 @@ def _packed(part: str) -> bytes:
 
 
 def _unpacked(text: bytes) -> list[str]:
-    parts, at = [], 0
-    while at < len(text):
-        (length,) = struct.unpack_from("!I", text, at)
-        parts.append(os.fsdecode(text[at + 4 : at + 4 + length]))
-        at += 4 + length
+    parts, offset = [], 0
+    while offset < len(text):
+        (length,) = struct.unpack_from("!I", text, offset)
+        parts.append(os.fsdecode(text[offset + 4 : offset + 4 + length]))
+        offset += 4 + length
     return parts
 
 
 # ---- in the child
 
 
-def _become(command: list[str], waits: int, parent: int) -> NoReturn:
+def _run_child(command: list[str], read_fd: int, parent: int) -> NoReturn:
     """Runs in the forked child: waits for the environment on a pipe, and then executes the command."""
     try:
         _detach(parent)
-        with open(waits, "rb") as told:
-            parts = _unpacked(told.read(_ENVIRONMENT_MAX))
+        with open(read_fd, "rb") as pipe:
+            parts = _unpacked(pipe.read(_ENVIRONMENT_MAX))
         if not parts:  # The parent closed the pipe without starting the command.
             os._exit(0)
         os.environ.update(zip(parts[:-1:2], parts[1:-1:2], strict=True))
         _exec(command)
     except BaseException as error:  # noqa: BLE001  # The parent's code must never run in the child.
-        _end(escaped(repr(error)), CANNOT_RUN)
+        _exit(escaped(repr(error)), CANNOT_RUN)
 
 
 def _detach(parent: int) -> None:
     os.setpgid(0, 0)
-    for number in _LEFT_TO_PYTHON:
+    for number in _IGNORED_BY_PYTHON:
         signal.signal(number, signal.SIG_DFL)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -356,10 +356,10 @@ def _exec(command: list[str]) -> NoReturn:
         why, code = "not found", NOT_FOUND
     except OSError as error:
         why, code = error.strerror or str(error), CANNOT_RUN
-    _end(f"{escaped(command[0])}: {why}", code)
+    _exit(f"{escaped(command[0])}: {why}", code)
 
 
-def _end(why: str, code: int) -> NoReturn:
+def _exit(why: str, code: int) -> NoReturn:
     try:
         os.write(2, f"lockd: {why}\n".encode())
     finally:  # stderr may be closed, full or hung up

@@ -6,20 +6,20 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from lockd.cli.output.terminal import clock
+from lockd.cli.output.terminal import time_of_day
 from lockd.cli.output.text import duration
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
     from lockd_client import Event, LockdClient
 
-EVENTS_S = 2.0
+SEARCH_TIMEOUT_S = 2.0
 """The search for the reason is abandoned after this long."""
 _EVENTS_BACK = (100_000, 10_000, 1000, 100)
 """The search starts this many events back. Nodes keep a limited number, so smaller values are tried in turn."""
 
 
-def how_it_ended(client: "LockdClient", names: Sequence[str], token: int) -> str:
+def describe_loss(client: "LockdClient", names: Sequence[str], token: int) -> str:
     """Describes how a hold ended, such as `the lock a was broken by ann@web1:7 at 03:12:07, 5.0s ago: host is down`.
 
     If the reason cannot be found in time, the description is just `the lock a was lost`.
@@ -30,18 +30,18 @@ def how_it_ended(client: "LockdClient", names: Sequence[str], token: int) -> str
     verb = "was" if len(names) == 1 else "were"
     found: queue.SimpleQueue[str] = queue.SimpleQueue()
 
-    def look() -> None:
+    def search() -> None:
         with suppress(LockdError):  # The loss is still reported, without a reason.
-            found.put(_ending(client, names[0], token))
+            found.put(_find_end(client, names[0], token))
 
-    threading.Thread(target=look, daemon=True).start()
+    threading.Thread(target=search, daemon=True).start()
     try:
-        return f"{what} {verb} {found.get(timeout=EVENTS_S)}"
+        return f"{what} {verb} {found.get(timeout=SEARCH_TIMEOUT_S)}"
     except queue.Empty:
         return f"{what} {verb} lost"
 
 
-def _ending(client: "LockdClient", name: str, token: int) -> str:
+def _find_end(client: "LockdClient", name: str, token: int) -> str:
     from lockd_client import Compacted, EventKind
 
     status = client.status()
@@ -49,14 +49,14 @@ def _ending(client: "LockdClient", name: str, token: int) -> str:
         try:
             for event in client.watch(name, max(1, status.revision - back)):
                 if event.token == token and event.kind in (EventKind.BROKEN, EventKind.EXPIRED, EventKind.RELEASED):
-                    return _said_of(event, max(0, status.clock_ms - event.clock_ms) / 1000)
+                    return _describe_event(event, max(0, status.clock_ms - event.clock_ms) / 1000)
         except Compacted:
             continue
     return "lost"
 
 
-def _said_of(event: "Event", ago: float) -> str:
-    when = f" at {clock(-ago)}, {duration(ago)} ago" if ago >= 1 else ""
+def _describe_event(event: "Event", ago: float) -> str:
+    when = f" at {time_of_day(-ago)}, {duration(ago)} ago" if ago >= 1 else ""
     if event.kind == "EXPIRED":
         return f"lost{when}: it was not renewed in time"
     who = f" by {escaped(event.by)}" if event.by else ""

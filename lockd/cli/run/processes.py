@@ -46,7 +46,7 @@ def group_of(pid: int) -> Process:
     return Process(-pid, "", "", 0, pid, 0)
 
 
-def below(pid: int, *, but_groups: Set[int] = frozenset()) -> list[Process]:
+def descendants(pid: int, *, except_groups: Set[int] = frozenset()) -> list[Process]:
     """Returns the living descendants of a process, or none if there is no /proc.
 
     The processes in `except_groups` are skipped, together with their descendants.
@@ -57,9 +57,9 @@ def below(pid: int, *, but_groups: Set[int] = frozenset()) -> list[Process]:
     found: list[Process] = []
     parents = [pid]
     while parents:
-        born = [process for process in children.pop(parents.pop(), []) if process.group not in but_groups]
-        parents += [process.pid for process in born]
-        found += [process for process in born if process.state not in _DEAD]
+        direct = [process for process in children.pop(parents.pop(), []) if process.group not in except_groups]
+        parents += [process.pid for process in direct]
+        found += [process for process in direct if process.state not in _DEAD]
     return sorted(found, key=lambda process: process.pid)
 
 

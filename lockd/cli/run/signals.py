@@ -12,8 +12,8 @@ from typing import Any, Self
 
 from lockd.cli.run.child import Child
 
-_ENDS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-_PASSED_ON = (*_ENDS, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+_TERMINATING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_FORWARDED = (*_TERMINATING, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 _STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
 UNSTOPPED_S = 0.1
@@ -32,48 +32,48 @@ class Signals:
         """The terminating signal that arrived after the command had exited, or 0 if there was none."""
         self.is_over = False
         """This is true once the command and the background processes that keep the lock have all exited."""
-        self.stops = 0
+        self.pending_stop = 0
         """The stop signal that arrived inside `job_control()` and has not been handled yet, or 0."""
         self._child = child
-        self._went_on = False
-        self._before: dict[int, Any] = {}
+        self._was_continued = False
+        self._previous_handlers: dict[int, Any] = {}
         self._writing = threading.Lock()
         self._is_open = True
-        self._heard, self._told = os.pipe()  # A byte written to this pipe wakes sleep().
-        for end in (self._heard, self._told):
+        self._read_fd, self._write_fd = os.pipe()  # A byte written to this pipe wakes sleep().
+        for end in (self._read_fd, self._write_fd):
             os.set_blocking(end, False)
 
     def __enter__(self) -> Self:
-        for each in _PASSED_ON:
+        for each in _FORWARDED:
             if signal.getsignal(each) is not signal.SIG_IGN:  # as under nohup
-                self._before[each] = signal.signal(each, self._pass_on)
-        self._before[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
-        self._wakeup = signal.set_wakeup_fd(self._told, warn_on_full_buffer=False)
+                self._previous_handlers[each] = signal.signal(each, self._forward)
+        self._previous_handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
+        self._wakeup = signal.set_wakeup_fd(self._write_fd, warn_on_full_buffer=False)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         signal.set_wakeup_fd(self._wakeup)
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
         with self._writing:
             self._is_open = False
-            os.close(self._heard)
-            os.close(self._told)
+            os.close(self._read_fd)
+            os.close(self._write_fd)
 
     # ---- sleep
 
     def sleep(self, seconds: float) -> None:
         """Sleeps until a signal arrives, `wake()` is called, or `seconds` have passed."""
-        if select.select([self._heard], [], [], max(0.0, seconds))[0]:
-            os.read(self._heard, 4096)
+        if select.select([self._read_fd], [], [], max(0.0, seconds))[0]:
+            os.read(self._read_fd, 4096)
 
     def wake(self) -> None:
         """Interrupts `sleep()`. Any thread may call it, even after the context has closed the pipe."""
         with self._writing, contextlib.suppress(BlockingIOError):  # A full pipe wakes the sleeper anyway.
             if self._is_open:
-                os.write(self._told, b"\0")
+                os.write(self._write_fd, b"\0")
 
     # ---- job control
 
@@ -81,8 +81,8 @@ class Signals:
     def job_control(self) -> Iterator[None]:
         """Records stop signals in `pending_stop` instead of stopping, so that the command can be stopped first."""
         stops = [each for each in _STOPS if signal.getsignal(each) is not signal.SIG_IGN]
-        before: dict[int, Any] = {each: signal.signal(each, self._is_to_stop) for each in stops}
-        before[signal.SIGCONT] = signal.signal(signal.SIGCONT, self._goes_on)
+        before: dict[int, Any] = {each: signal.signal(each, self._on_stop) for each in stops}
+        before[signal.SIGCONT] = signal.signal(signal.SIGCONT, self._on_continue)
         try:
             yield
         finally:
@@ -97,7 +97,7 @@ class Signals:
         process is continued. It is left after a short delay if the process does not stop at all, which happens if the
         signal is ignored or the process group is orphaned.
         """
-        self._went_on = False
+        self._was_continued = False
         handler = signal.getsignal(number)
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
         try:
@@ -106,39 +106,39 @@ class Signals:
             if whole_job:
                 os.kill(0, number)
             yield
-            self.stops = 0
+            self.pending_stop = 0
             if handler is not signal.SIG_IGN:
                 signal.signal(number, signal.SIG_DFL)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
         end = time.monotonic() + UNSTOPPED_S
-        while not self._went_on and (left := end - time.monotonic()) > 0:
+        while not self._was_continued and (left := end - time.monotonic()) > 0:
             self.sleep(left)
         signal.signal(number, handler)
 
-    def go_on(self) -> None:
+    def cancel_stop(self) -> None:
         """Cancels a pending stop, and sends SIGCONT to this process's whole group."""
-        self.stops = 0
+        self.pending_stop = 0
         os.kill(0, signal.SIGCONT)
 
     # ---- handlers
 
-    def _pass_on(self, number: int, _frame: FrameType | None) -> None:
-        if not self._child.runs:
-            if number in _ENDS:
+    def _forward(self, number: int, _frame: FrameType | None) -> None:
+        if not self._child.is_started:
+            if number in _TERMINATING:
                 raise KeyboardInterrupt
             return
-        if self._child.code is not None and number in _ENDS:
+        if self._child.code is not None and number in _TERMINATING:
             self.ended_by = number
         if not self.is_over:
-            pass_on = self._child.signal_all if number in _ENDS else self._child.signal
-            pass_on(number)
+            forward = self._child.signal_all if number in _TERMINATING else self._child.signal
+            forward(number)
             if self.ended_by == signal.SIGINT:  # Shells start background processes with SIGINT ignored.
                 self._child.signal(signal.SIGTERM)
 
-    def _is_to_stop(self, number: int, _frame: FrameType | None) -> None:
-        self.stops = number
+    def _on_stop(self, number: int, _frame: FrameType | None) -> None:
+        self.pending_stop = number
 
-    def _goes_on(self, _number: int, _frame: FrameType | None) -> None:
+    def _on_continue(self, _number: int, _frame: FrameType | None) -> None:
         """Handles SIGCONT. Like the kernel, it discards any stop signal that arrived earlier."""
-        self.stops, self._went_on = 0, True
+        self.pending_stop, self._was_continued = 0, True

@@ -290,10 +290,10 @@ def signalled_at(event: str, function: str) -> tuple[str, ...]:
     "place",
     [
         ("return", "Lock.acquire"),
-        ("return", "Attempt.make"),
+        ("return", "Attempt.acquire"),
         ("call", "_Lock.on_lost"),
         ("return", "_Lock.on_lost"),
-        ("call", "Child.go"),
+        ("call", "Child.start"),
     ],
     ids=" ".join,
 )
@@ -320,7 +320,7 @@ from lockd.cli import main
 from lockd.cli.run.child import Child
 
 def look(frame, event, _):
-    if (event, frame.f_code.co_qualname) == ("call", "Child.look"):
+    if (event, frame.f_code.co_qualname) == ("call", "Child.poll"):
         sys.setprofile(None)
         raise RuntimeError("as the test asked")
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.command import WITHIN_S, Started
 from tests.cli.test_run import on_a_terminal
-from tests.cli.test_run_ends import lockd_run, renews_from_now_on, run_of
+from tests.cli.test_run_adverse_conditions import lockd_run, renews_from_now_on, run_of
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 from tests.support.processes import has_ended

@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
-from lockd.cli.diagnosis.convergence import Whole
-from lockd.cli.diagnosis.health import Asked
+from lockd.cli.diagnosis.convergence import Convergence
+from lockd.cli.diagnosis.health import StatusResult
 from lockd_client import Member
 from tests.cli.test_doctor import PLACES, WELL
 
 
 def lacks(*statuses: object) -> list[str]:
-    return Whole().lacks(tuple(Asked("", status) for status in statuses))  # type: ignore[arg-type]  # each a Status
+    return Convergence().missing(tuple(StatusResult("", status) for status in statuses))  # type: ignore[arg-type]  # each a Status
 
 
 def test_a_node_that_waits_to_be_let_in_is_told_apart_from_one_that_learns():
