@@ -10,7 +10,7 @@ import click
 
 from lockd.cli.completion import candidates
 from lockd.cli.connect import TIMEOUT_S, Cluster
-from lockd.cli.params import DurationRange
+from lockd.cli.params import DURATION, DurationRange
 from lockd.cli.workflow_client import EVENT, HANDOVER, Access, Service
 
 Command = Callable[..., Any]
@@ -65,6 +65,21 @@ last_option = click.option(
     default=20,
     metavar="N",
     help="Show at most N entries. Default: 20.",
+)
+
+node_options = combined(
+    click.option("--cluster", type=click.Path(path_type=Path), metavar="FILE", help="Cluster file. Default: one node."),
+    click.option("--id", type=int, metavar="N", help="This node's ID. Default: LOCKD_ID, else found by address."),
+    click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="The node's data directory."),
+)
+
+shared_option = click.option("-s", "--shared", is_flag=True, help="Acquire the lock in shared mode.")
+
+lock_delay_option = click.option(
+    "--lock-delay",
+    type=DURATION,
+    default=0.0,
+    help="If the lock expires or is broken, block new holders for this long, up to 60s. Default: 0.",
 )
 
 log_options = combined(

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from lockd.cli import exits
 from lockd.cli.connect import PERMISSION_HINT, TIMEOUT_S
@@ -16,6 +16,9 @@ from lockd.cli.diagnosis.health import shorten_grpc_error
 from lockd.cli.output.hints import see
 from lockd.escape import escaped
 from lockd.workflows.passwords import has_password
+
+if TYPE_CHECKING:
+    from lockd_client._core.retry import Failure
 
 RETRY_PAUSE_S = 0.5
 """The pause before a call to an unavailable service is retried."""
@@ -25,6 +28,14 @@ RESTART_WAIT_S = 60.0
 
 STARTUP_WAIT_S = 3.0
 """How long a call waits for a service that refuses connections, because it may be starting."""
+
+_REFUSALS = {
+    "FAILED_PRECONDITION": exits.ANSWER_IS_NO,
+    "INVALID_ARGUMENT": exits.DATA,
+    "UNAUTHENTICATED": exits.NOPERM,
+    "RESOURCE_EXHAUSTED": exits.UNAVAILABLE,
+}
+"""The exit code for each gRPC status that needs no explanation beyond the service's own message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,29 +133,23 @@ class Connection:
             response_deserializer=response.FromString,
         )
 
-    def _failure(self, error: Any) -> Any:
+    def _failure(self, error: Any) -> "Failure":
         from lockd_client._rpc.channels import failure_of
 
         return failure_of(self.endpoint, error, self._credentials.pem)
 
-    def _exit(self, failure: Any) -> None:
+    def _exit(self, failure: "Failure") -> NoReturn:
         """Exits with the message and the exit code that belong to a failed call."""
         name, details = self.access.service.name, escaped(failure.details)
         match failure.code:
             case "NOT_FOUND":
                 exits.fail(f"{details}; {see(name + ' list')}", exits.ANSWER_IS_NO)
-            case "FAILED_PRECONDITION":
-                exits.fail(f"refused, and nothing was changed: {details}", exits.ANSWER_IS_NO)
-            case "INVALID_ARGUMENT":
-                exits.fail(f"refused, and nothing was changed: {details}", exits.DATA)
-            case "UNAUTHENTICATED":
-                exits.fail(f"refused, and nothing was changed: {details}", exits.NOPERM)
+            case code if code in _REFUSALS:
+                exits.fail(f"refused, and nothing was changed: {details}", _REFUSALS[code])
             case "PERMISSION_DENIED":
                 exits.fail(f"refused, and nothing was changed: {details}; {PERMISSION_HINT}", exits.NOPERM)
             case "UNIMPLEMENTED":
                 exits.fail(f"the {name} service at {self.endpoint} is too old for this; upgrade it", exits.UNAVAILABLE)
-            case "RESOURCE_EXHAUSTED":
-                exits.fail(f"refused, and nothing was changed: {details}", exits.UNAVAILABLE)
             case "DEADLINE_EXCEEDED":
                 exits.fail(f"no answer from {self.endpoint} in time; {see(name + ' list')}", exits.TEMPFAIL)
             case "UNAVAILABLE" if failure.reason:

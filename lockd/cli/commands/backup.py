@@ -16,6 +16,7 @@ from lockd.cli.backup.target import open_target
 from lockd.cli.connect import Cluster, connected
 from lockd.cli.options import (
     cluster_options_without_timeout,
+    node_options,
     output_option,
     timeout_option,
 )
@@ -115,11 +116,7 @@ def _read(file: str, shown: str) -> "Backup":
 
 @click.command("restore", short_help="Create a new cluster from a backup.")
 @click.argument("file", type=click.Path(allow_dash=True))
-@click.option(
-    "--cluster", type=click.Path(path_type=Path), metavar="FILE", help="Cluster file. Default: a single node."
-)
-@click.option("--id", type=int, metavar="N", help="This node's ID. Default: LOCKD_ID, else found by address.")
-@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Data directory, as for serve.")
+@node_options
 @click.option(
     "--grace",
     type=DurationRange(max_days=7),
@@ -177,9 +174,7 @@ def restore_command(
         make_directory(config.data_dir, found, config.me.id, grace_ms)
     except ConfigError as error:
         exits.fail(escaped(str(error)), exits.CONFIG)
-    except NotEmpty as error:
-        exits.fail(escaped(str(error)), exits.IO)
-    except StoreError as error:
+    except (NotEmpty, StoreError) as error:
         exits.fail(escaped(str(error)), exits.IO)
     except ClockBehind:
         exits.fail(

@@ -13,7 +13,9 @@ from lockd.cli.connect import Cluster, connected
 from lockd.cli.filters import user_at_host
 from lockd.cli.options import (
     cluster_options,
+    lock_delay_option,
     output_option,
+    shared_option,
     yes_option,
 )
 from lockd.cli.output.hints import (
@@ -127,7 +129,7 @@ class Attempt:
 
 @click.command("lock", short_help="Acquire one or more locks and leave them held.")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True, type=NAME)
-@click.option("-s", "--shared", is_flag=True, help="Acquire the lock in shared mode.")
+@shared_option
 @click.option(
     "-w",
     "--wait",
@@ -142,12 +144,7 @@ class Attempt:
     default=0.0,
     help="Let the lock expire after this long. Default: it never expires.",
 )
-@click.option(
-    "--lock-delay",
-    type=DURATION,
-    default=0.0,
-    help="If the lock expires or is broken, block new holders for this long, up to 60s. Default: 0.",
-)
+@lock_delay_option
 @click.option("--reason", type=TEXT, default="", help="Why you need the lock. Others can see this.")
 @click.option("--owner", type=TEXT, help="Owner label that others see. Default: user@host.")
 @output_option

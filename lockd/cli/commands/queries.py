@@ -179,9 +179,8 @@ def _wait_until_free(client: "LockdClient", name: str, end: float, report: "Call
         if is_free(info) or time.monotonic() >= end:
             return info
         report(info)
-        events = _LockEvents(
-            client, name, revision + 1
-        )  # The revision was read before get(), so no change can be missed.
+        # The revision was read before get(), so no change can be missed.
+        events = _LockEvents(client, name, revision + 1)
         try:
             while events.wait(end):
                 info = client.get(name)

@@ -19,6 +19,8 @@ from lockd.cli.connect import Cluster, connected
 from lockd.cli.diagnosis.cluster_ids import warn_if_cluster_changed
 from lockd.cli.options import (
     cluster_options,
+    lock_delay_option,
+    shared_option,
 )
 from lockd.cli.output import hints
 from lockd.cli.output.terminal import is_terminal, log_time, print_stderr, time_of_day
@@ -67,7 +69,7 @@ class _WithCommand(click.Command):
 
 @click.command("run", cls=_WithCommand, short_help="Run a command while holding a lock.")
 @click.argument("names", metavar="NAME... -- COMMAND [ARG]...", nargs=-1, required=True, type=NAME)
-@click.option("-s", "--shared", is_flag=True, help="Acquire the lock in shared mode.")
+@shared_option
 @click.option(
     "-w",
     "--wait",
@@ -111,12 +113,7 @@ class _WithCommand(click.Command):
     type=DURATION,
     help="Time between SIGTERM and SIGKILL if the lock cannot be renewed. Default: a sixth of the TTL, up to 10s.",
 )
-@click.option(
-    "--lock-delay",
-    type=DURATION,
-    default=0.0,
-    help="If the lock expires or is broken, block new holders for this long, up to 60s. Default: 0.",
-)
+@lock_delay_option
 @click.option("--reason", type=TEXT, help="Why you need the lock. Others can see this. Default: the command's name.")
 @click.option("--owner", type=TEXT, help="Owner label that others see. Default: user@host:pid.")
 @cluster_options

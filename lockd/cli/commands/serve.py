@@ -12,6 +12,7 @@ import click
 from lockd.cli import exits
 from lockd.cli.options import (
     log_options,
+    node_options,
 )
 from lockd.escape import escaped
 
@@ -26,10 +27,7 @@ DNS_RETRY_S = 1.0
 
 
 @click.command("serve")
-@click.option(
-    "--cluster", type=click.Path(path_type=Path), metavar="FILE", help="Cluster file. Default: a single node."
-)
-@click.option("--id", type=int, metavar="N", help="This node's ID. Default: LOCKD_ID, else found by address.")
+@node_options
 @click.option("--listen", metavar="HOST:PORT", help="gRPC address for clients. Default: from the cluster file.")
 @click.option("--peer-listen", metavar="HOST:PORT", help="Address for the other nodes. Default: from the cluster file.")
 @click.option(
@@ -37,7 +35,6 @@ DNS_RETRY_S = 1.0
     metavar="HOST:PORT",
     help="HTTP address for the console, the REST API and metrics, or `off`. Default: from the cluster file.",
 )
-@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="Directory for the log and the state.")
 @click.option(
     "--persistence",
     type=click.Choice(["leveldb", "memory"]),
