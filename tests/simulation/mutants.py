@@ -300,12 +300,12 @@ MUTANTS: Mutants = {
     "9": (messages_overtake_the_sync, 3),
     "10": (votes_are_counted_not_attributed, 5),
     "12": (queued_entries_go_to_the_next_leader, 3),
-    "lost": (an_empty_node_votes, 3),
-    "stale": (a_stale_entry_moves_the_clock, 3),
-    "propose": (the_clock_starts_at_propose, 3),
+    "empty-node-votes": (an_empty_node_votes, 3),
+    "stale-entry-moves-clock": (a_stale_entry_moves_the_clock, 3),
+    "clock-starts-at-propose": (the_clock_starts_at_propose, 3),
     **RULES,
     **MISTAKES,
 }
 
-HARMLESS: Mutants = {"late": (_begin_epoch_is_delayed, 3)}
+HARMLESS: Mutants = {"delayed-begin-epoch": (_begin_epoch_is_delayed, 3)}
 """A patch that other mutants build on, but that is harmless alone. Run it with --mutant."""

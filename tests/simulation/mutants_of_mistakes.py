@@ -63,16 +63,6 @@ def writes_are_not_compared() -> Off:
         yield
 
 
-class _Zero:
-    """A descriptor that always reads as 0 and ignores assignments."""
-
-    def __get__(self, *_: object) -> int:
-        return 0
-
-    def __set__(self, *_: object) -> None:
-        pass
-
-
 @contextlib.contextmanager
 def _voters_by_file(*, only_a_minority: bool) -> Off:
     def by_file(journal: Journal, file: frozenset[int]) -> frozenset[int]:
@@ -99,7 +89,13 @@ def the_file_drops_two_of_five() -> contextlib.AbstractContextManager[None]:
 @contextlib.contextmanager
 def there_is_no_pre_vote() -> Off:
     """A node campaigns without a pre-vote."""
-    with patch.object(Engine, "uses_pre_vote", _Zero(), create=True):
+    may_campaign = Engine._may_campaign
+
+    def without_pre_vote(self: Engine) -> bool:
+        self.uses_pre_vote = False
+        return may_campaign(self)
+
+    with patch.object(Engine, "_may_campaign", without_pre_vote):
         yield
 
 
@@ -111,13 +107,13 @@ def digests_are_not_compared() -> Off:
 
 
 MISTAKES = {
-    "foreign": (cluster_ids_are_not_compared, 3),
-    "no-id": (a_node_without_an_id_is_trusted, 3),
-    "serves": (an_outnumbered_node_serves, 3),
-    "unchecked": (a_node_votes_before_it_is_checked, 3),
-    "rollback": (writes_are_not_compared, 3),
-    "majority": (the_file_drops_a_majority, 3),
-    "minority": (the_file_drops_two_of_five, 5),
-    "pre-vote": (there_is_no_pre_vote, 3),
-    "digest": (digests_are_not_compared, 3),
+    "cluster-id-ignored": (cluster_ids_are_not_compared, 3),
+    "missing-id-trusted": (a_node_without_an_id_is_trusted, 3),
+    "outnumbered-node-serves": (an_outnumbered_node_serves, 3),
+    "vote-before-check": (a_node_votes_before_it_is_checked, 3),
+    "rollback-ignored": (writes_are_not_compared, 3),
+    "config-drops-majority": (the_file_drops_a_majority, 3),
+    "config-drops-two": (the_file_drops_two_of_five, 5),
+    "no-pre-vote": (there_is_no_pre_vote, 3),
+    "digests-ignored": (digests_are_not_compared, 3),
 }

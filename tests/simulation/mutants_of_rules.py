@@ -2,7 +2,7 @@
 
 import contextlib
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 from unittest.mock import patch
 
@@ -20,6 +20,12 @@ from lockd.raft.replica import Replica
 from tests.simulation.client import SimClient
 
 Off = Iterator[None]
+
+
+def patch_handler(kind: type[c.Command], handler: Callable[[Turn, Any], None]) -> Any:
+    """Replaces the state machine's handler for one kind of command. Fails if it has none."""
+    assert kind in applying._CHANGES
+    return patch.dict(applying._CHANGES, {kind: handler})
 
 
 @contextlib.contextmanager
@@ -41,7 +47,7 @@ def a_withdrawal_names_no_call() -> Off:
     """A withdrawal takes effect even if another attempt has taken over the wait or the grant."""
     withdraw = locking.withdraw
 
-    def whoever_parked_it(turn: Turn, ask: c.Withdraw) -> None:
+    def for_any_call(turn: Turn, ask: c.Withdraw) -> None:
         state = turn.state
         hold = state.holds.get(state.records[ask.key].token) if ask.key in state.records else None
         present = state.waiters.get(ask.key) or hold
@@ -51,7 +57,7 @@ def a_withdrawal_names_no_call() -> Off:
             state.put_hold(replace(hold, call=ask.ended))
             withdraw(turn, ask)
 
-    with patch.dict(applying._CHANGES, {c.Withdraw: whoever_parked_it}):
+    with patch_handler(c.Withdraw, for_any_call):
         yield
 
 
@@ -140,7 +146,7 @@ def a_cancel_of_the_unseen_is_forgotten() -> Off:
         if unseen and ask.key in turn.state.records:
             turn.state.drop_record(turn.state.records[ask.key])
 
-    with patch.dict(applying._CHANGES, {c.Cancel: forgetting}):
+    with patch_handler(c.Cancel, forgetting):
         yield
 
 
@@ -164,15 +170,15 @@ def the_client_counts_from_the_answer() -> Off:
 
 
 RULES = {
-    "remaining": (a_repeated_grant_tells_the_whole_ttl, 3),
-    "triple": (a_withdrawal_names_no_call, 3),
-    "base": (a_reelected_leader_keeps_its_clock, 3),
-    "stamp": (the_stamp_is_read_before_the_commands_arrive, 3),
-    "head": (a_request_jumps_the_queue, 3),
-    "set": (a_waiting_set_is_overtaken, 3),
-    "record": (records_of_grants_are_dropped, 3),
-    "unseen": (a_cancel_of_the_unseen_is_forgotten, 3),
-    "quota": (quotas_are_ignored, 3),
-    "sent": (the_client_counts_from_the_answer, 3),
+    "repeated-grant-full-ttl": (a_repeated_grant_tells_the_whole_ttl, 3),
+    "withdrawal-ignores-call": (a_withdrawal_names_no_call, 3),
+    "reelected-keeps-clock": (a_reelected_leader_keeps_its_clock, 3),
+    "early-timestamp": (the_stamp_is_read_before_the_commands_arrive, 3),
+    "queue-jumping": (a_request_jumps_the_queue, 3),
+    "waiting-set-overtaken": (a_waiting_set_is_overtaken, 3),
+    "grant-records-dropped": (records_of_grants_are_dropped, 3),
+    "early-cancel-forgotten": (a_cancel_of_the_unseen_is_forgotten, 3),
+    "quotas-ignored": (quotas_are_ignored, 3),
+    "lease-from-answer": (the_client_counts_from_the_answer, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

@@ -501,17 +501,17 @@ def many(
 
 def hunt(first: int, seeds: int, jobs: int, only: str, mutants: Mutants, simulate: Simulate) -> bool:
     """Switches off each defence, and prints the first seed that notices. Returns whether all were noticed."""
-    click.echo(f"{'fault':<10}{'switched off':<48}{'nodes':<7}{'seed':<7}what the simulator saw")
+    click.echo(f"{'mutant':<26}{'nodes':<7}{'seed':<7}what the simulator saw")
     found = True
-    for number, (off, nodes) in mutants.items():
-        if only not in ("", number):
+    for name, (_, nodes) in mutants.items():
+        if only not in ("", name):
             continue
-        results = many(range(first, first + seeds), nodes, jobs, number, simulate)
+        results = many(range(first, first + seeds), nodes, jobs, name, simulate)
         caught = next((result for result in results if result.failure), None)
         results.close()
         found &= caught is not None
         seed, what = (str(caught.seed), caught.failure.splitlines()[0]) if caught else ("-", "NOT FOUND")
-        click.echo(f"{number:<10}{off.__name__:<48}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
+        click.echo(f"{name:<26}{nodes:<7}{seed:<7}{what.split(' s: ', 1)[-1][:120]}")
     return found
 
 
@@ -519,12 +519,12 @@ def program(mutants: Mutants, simulate: Simulate) -> click.Command:
     """Builds the command line interface for one kind of simulation."""
 
     @click.command()
-    @click.option("--hunt", "hunting", is_flag=True, help="Switch the defences off, one at a time, or --mutant's.")
-    @click.option("--mutant", default="", help="Switch off the defences against this fault.")
+    @click.option("--hunt", "hunting", is_flag=True, help="Search for a seed that exposes each mutant.")
+    @click.option("--mutant", default="", help="Run only this mutant.")
     @click.option("--first", default=1, help="The first seed.")
-    @click.option("--seeds", default=100, help="How many seeds in a row.")
-    @click.option("--nodes", default=3, help="With how many nodes it begins.")
-    @click.option("--jobs", default=2, help="Processes.")
+    @click.option("--seeds", default=100, help="The number of consecutive seeds.")
+    @click.option("--nodes", default=3, help="The initial number of nodes.")
+    @click.option("--jobs", default=2, help="The number of worker processes.")
     def main(hunting: bool, mutant: str, first: int, seeds: int, nodes: int, jobs: int) -> None:
         if hunting:
             sys.exit(0 if hunt(first, seeds, jobs, mutant, mutants, simulate) else 1)

@@ -1,0 +1,31 @@
+"""Provides the search for a seed that exposes a mutant."""
+
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+
+import pytest
+
+from tests.simulation.mutants import Mutants
+from tests.simulation.run import Simulate, silence
+
+SEEDS_MAX = 100
+
+
+@pytest.fixture(scope="session")
+def is_detected() -> Iterator[object]:
+    """Returns a function that tries seeds from `first` until one fails with the mutant.
+
+    The simulations run in another process, because they silence its log.
+    """
+    with ProcessPoolExecutor(1, get_context("spawn"), silence) as pool:
+
+        def search(simulate: Simulate, mutants: Mutants, name: str, first: int) -> bool:
+            for seed in range(first, first + SEEDS_MAX):
+                if failure := pool.submit(simulate, seed, mutants[name][1], name).result().failure:
+                    # These errors mean that the mutant's patches no longer fit the code.
+                    assert not any(error in failure for error in ("AttributeError", "TypeError")), failure
+                    return True
+            return False
+
+        yield search

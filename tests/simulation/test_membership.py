@@ -1,0 +1,26 @@
+"""Runs a few simulations of membership changes, and checks that they detect some mutants of its rules."""
+
+from collections import Counter
+
+import pytest
+
+from tests.simulation import members
+from tests.simulation.mutants_of_members import MUTANTS
+from tests.simulation.run import many
+
+FIRST_SEEDS = {"removed-leader-stays": 4, "lost-store-acks-count": 24, "candidate-keeps-votes": 13}
+"""The first seed that exposes each mutant. After a change to lockd it may be a later one."""
+
+
+@pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
+def test_the_simulator_detects_the_mutant(is_detected, mutant: str, first: int) -> None:
+    assert is_detected(members.simulate, MUTANTS, mutant, first)
+
+
+@pytest.mark.parametrize("nodes", [1, 3, 5])
+def test_members_change_during_faults(nodes: int) -> None:
+    totals: Counter[str] = Counter()
+    for result in many(range(1, 9), nodes, jobs=2, simulate=members.simulate):
+        assert not result.failure
+        totals += result.counts
+    assert min(totals[what] for what in ("let in", "removal", "removed", "granted")) > 3

@@ -1,0 +1,21 @@
+"""Checks that the simulator detects mutants of the defences of Raft. `make mutants` tries all."""
+
+import pytest
+
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.run import simulate
+
+FIRST_SEEDS = {
+    "3": 3,
+    "5": 4,
+    "8": 4,
+    "9": 1,
+    "empty-node-votes": 5,
+    "clock-starts-at-propose": 13,
+}
+"""The first seed that exposes each mutant. After a change to lockd it may be a later one."""
+
+
+@pytest.mark.parametrize(("mutant", "first"), FIRST_SEEDS.items())
+def test_the_simulator_detects_the_mutant(is_detected, mutant: str, first: int) -> None:
+    assert is_detected(simulate, MUTANTS, mutant, first)
