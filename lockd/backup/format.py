@@ -108,7 +108,7 @@ def _scalars(view: View) -> Scalars:
 
 
 def _version_needed(view: View) -> int:
-    """Return the oldest machine version that can hold a state of version 5.
+    """Returns the oldest machine version that can hold a state of version 5.
 
     That version added only the cluster ID, which every restore replaces. So earlier releases can still check and
     restore the backup, which is also the way back to them after an upgrade.
@@ -119,7 +119,7 @@ def _version_needed(view: View) -> int:
 
 
 def _records(view: View, machine: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the records of the state, marked as being of this machine version."""
+    """Yields the records of the state, marked as being of this machine version."""
     for key, value in view.scan(STATE):
         if key == _SCALARS:
             _, marked = encode_change(Change("scalars", None, replace(_scalars(view), version=machine)))
@@ -148,7 +148,7 @@ def written(header: Head, view: View) -> Iterator[tuple[bytes, int]]:
 
 
 def read_head(data: bytes) -> Head:
-    """Parse the first two lines of a backup. Raises BadBackup."""
+    """Parses the first two lines of a backup. Raises BadBackup."""
     line, newline, _ = data[_after_first_line(data) :].partition(b"\n")
     if newline:
         with suppress(ValueError, RecursionError, msgspec.ValidationError):
@@ -157,7 +157,7 @@ def read_head(data: bytes) -> Head:
 
 
 def _after_first_line(data: bytes) -> int:
-    """Check the first line, and return the offset of the second. Raises BadBackup."""
+    """Checks the first line, and returns the offset of the second. Raises BadBackup."""
     first = _FIRST_LINE.match(data)
     if first is None:
         if data.startswith(_COMPRESSED):
@@ -183,7 +183,7 @@ class Verifier:
         self._tail = data[-_END_BYTES:]
 
     def finish(self) -> None:
-        """Raise BadBackup unless the parts so far are a whole backup."""
+        """Raises BadBackup unless the parts so far are a whole backup."""
         if not (self._tail.startswith(_END) and self._tail.endswith(b"\n")):
             raise BadBackup(f"is cut short: it has {self.size} bytes, and its last line is missing")
         if self._digest.hexdigest().encode() != self._tail[len(_END) : -1]:
@@ -191,12 +191,12 @@ class Verifier:
 
 
 def read(data: bytes) -> Backup:
-    """Parse a whole backup. Raises BadBackup."""
+    """Parses a whole backup. Raises BadBackup."""
     return read_file(io.BytesIO(data))
 
 
 def read_file(file: IO[bytes]) -> Backup:
-    """Read a backup from a file or a pipe. Raises BadBackup and OSError.
+    """Reads a backup from a file or a pipe. Raises BadBackup and OSError.
 
     Anything else is refused after its first line. A file that can be read twice is only loaded into memory once its
     checksum has been verified.

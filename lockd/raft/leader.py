@@ -109,7 +109,7 @@ class Leader:
         active_term.in_flight = self._engine.append(self.last_appended[0])
 
     def _version_entry(self, epoch: int, version: int, state: State) -> bytes:
-        """Return the entry that raises the machine version. From version 5 on it gives the cluster its ID."""
+        """Returns the entry that raises the machine version. From version 5 on it gives the cluster its ID."""
         if version < versions.IDENTITY or state.scalars.cluster_id:
             return codec.encode_begin(epoch, version)
         return codec.encode_begin(epoch, version, self._rng.randrange(1, 2**64), self._journal.last + 1)

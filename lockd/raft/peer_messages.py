@@ -229,7 +229,7 @@ def _check_numbers(*numbers: int) -> None:
 
 
 def _decode_other(kind: str, term: int, body: Any) -> Content:
-    """Decode any peer message other than AppendEntries and its response."""
+    """Decodes any peer message other than AppendEntries and its response."""
     match kind:
         case "propose":
             return Propose([(each.command, each.credential) for each in body.proposals])

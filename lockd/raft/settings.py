@@ -10,7 +10,7 @@ from lockd.raft.history.pruning import Bounds
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Raft's timeouts in seconds. They must satisfy 3 * heartbeat < election_min < election_max."""
+    """Holds Raft's timeouts in seconds. They must satisfy 3 * heartbeat < election_min < election_max."""
 
     election_min: float = 0.4
     election_max: float = 1.0
@@ -19,6 +19,8 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
+    """Holds the timeouts and limits of a replica."""
+
     timing: Timing = field(default_factory=Timing)
     compact_entries: int = 10_000
     compact_bytes: int = 64 * 1024 * 1024

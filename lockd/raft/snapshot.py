@@ -139,7 +139,7 @@ class Snapshots:
         return None
 
     def discard_partial(self, applied: int) -> Coroutine[None, None, None] | None:
-        """Return a coroutine that removes the partly fetched snapshot, if the node has caught up without it."""
+        """Returns a coroutine that removes the partly fetched snapshot, if the node has caught up without it."""
         if self._partial is None or self._partial.index > applied or self.is_fetching:
             return None
         obsolete, self._partial = self._partial, None

@@ -23,7 +23,7 @@ def _end_plain_nodes():
 
 @pytest.fixture(autouse=True)
 def _end_clusters():
-    """End the tasks of simulated nodes. One that never got to run would cause a warning in some later test."""
+    """Ends the tasks of simulated nodes. One that never got to run would cause a warning in some later test."""
     yield
     while worlds:
         for process in worlds.pop().processes:

@@ -328,7 +328,9 @@ def test_there_is_a_bound_to_all_rows_and_nothing_is_left_of_what_went():
         assert sum(key.startswith(b"p/") for key in member.disk.records) < 3 * 70
 
 
-@pytest.mark.parametrize("bounds", [{"rows_per_name": 1}, {"a_name": 100, "rows": 1}], ids=["thinned", "forgotten"])
+@pytest.mark.parametrize(
+    "bounds", [{"rows_per_name": 1}, {"rows_per_name": 100, "rows": 1}], ids=["thinned", "forgotten"]
+)
 def test_a_write_drops_few_rows_even_if_each_entry_left_many(monkeypatch, bounds):
     monkeypatch.setattr(pruning, "STEP_RECORDS", 20)
     locks, names = small(window=40, recent=1, **bounds), [f"lock{number}" for number in range(10)]

@@ -25,7 +25,7 @@ def started(size: int = 3, *, seed: int = 1, version: int = IDENTITY, locks: int
 
 
 def older_cluster(size: int = 3, **options: int) -> Cluster:
-    """Return a cluster with a longer log and a higher term than a new one, so that its nodes would win elections."""
+    """Returns a cluster with a longer log and a higher term than a new one, so that its nodes would win elections."""
     cluster = started(size, seed=7, locks=40, **options)
     for number in range(100, 104):
         leader = cluster.leader
@@ -37,7 +37,7 @@ def older_cluster(size: int = 3, **options: int) -> Cluster:
 
 
 def attach(member: Member, records: dict[bytes, bytes]) -> None:
-    """Restart a node on a copy of another data directory."""
+    """Restarts a node on a copy of another data directory."""
     member.kill()
     member.lose_disk()
     member.disk.records = dict(records)
@@ -45,7 +45,7 @@ def attach(member: Member, records: dict[bytes, bytes]) -> None:
 
 
 def upgrade(cluster: Cluster) -> None:
-    """Restart each node with today's machine version, and wait for the cluster's ID."""
+    """Restarts each node with today's machine version, and waits for the cluster's ID."""
     for member in cluster.members.values():
         member.machine_version = IDENTITY
         attach(member, member.disk.records)

@@ -109,7 +109,7 @@ class Mistakes:
         self._attach(node, self._foreign_store(frozenset({node.id})))
 
     def _foreign_store(self, voters: frozenset[int]) -> dict[bytes, bytes]:
-        """Return a store with a higher term than any here, with a long or a short log, and with or without an ID."""
+        """Returns a store with a higher term than any here, with a long or a short log, and with or without an ID."""
         term = max(node.replica.journal.term for node in self._nodes) + self._rng.randint(1, 50)
         cluster_id = self._rng.choice((0, self._rng.randrange(1, 2**64)))
         begin = codec.encode_begin(term, IDENTITY if cluster_id else IDENTITY - 2, cluster_id, 2 if cluster_id else 0)
@@ -141,7 +141,7 @@ class Mistakes:
     # -- a directory that goes back in time
 
     def _take_snapshot(self, leader: SimNode) -> None:
-        """Leave the leader a bare majority, and copy the disk of one follower in it."""
+        """Leaves the leader a bare majority, and copies the disk of one follower in it."""
         witness, *others = self._rng.sample([node for node in self._nodes if node is not leader], len(self._nodes) - 1)
         lagging = others[(len(others) - 1) // 2 :]
         pairs = [(one.name, other.name) for one in lagging for other in self._nodes if other not in lagging]
@@ -219,7 +219,7 @@ class Mistakes:
     # -- a state that differs
 
     def _change_state(self) -> None:
-        """Give one node a record that no entry made, as a fault of lockd or an edit of its store would."""
+        """Gives one node a record that no entry made, as a fault of lockd or an edit of its store would."""
         node = self._rng.choice(self._nodes)
         if node.process.alive:
             self._sim.referee.may_diverge = True
@@ -227,7 +227,7 @@ class Mistakes:
             self._watch_digests()
 
     def _watch_digests(self) -> None:
-        """Empty the directory of a node that says it has diverged."""
+        """Empties the directory of a node that says it has diverged."""
         if not self._is_open and all(node.has_joined for node in self._nodes):
             for node in self._nodes:
                 if node.replica.digests.is_outvoted:
@@ -242,7 +242,7 @@ def _journal(records: dict[bytes, bytes]) -> Journal:
 
 
 def _has_id_on_disk(node: SimNode) -> bool:
-    """Return whether the node runs, votes, and would know after a crash that the cluster's ID is committed."""
+    """Returns whether the node runs, votes, and would know after a crash that the cluster's ID is committed."""
     if not node.has_joined:
         return False
     return 0 < node.replica.state.scalars.cluster_since <= _journal(node.disk.records).commit

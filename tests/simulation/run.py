@@ -153,7 +153,7 @@ class Simulation:
             node.disk.deadly = self.fault_mix.deadly_writes
 
     def clear_faults(self) -> None:
-        """Repair the network and the disks, and start the nodes that are down."""
+        """Repairs the network and the disks, and starts the nodes that are down."""
         self.network.cut.clear()
         self.network.loss = self.network.repeats = self.network.lateness = 0.0
         self.network.late_kind = ""
@@ -462,7 +462,7 @@ def simulate(seed: int, nodes: int = 3, mutant: str = "") -> Result:
 
 
 def run_simulation(kind: type[Simulation], seed: int, nodes: int, machine_version: int = 0) -> Result:
-    """Run one simulation. If a machine version is given, its nodes know no newer one."""
+    """Runs one simulation. If a machine version is given, its nodes know no newer one."""
     simulation = kind(seed, nodes)
     for node in simulation.network.nodes.values():
         node.machine_version = machine_version or node.machine_version

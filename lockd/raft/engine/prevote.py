@@ -38,7 +38,7 @@ class PreVote:
         return self._journal.term_of(self._journal.last), self._journal.last
 
     def start(self) -> Message:
-        """Begin a new round, and return the request that goes to every other voter."""
+        """Begins a new round, and returns the request that goes to every other voter."""
         self._round += 1
         self._grants.clear()
         self.is_running = True
@@ -50,22 +50,22 @@ class PreVote:
             self._grants.add(peer)
 
     def is_won(self, others: Collection[int]) -> bool:
-        """Return whether this node and the voters that granted its request are a quorum."""
+        """Returns whether this node and the voters that granted its request are a quorum."""
         return self.is_running and 2 * (1 + len(self._grants.intersection(others))) > len(others) + 1
 
     def note_leader(self, now: float) -> None:
-        """Record that a leader is alive, which ends this node's own round."""
+        """Records that a leader is alive, which ends this node's own round."""
         self._leader_heard_at, self.is_running = now, False
 
     def forget_leader(self) -> None:
-        """Record that the leader's process is dead, so that no election timeout has to pass first."""
+        """Records that the leader's process is dead, so that no election timeout has to pass first."""
         self._leader_heard_at = float("-inf")
 
     def note_request(self, peer: int, message: Message, now: float) -> None:
         self._requests[peer] = _Request(message["round"], (message["last_log_term"], message["last_log_index"]), now)
 
     def grants(self, now: float) -> Iterator[tuple[int, Message]]:
-        """Yield each peer whose request can be granted now, with the answer.
+        """Yields each peer whose request can be granted now, with the answer.
 
         A request waits for one heartbeat interval before it is dropped: the peer may only have been a moment quicker to
         learn that the leader is dead. If two nodes ask at once, the one with the shorter log or the higher ID gives up

@@ -35,7 +35,7 @@ class CatchUp:
         """A fetched snapshot that is waiting for the replica to install it."""
 
     def step(self, now: float, connected: set[int]) -> None:
-        """Advance the join of a node that does not vote yet, and remove an obsolete download. Called every tick."""
+        """Advances the join of a node that does not vote yet, and removes an obsolete download. Called every tick."""
         if self._journal.joined and (removal := self._snapshots.discard_partial(self._journal.applied)):
             self._tasks.start(removal)
         if not self._journal.joined and not self.restore_bootstrap.step(now, self._send, self._fetch):

@@ -193,12 +193,12 @@ class Members:
             log.warning(self.complaint)
 
     def note_leader(self) -> None:
-        """Remember the voters in a store of an early release, now that the cluster is seen to work with them."""
+        """Remembers the voters in a store of an early release, now that the cluster is seen to work with them."""
         if not self.journal.known_voters and self.journal.joined and not self.roster.is_listed:
             self.journal.set_known_voters(frozenset(self.roster.voters))
 
     def note_voters(self, voters_of_peers: Mapping[int, frozenset[int]]) -> None:
-        """Remember a change of the voters that cluster.yml has made, given whom each joined peer counts as voters.
+        """Remembers a change of the voters that cluster.yml has made, given whom each joined peer counts as voters.
 
         A new voter is remembered once it has joined. One that the file leaves out is forgotten once all remaining
         voters count without it. Until then the file may be wrong, so the next one is compared with the real voters.

@@ -37,7 +37,7 @@ class PeerReports:
         self.are_blank[peer] = report.blank
 
     def forget(self, peer: int) -> None:
-        """Discard the report of a peer that has turned out to be of another cluster."""
+        """Discards the report of a peer that has turned out to be of another cluster."""
         for reported in (self.terms, self.empty_logs, self.are_blank):
             reported.pop(peer, None)
 

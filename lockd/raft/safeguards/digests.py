@@ -74,7 +74,7 @@ class Digests:
         return self._members.journal.is_diverged
 
     def is_due(self, state: State, followers: Iterable[int], now: float) -> bool:
-        """Return whether the leader should mark its next entry as a checkpoint, given its connected followers."""
+        """Returns whether the leader should mark its next entry as a checkpoint, given its connected followers."""
         answered = [self._peer_digests.get(peer, Digest()).log_index for peer in followers]
         if not answered or self._is_hashing or now - self._checkpoint_at < self._gap_s:
             return False
@@ -85,7 +85,7 @@ class Digests:
         return gaps >= ROUTINE_GAPS and self._members.journal.applied > self._checkpoint
 
     def start(self, index: int, state: State, now: float) -> None:
-        """Begin to hash the state. Call this right after the checkpoint at `index` was applied."""
+        """Begins to hash the state. Call this right after the checkpoint at `index` was applied."""
         self._checkpoint, self._checkpoint_at = index, now
         if self._is_hashing:
             return
@@ -113,7 +113,7 @@ class Digests:
         self._compare()
 
     def note(self, peer: int, digest: Digest) -> None:
-        """Compare a peer's newest digest with this node's, now or when this node has computed its own."""
+        """Compares a peer's newest digest with this node's, now or when this node has computed its own."""
         if digest != self._peer_digests.get(peer):
             self._peer_digests[peer] = digest
             self._compare()
@@ -134,7 +134,7 @@ class Digests:
             self._members.journal.set_diverged(is_diverged=False)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a problem for this node if the majority disagrees with it, and else one for each peer that does."""
+        """Yields a problem for this node if the majority disagrees with it, and else one for each peer that does."""
         me, mismatches = self._members.me, sorted(self.mismatches.keys() & self._members.followers)
         if self.is_outvoted:
             yield Problem(
@@ -154,12 +154,12 @@ class Digests:
 
 
 def _overlaid(view: View, unstored: Mapping[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the records of the state as they would be stored after the next write, in no particular order."""
+    """Yields the records of the state as they would be stored after the next write, in no particular order."""
     yield from (record for record in view.scan(codec.STATE) if record[0] not in unstored)
     yield from ((key, value) for key, value in unstored.items() if value is not None)
 
 
 def _sum_of_hashes(records: Iterable[tuple[bytes, bytes]]) -> int:
-    """Return the sum of the records' hashes, which does not depend on their order. It is 0 if there are none."""
+    """Returns the sum of the records' hashes, which does not depend on their order. It is 0 if there are none."""
     hashes = (blake2b(b"%d %b%b" % (len(key), key, value), digest_size=_DIGEST_BYTES) for key, value in records)
     return sum(int.from_bytes(each.digest(), "big") for each in hashes)

@@ -40,7 +40,7 @@ _FOLLOWER_MESSAGES = ("next_node_idx", "response_vote", "pre_vote_grant")
 
 
 def format_id(cluster_id: int) -> str:
-    """Return a cluster ID as people and clients see it: 16 hex digits, or an empty string for none."""
+    """Returns a cluster ID as people and clients see it: 16 hex digits, or an empty string for none."""
     return f"{cluster_id:016x}" if cluster_id else ""
 
 
@@ -85,12 +85,12 @@ class Identity:
         return Claim(0, 0, journal.commit, journal.is_id_ready or not journal.joined)
 
     def step(self) -> None:
-        """Mark a store as ready for an ID if it is new or has one."""
+        """Marks a store as ready for an ID if it is new or has one."""
         if not self._journal.is_id_ready and (not self._journal.joined or self.own.cluster_id):
             self._journal.set_id_ready()
 
     def admit(self, peer: int, envelope: Envelope) -> Envelope | None:
-        """Note the peer's claim, and return as much of its envelope as may be handled, or None."""
+        """Notes the peer's claim, and returns as much of its envelope as may be handled, or None."""
         origin, content = envelope.origin, envelope.content
         if not self._journal.is_id_ready and type(content) is dict and not origin.cluster_since:
             self._journal.set_id_ready()
@@ -141,7 +141,7 @@ class Identity:
         return next((cluster_id for cluster_id, count in counts.items() if 2 * count > len(configured_nodes)), 0)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a problem for this node if it is the one that does not belong, and else one for each foreign peer."""
+        """Yields a problem for this node if it is the one that does not belong, and else one for each foreign peer."""
         if not self.foreign:
             return
         me, own, foreign = self._members.me, self.own, sorted(self.foreign & self._members.configured_nodes)
@@ -170,7 +170,7 @@ def _describe(claim: Claim) -> str:
 
 
 def _as_follower(envelope: Envelope) -> Envelope | None:
-    """Remove what only a node with the cluster's ID may say: that it leads, campaigns, or knows what is committed."""
+    """Removes what only a node with the cluster's ID may say: that it leads, campaigns, or knows what is committed."""
     match envelope.content:
         case dict() as message if message["type"] not in _FOLLOWER_MESSAGES:
             return None

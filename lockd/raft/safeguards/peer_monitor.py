@@ -63,7 +63,7 @@ class PeerMonitor:
         return Origin(own.cluster_id, own.since, self._incarnation, journal.writes, journal.writes_at_start)
 
     def admit(self, peer: int, envelope: Envelope) -> Envelope | None:
-        """Return as much of the envelope as Raft may handle, or None. Raises RolledBack."""
+        """Returns as much of the envelope as Raft may handle, or None. Raises RolledBack."""
         if not self._incarnation:
             return envelope
         rollbacks, content, origin = self._rollbacks, envelope.content, envelope.origin
@@ -110,11 +110,11 @@ class PeerMonitor:
         self._status_at.pop(peer, None)
 
     def note_duplicate(self, node: int, detail: str, now: float) -> None:
-        """Record that two processes claim this node ID, which may be this node's own."""
+        """Records that two processes claim this node ID, which may be this node's own."""
         self._duplicates[node] = now, detail
 
     def step(self, now: float, connected: set[int]) -> list[tuple[int, PeerStatus]]:
-        """Act on what the checks have found, and return the status messages that are due. Call this once a tick."""
+        """Acts on what the checks have found, and returns the status messages that are due. Call this once a tick."""
         due: list[tuple[int, PeerStatus]] = []
         if not self._incarnation:
             return due
@@ -147,7 +147,7 @@ class PeerMonitor:
         )
 
     def _is_unchecked(self, now: float) -> bool:
-        """Return whether this node has just started, and a running peer may still tell it that its store is wrong.
+        """Returns whether this node has just started, and a running peer may still tell it that its store is wrong.
 
         Until then it takes part in no election. It waits no longer than one election timeout, since peers may be down.
         """

@@ -23,6 +23,6 @@ class Problem(NamedTuple):
 
 
 def name_nodes(nodes: Iterable[int]) -> str:
-    """Return "node 1" or "nodes 1, 2", for a message."""
+    """Returns "node 1" or "nodes 1, 2", for a message."""
     ids = sorted(nodes)
     return f"node{'s' if len(ids) > 1 else ''} {', '.join(map(str, ids))}"

@@ -38,12 +38,12 @@ class RollbackDetector:
         return self._peers[node].incarnation if node in self._peers else 0
 
     def note_foreign(self, node: int, incarnation: int) -> None:
-        """Record that a process of another cluster runs under this node ID. Its counts mean nothing here."""
+        """Records that a process of another cluster runs under this node ID. Its counts mean nothing here."""
         self._peers.setdefault(node, _Peer()).incarnation = incarnation
         self.rolled_back.discard(node)
 
     def note(self, node: int, storage_id: int, origin: Origin, *, is_member: bool) -> None:
-        """Compare an envelope's count with the highest one so far. Envelopes must be given in the order of sending.
+        """Compares an envelope's count with the highest one so far. Envelopes must be given in the order of sending.
 
         Only the counts of a known member are remembered. Those of a foreign node or a clone would accuse the real one.
         """

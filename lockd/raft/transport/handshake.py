@@ -123,7 +123,7 @@ class Accepting:
         return peers_pb2.Challenge(nonce=self._nonce, protocol=PROTOCOL).SerializeToString()
 
     def judge(self, hello_frame: bytes) -> Claim:
-        """Check a Hello and return its claim. Raises RefusedError, or LinkError if the frame is no Hello.
+        """Checks a Hello and returns its claim. Raises RefusedError, or LinkError if the frame is no Hello.
 
         A claim may name this node itself as the dialler. It then comes from another process with this node's ID.
         """

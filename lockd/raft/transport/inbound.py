@@ -156,7 +156,7 @@ class InboundConnection(FramedConnection):
         self._acceptor.admit(self, claim)
 
     def _refuse_second_process(self, claim: Claim) -> None:
-        """Raise RefusedError if another process has the dialler's node ID and listens at that node's address."""
+        """Raises RefusedError if another process has the dialler's node ID and listens at that node's address."""
         context, claimed = self._context, claim.from_node
         known = context.process if claimed == context.me else context.process_of(claimed)
         if not claim.process or known in (0, claim.process):
@@ -277,7 +277,7 @@ class Acceptor:
             del self._raft[connection.claim.from_node]
 
     def outlasts_restart(self, claim: Claim) -> bool:
-        """Return whether this process has been refused for longer than a connection to a dead host can stay open.
+        """Returns whether this process has been refused for longer than a connection to a dead host can stay open.
 
         Until then it may be the successor of a process whose host vanished without closing its connections.
         """

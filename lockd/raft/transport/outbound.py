@@ -16,7 +16,7 @@ from lockd.raft.transport.tls_stream import TlsStream, mark_authenticated, requi
 
 
 async def locate(context: LinkContext, peer: int) -> list[Address]:
-    """Return the peer's IP addresses, each with its port. Raises OSError.
+    """Returns the peer's IP addresses, each with its port. Raises OSError.
 
     Call this before the handshake timeout starts: a lookup takes 5 s whenever the first name server is down.
     """
@@ -25,7 +25,7 @@ async def locate(context: LinkContext, peer: int) -> list[Address]:
 
 
 async def dial(context: LinkContext, addresses: list[Address]) -> socket.socket:
-    """Return a socket that is connected to the first address that accepts.
+    """Returns a socket that is connected to the first address that accepts.
 
     Raises ConnectionRefusedError only if every address refused the connection, and another OSError otherwise.
     """
@@ -57,7 +57,7 @@ async def _dial_numeric(host: str, port: int, silence_s: float) -> socket.socket
 async def connect(
     context: LinkContext, peer: int, addresses: list[Address], protocol: asyncio.Protocol, security: Security | None
 ) -> asyncio.Transport:
-    """Connect the protocol to the peer at the addresses from locate(), and return its transport. Raises OSError.
+    """Connects the protocol to the peer at the addresses from locate(), and returns its transport. Raises OSError.
 
     With security the connection uses TLS, whose handshake may still be in progress when this returns.
     """
