@@ -1,4 +1,4 @@
-// What a person can do with a lock: take it, give it back, keep it for longer, take it away from somebody.
+// The dialogs that acquire, release and break a lock.
 
 import { ask } from "./api.js";
 import { h, said } from "./dom.js";
@@ -7,7 +7,7 @@ import { clock } from "./times.js";
 
 const NAME = "lockd.name";
 
-/** What others see as the owner. */
+/** Returns the name that others see as the lock's owner. */
 const myName = () => node?.identity || (localStorage.getItem(NAME) ?? "");
 
 const nameField = () =>
@@ -37,7 +37,7 @@ const choice = (name, options) =>
     options.map(([text, value]) => h("option", { value }, text)),
   );
 
-/** done: is called with the lock's name when it was taken. */
+/** Opens the dialog that acquires a lock. After the attempt, `done` is called with the lock's name. */
 export function take(name, done) {
   const fields = [
     field("Lock", h("input", { name: "name", required: true, maxlength: 512, value: name, spellcheck: "false" })),
@@ -69,7 +69,7 @@ export function take(name, done) {
 
 const ACTS_WITHIN_MS = 240_000;
 
-/** A request whose answer does not arrive is undone: nobody would know that the lock is held. */
+/** Acquires a lock. If no response arrives, it cancels the request, so that no lock is held unnoticed. */
 async function takeOrUndo(wanted, closed) {
   const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
   const request = { id, notAfterMs: Math.round(clock()) + ACTS_WITHIN_MS };
@@ -82,7 +82,7 @@ async function takeOrUndo(wanted, closed) {
   }
 }
 
-/** As its owner would. */
+/** Opens the dialog that releases a lock, as its owner would. */
 export function release(holder, done) {
   const text = h(
     "p",
@@ -97,7 +97,7 @@ export function release(holder, done) {
   });
 }
 
-/** By force: for an owner that is gone, or hangs. */
+/** Opens the dialog that breaks a lock whose owner has crashed or hangs. */
 export function breakHold(holder, done) {
   const more =
     holder.names > 1 ? ` Its holder loses the ${holder.names - 1} other locks that it took with it, too.` : "";

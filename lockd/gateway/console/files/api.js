@@ -1,4 +1,4 @@
-// The node's API in JSON. The token, where one is needed, lives as long as this tab.
+// A client for the JSON API. The access token, if one is required, is kept until the tab is closed.
 
 import { SILENT } from "./home.js";
 import { heard } from "./times.js";
@@ -15,7 +15,7 @@ export function keepToken(text) {
 
 const bearer = () => (token() ? { Authorization: `Bearer ${token()}` } : {});
 
-/** Why a call failed. status 0: nobody answered. */
+/** The error of a failed call. Its status is 0 if there was no response. */
 export class Problem extends Error {
   constructor(status, reason, title, detail) {
     super(detail && detail !== title ? `${title}: ${detail}` : title);
@@ -26,7 +26,7 @@ export class Problem extends Error {
 
 const SILENCE_MS = 15_000;
 
-/** The answer to a call. given: a signal by which the caller gives it up. Throws Problem. */
+/** Makes an API call and returns the response, or throws a Problem. `signal` lets the caller abort it. */
 export async function ask(verb, path, { query = {}, body, silenceMs = SILENCE_MS, given } = {}) {
   const fields = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== undefined));
   const headers = bearer();
@@ -48,8 +48,8 @@ export async function ask(verb, path, { query = {}, body, silenceMs = SILENCE_MS
 const CLOCK_EVERY_MS = 30_000;
 let clockAsked = -Infinity;
 
-/** From the node itself, which costs the cluster nothing. Its clock may be old, so that now and then the leader is
- *  asked the same, for the clock alone.
+/** Reads from this node's local state, which adds nothing to the Raft log. The cluster clock in such a response may
+ *  be stale, so the same query occasionally goes to the leader, only to update the clock.
  */
 async function read(path, query) {
   if (performance.now() - clockAsked > CLOCK_EVERY_MS) {
@@ -59,7 +59,7 @@ async function read(path, query) {
   return ask("GET", path, { query: { ...query, consistency: "STALE" } });
 }
 
-/** What the node counts, in Prometheus' text. Empty where it does not say. */
+/** Returns the node's metrics in Prometheus' text format, or an empty string if they are unavailable. */
 export async function metrics() {
   try {
     const answer = await fetch("../metrics", { headers: bearer(), signal: AbortSignal.timeout(SILENCE_MS) });
@@ -71,12 +71,12 @@ export async function metrics() {
 
 export const list = (query) => read("locks", query);
 
-/** Locks that somebody waits for, the longest wait first. */
+/** Lists the locks that have waiters, longest wait first. */
 export const awaited = (query) => ask("GET", "awaited", { query });
 
 export async function get(name, limit = 100) {
   if (name !== "." && name !== "..") return read(`locks/${encodeURIComponent(name)}`, { limit });
-  // In a path these two mean another one, however they are written.
+  // Browsers resolve "." and ".." in a URL path even when they are escaped, so look these names up with List.
   const found = await list({ prefix: name, limit, withWaiters: true });
   const [holders, waiters] = [found.holders, found.waiters].map((rows) => rows.filter((row) => row.name === name));
   return {

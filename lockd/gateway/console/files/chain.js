@@ -1,10 +1,10 @@
-// Why a lock is not free: its holders may wait for other locks themselves, whose holders may wait, too.
+// Follows the chain of waits behind a lock: its holders may be waiting for other locks, and so may their holders.
 
 import { awaited, get } from "./api.js";
 
-const HOLDERS_MAX = 32; // whose own waits are looked for
+const HOLDERS_MAX = 32; // The chain is followed through at most this many holders.
 
-/** What each holder waits for itself, by its token: [{name, lock}]. Also of the holders of those locks, and so on. */
+/** Returns a map from the fencing token of each holder in the chain to the locks it is waiting for: [{name, lock}]. */
 export async function chainOf(name, lock) {
   const found = new Map();
   const seen = new Set([name]);

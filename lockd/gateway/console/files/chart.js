@@ -1,4 +1,4 @@
-// Small charts of what the page has seen since it was opened.
+// Small line charts of the values that the page has sampled since it was opened.
 
 import { h, svg } from "./dom.js";
 import { count, duration } from "./times.js";
@@ -7,8 +7,8 @@ const KEPT_MS = 10 * 60_000;
 const WIDTH = 300;
 const HEIGHT = 70;
 
-/** A number that is read again and again, or how much one number grows while another grows by 1.
- *  read: gives the number, or both: [one, other]. unit: stands behind it.
+/** Creates a chart. `read` returns either a value to plot, or a pair of counters [a, b], for which the increase in a
+ *  divided by the increase in b is plotted. `unit` is appended to each displayed value.
  */
 export function series(title, read, unit = "") {
   const points = []; // [when, value]

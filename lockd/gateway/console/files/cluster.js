@@ -1,4 +1,4 @@
-// The nodes, as this one sees them.
+// The cluster page, which shows the nodes as this node sees them.
 
 import { metrics } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
@@ -15,7 +15,7 @@ const CHARTS = [
   series("Requests that wait", () => Number(node.waiters)),
 ];
 
-/** The sum of a metric over all of its labels that have this text. */
+/** Sums the samples of a metric whose labels contain `label`. */
 function sum(text, metric, label = "") {
   const rows = text.split("\n").filter((row) => /^\w+/.exec(row)?.[0] === metric && row.includes(label));
   return rows.reduce((total, row) => total + Number(row.slice(row.lastIndexOf(" "))), 0);
@@ -61,7 +61,7 @@ const isLeader = () => node.leaderId === node.nodeId;
 const isIgnored = (id) =>
   (node.problems ?? []).some(({ kind, nodeId }) => nodeId === id && ["foreign_node", "rolled_back"].includes(kind));
 
-/** Of this node and the others: {id, address, isHere, isUp, lag}. */
+/** Returns a description of every node, including this one, sorted by ID. */
 function nodes() {
   const here = { id: node.nodeId, address: location.hostname, http: "", isHere: true, isUp: true, lag: null };
   const others = node.peers.map((peer) => ({

@@ -1,6 +1,6 @@
-// Elements are made here alone. What users wrote becomes text nodes, never markup.
+// Creates and updates DOM elements. Text from users always becomes text nodes, never markup.
 
-/** An element. Functions in props are its listeners, true stands for an empty attribute; false and null for none. */
+/** Creates an element. In `props`, a function is a listener, true is an empty attribute, and false or null is none. */
 export function h(tag, props, ...children) {
   return filled(document.createElement(tag), props, children);
 }
@@ -26,8 +26,8 @@ function filled(element, props, children) {
 
 const LISTENERS = ["onclick", "onchange", "oninput", "onsubmit"];
 
-/** Makes what is in place like the new children, and leaves alone what is like them already: focus and selection stay.
- *  Elements with a key are known by it, also in another place.
+/** Updates the children of `parent` to match the given ones. Unchanged nodes are kept, which preserves focus and
+ *  selection. An element with a key is matched by that key, even if it has moved.
  */
 export function put(place, ...children) {
   const fresh = document.createElement("div");
@@ -70,10 +70,10 @@ function align(old, wanted) {
   alignChildren(old, wanted);
 }
 
-// Characters that are not seen, or turn around how the rest is read. They are shown by their numbers.
+// Invisible characters and those that change the text direction. They are displayed as code points.
 const UNSEEN = /([\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\u{e0000}-\u{e007f}])/u;
 
-/** What a user wrote: names, owners, reasons. In its own direction, whatever stands around it. */
+/** Returns an element for text from a user, such as a name or a reason, with its text direction isolated. */
 export function said(text, props) {
   const parts = text.split(UNSEEN).filter((part) => part !== "");
   const shown = parts.map((part) => {

@@ -1,24 +1,24 @@
-// What all pages share: who is looked at and by whom, what is wrong, and reading again while somebody looks.
+// The parts that all pages share: the header, the error banner, dialogs, signing in, and polling.
 
 import { Problem, ask, keepToken, token } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
 import { ASKS, elsewhere, status, uneasy, whose } from "./home.js";
 import { duration } from "./times.js";
 
-/** The last answer of Status; null before the first. */
+/** The latest Status response, or null until the first has arrived. */
 export let node = null;
 
-/** What the caller may do. A cluster that asks nobody who they are lets everybody do everything. */
+/** Returns whether the user has at least this role. Without authentication, everyone has every role. */
 export function may(role) {
   const order = ["READ", "LOCK", "ADMIN"];
   const has = node?.callerRole;
   return !has || has === "ROLE_UNSPECIFIED" || order.indexOf(has) >= order.indexOf(role);
 }
 
-/** Whether the caller's token is for some names alone. Then the node tells no totals. */
+/** Returns whether the user's access token is restricted to prefixes. If so, the node reports no totals. */
 export const isBound = () => node.prefixes.length > 0;
 
-/** Says what happened, also to a screen reader. */
+/** Shows a notice, which screen readers announce too. */
 export function tell(text, kind = "done") {
   const notices = byId("notices");
   const close = () => notice.remove();
@@ -35,8 +35,8 @@ export function tell(text, kind = "done") {
 const TICK_MS = 1000;
 const NO_NEWS_MS = 3000;
 
-/** Loads again and again while the page is visible, and shows it each second, so that times go on.
- *  load: returns what show takes. Returns a function that loads at once.
+/** Polls `load` while the page is visible. Its result is passed to `show` every second, to keep durations current.
+ *  Returns a function that reloads immediately.
  */
 export function live(load, show, everyMs = 2000) {
   let found,
@@ -61,7 +61,7 @@ export function live(load, show, everyMs = 2000) {
       problem = error;
     } finally {
       if (mine === asked && !document.hidden) {
-        // A node that takes long is asked less often.
+        // A slow node is polled less often.
         timer = setTimeout(look, Math.max(everyMs, 10 * (performance.now() - began)));
       }
     }
@@ -93,7 +93,7 @@ function drawState(problem, heardAt) {
   else delete trouble.dataset.asked;
 }
 
-/** Read out once. What stands beside it may change each second. */
+/** Returns text that a screen reader announces once, even if the text around it changes every second. */
 const loud = (text) => h("strong", { role: "alert" }, text);
 
 function failed(problem, heardAt) {
@@ -123,8 +123,8 @@ function signOut() {
 
 const signInButton = (text) => h("button", { type: "button", class: "main", onclick: () => askForToken() }, text);
 
-/** A dialog with a form. act: is given the form's fields, and a signal that says when the dialog is closed. It closes
- *  the dialog unless it throws a Problem.
+/** Opens a dialog with a form. On submit, `act` gets the form's fields and a signal that aborts when the dialog is
+ *  closed. The dialog then closes, unless `act` throws a Problem, which is displayed instead.
  */
 export function dialog(title, fields, verb, act, kind = "main") {
   const wrong = h("p", { class: "wrong", role: "alert" });
@@ -165,7 +165,7 @@ export function dialog(title, fields, verb, act, kind = "main") {
 
 let fields = 0;
 
-/** An input with its label and, below it, a hint. */
+/** Wraps an input with its label and an optional hint. */
 export function field(label, input, hint) {
   input.id = `field-${++fields}`;
   if (hint) input.setAttribute("aria-describedby", `${input.id}-hint`);

@@ -1,4 +1,4 @@
-// Who held a lock before, for how long, and why that ended.
+// The history of a lock: who held it, for how long, and how each hold ended.
 
 import { Problem, ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
@@ -12,7 +12,7 @@ const ENDS = {
   EVENT_LEFT: "left the queue",
 };
 
-/** The newest first. null where this caller may not see it. */
+/** Returns a lock's finished holds and waits, newest first, or null if the user may not see them. */
 export async function pastOf(name) {
   try {
     const found = await ask("GET", "history", { query: { name, limit: ROWS } });

@@ -1,19 +1,19 @@
-// What these pages are of: a node of lockd. Pages of other services have a module of the same name.
+// Adapts the shared page frame to a lockd node. The workflow services have a module with the same exports.
 
 import { ask } from "./api.js";
 import { h } from "./dom.js";
 
-/** Who wants to know who somebody is. */
+/** The subject of the sentence that asks for an access token. */
 export const ASKS = "This cluster";
 
 export const SILENT = "This node does not answer";
 
 export const status = () => ask("GET", "status");
 
-/** A link to where one is. */
+/** Returns the header's link to this node. */
 export const whose = (node) => h("a", { href: "cluster" }, `Node ${node.nodeId}`);
 
-/** What is wrong though the node answers; null: nothing. */
+/** Returns a warning if the node responds but the cluster cannot serve, or null if it is healthy. */
 export function uneasy(node) {
   if (node.leaderId) return null;
   return [
@@ -23,7 +23,7 @@ export function uneasy(node) {
   ];
 }
 
-/** Links to the same page on other nodes, where they are known. node: null where none has answered yet. */
+/** Returns links to this page on the other nodes. `node` is null if this node has never responded. */
 export function elsewhere(node) {
   const places = (node?.peers ?? []).filter((peer) => peer.httpAddress);
   const page = location.pathname.split("/").pop(); // The links go to the nodes directly, without a proxy's prefix.

@@ -1,4 +1,4 @@
-// One lock: who holds it, who is next, what its holders wait for themselves, and what to do.
+// The page of one lock: its holders, what they are waiting for, its queue, its history and suggested actions.
 
 import { breakHold, release, take } from "./actions.js";
 import { get, lockPage } from "./api.js";
@@ -17,7 +17,7 @@ let past = [];
 let heldBy = null;
 let moreAt = -Infinity;
 
-/** What does not change each second is read less often, and whenever there is another holder. */
+/** Loads the lock. The chain of waits and the history are loaded less often, and whenever the holders change. */
 async function load() {
   const lock = await get(name);
   const holders = lock.holders.map((each) => each.token).join();
@@ -49,7 +49,7 @@ const because = (each) => (each.reason ? [" (", said(each.reason), ")"] : "");
 const heldFor = (holder) => duration(clock() - Number(holder.acquiredMs));
 const leftOf = (holder, heardMs) => Number(heardMs) + Number(holder.leaseRemainingMs) - clock();
 
-// -- the answer
+// -- the summary
 
 function answer(lock) {
   if (!lock.holders.length) return h("p", {}, nobodyHolds(lock));
@@ -80,7 +80,7 @@ function nobodyHolds(lock) {
   return h("strong", {}, lock.waiters.length ? "The next in line is about to get this lock." : "This lock is free.");
 }
 
-/** What the holders wait for, and why that is not free: a list in lists. */
+/** Returns nested lists of the locks that these holders are waiting for, and of who holds those. */
 function reasons(holders, above) {
   const items = holders.flatMap((holder) =>
     waitsOf(holder).map(({ name: other, lock }) => {
@@ -95,7 +95,7 @@ function reasons(holders, above) {
 
 // -- what to do
 
-/** The holds at the ends of the chain, each with the answer that told it. They wait for nothing, the rest for them. */
+/** Returns the holders at the ends of the chain, which wait for nothing, each with the clock of its response. */
 function roots(lock, seen = new Set()) {
   return lock.holders.flatMap((holder) => {
     if (seen.has(holder.token)) return [];
@@ -105,7 +105,7 @@ function roots(lock, seen = new Set()) {
   });
 }
 
-/** The hold that everything else waits for, and the answer that told it. */
+/** Returns the holder that ultimately blocks this lock, with the clock of its response. */
 const rootOf = (lock) => roots(lock)[0] ?? { holder: lock.holders[0], heardMs: lock.clockMs };
 
 function todo(lock) {
@@ -136,7 +136,7 @@ function todo(lock) {
   ];
 }
 
-/** Those for a lock other than this page's say its name. */
+/** Returns the Release and Break buttons of a holder. They name the lock if it is not this page's lock. */
 function buttons(holder) {
   const what = () => (holder.name === name ? "" : [" ", said(holder.name)]);
   return h(
@@ -149,7 +149,7 @@ function buttons(holder) {
 
 const button = (text, onclick, kind = "") => h("button", { type: "button", class: kind, onclick }, text);
 
-// -- the rest
+// -- holders and waiters
 
 const row = (label, value) => (value ? [h("dt", {}, label), h("dd", {}, value)] : "");
 

@@ -1,4 +1,4 @@
-// The first page: which locks are held, and for which of them somebody waits.
+// The console's front page, which lists the held locks and those that have waiters.
 
 import { take } from "./actions.js";
 import { awaited, list, lockPage } from "./api.js";
@@ -11,9 +11,9 @@ const WAITS = 5;
 const PARTS_MAX = 25;
 
 const search = byId("search");
-const pages = [""]; // where each page begins, up to this one
+const pages = [""]; // The start cursor of each page up to the current one.
 
-/** What the form asks for. */
+/** Returns the values of the search form. */
 const wanted = () => Object.fromEntries(new FormData(search));
 
 let turns = 0;
@@ -31,13 +31,13 @@ async function pageWithWaits(prefix) {
   return { ...page, waits };
 }
 
-/** The prefix to ask for. A token for some names alone may ask within its own prefixes; null: this is none of them. */
+/** Narrows a search prefix to one that the user's access token allows, or returns null if there is none. */
 function within(prefix) {
   if (!isBound() || node.prefixes.some((own) => prefix.startsWith(own))) return prefix;
   return node.prefixes.find((own) => own.startsWith(prefix)) ?? null;
 }
 
-/** One page. Where a filter leaves little of each part of the list, several parts make a page. */
+/** Loads one page of rows. With a selective filter, this may take several List calls. */
 async function rowsOfPage(prefix) {
   const { owner, mode } = wanted();
   const [holders, waiters] = [[], []];

@@ -1,4 +1,4 @@
-// Sessions: leases that many locks of one program share.
+// The sessions page, which lists open sessions and can close them.
 
 import { ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";

@@ -1,14 +1,14 @@
-// The cluster's clock, and times as people read them.
+// Tracks the cluster clock, and formats times and numbers for display.
 
 let ahead = -Infinity;
 
-/** Each answer tells the cluster's clock. A node that lags tells an older one: the latest counts. */
+/** Updates the estimate of the cluster clock from a response. A lagging node reports an old time, so the latest wins. */
 export function heard(clockMs) {
   const clock = Number(clockMs);
   if (clock) ahead = Math.max(ahead, clock - performance.now());
 }
 
-/** The cluster's clock now. */
+/** Returns the estimated current time on the cluster clock, in milliseconds. */
 export const clock = () => (ahead === -Infinity ? 0 : ahead + performance.now());
 
 const UNITS = [
@@ -18,7 +18,7 @@ const UNITS = [
   ["s", 1],
 ];
 
-/** In the two largest units: 2 min 5 s. Its blanks break no line. */
+/** Formats a duration in its two largest units, such as "2 min 5 s", with non-breaking spaces. */
 export function duration(ms) {
   const seconds = Math.max(0, Math.round(ms / 1000));
   const first = UNITS.findIndex(([, size]) => seconds >= size);
@@ -35,10 +35,10 @@ export function duration(ms) {
 
 const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
-/** When it was by this computer's clock. */
+/** Formats a time on the cluster clock as a local date and time. */
 export const moment = (clockMs) => MOMENT.format(new Date(Date.now() - (clock() - Number(clockMs))));
 
 export const wallMoment = (unixMs) => MOMENT.format(new Date(Number(unixMs)));
 
-/** Large numbers with their thousands apart. */
+/** Formats a number with thousands separators. */
 export const count = (number) => Number(number).toLocaleString();

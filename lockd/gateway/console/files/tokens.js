@@ -1,4 +1,4 @@
-// Who may call the cluster: tokens are made, listed and revoked here.
+// The tokens page, which creates, lists and revokes access tokens.
 
 import { Problem, ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
@@ -26,7 +26,7 @@ async function load() {
 }
 
 function show(tokens) {
-  const isOpen = !node.identity; // nobody is asked who they are
+  const isOpen = !node.identity; // The cluster has no authentication.
   byId("make").hidden = !tokens || isOpen;
   byId("table").hidden = !tokens?.length;
   byId("none").hidden = Boolean(tokens?.length);
@@ -66,7 +66,7 @@ function revoke(token) {
   );
 }
 
-/** Like those that the command line makes. */
+/** Returns a random secret in the same format as `lockd token create`. */
 function secretMade() {
   const text = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32))));
   return `lockd_${text.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`;
