@@ -55,7 +55,7 @@ export function take(name, done) {
   ];
   dialog("Take a lock", fields, "Take it", async (given, closed) => {
     localStorage.setItem(NAME, given.owner);
-    const answer = await takeOrUndo(given, closed);
+    const answer = await acquireOrCancel(given, closed);
     if (answer.acquired) {
       tell(["You hold ", said(given.name), "."]);
     } else {
@@ -67,15 +67,15 @@ export function take(name, done) {
   });
 }
 
-const ACTS_WITHIN_MS = 240_000;
+const REQUEST_LIFETIME_MS = 240_000;
 
 /** Acquires a lock. If no response arrives, it cancels the request, so that no lock is held unnoticed. */
-async function takeOrUndo(wanted, closed) {
+async function acquireOrCancel(wanted, closed) {
   const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
-  const request = { id, notAfterMs: Math.round(clock()) + ACTS_WITHIN_MS };
+  const request = { id, notAfterMs: Math.round(clock()) + REQUEST_LIFETIME_MS };
   try {
     const silenceMs = Number(wanted.waitMs) + 15_000;
-    return await ask("POST", "lock", { body: { ...wanted, request }, silenceMs, given: closed });
+    return await ask("POST", "lock", { body: { ...wanted, request }, silenceMs, signal: closed });
   } catch (problem) {
     if (problem.status === 0 || problem.status === 504) ask("POST", "cancel", { body: { request } }).catch(() => {});
     throw problem;
@@ -92,7 +92,7 @@ export function release(holder, done) {
   );
   dialog(["Release ", said(holder.name), "?"], text, "Release", async () => {
     const answer = await ask("POST", "unlock", { body: { token: holder.token, name: holder.name } });
-    told(answer, holder, "is released");
+    report(answer, holder, "is released");
     done();
   });
 }
@@ -118,14 +118,14 @@ export function breakHold(holder, done) {
     async (given) => {
       localStorage.setItem(NAME, given.owner);
       const body = { token: holder.token, name: holder.name, force: true, ...given };
-      told(await ask("POST", "unlock", { body }), holder, "is broken");
+      report(await ask("POST", "unlock", { body }), holder, "is broken");
       done();
     },
     "danger",
   );
 }
 
-function told(answer, holder, what) {
+function report(answer, holder, what) {
   if (answer.released) tell([said(holder.name), ` ${what}.`]);
   else tell([said(holder.name), " had been released already. Nothing was changed."], "failed");
 }

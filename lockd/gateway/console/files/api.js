@@ -1,7 +1,7 @@
 // A client for the JSON API. The access token, if one is required, is kept until the tab is closed.
 
 import { SILENT } from "./home.js";
-import { heard } from "./times.js";
+import { syncClock } from "./times.js";
 
 // A proxy may serve several consoles from one origin, each under its own prefix. They must not share a token.
 const TOKEN = `lockd.token ${new URL("..", location.href).pathname}`;
@@ -24,24 +24,24 @@ export class Problem extends Error {
   }
 }
 
-const SILENCE_MS = 15_000;
+const TIMEOUT_MS = 15_000;
 
 /** Makes an API call and returns the response, or throws a Problem. `signal` lets the caller abort it. */
-export async function ask(verb, path, { query = {}, body, silenceMs = SILENCE_MS, given } = {}) {
+export async function ask(verb, path, { query = {}, body, silenceMs = TIMEOUT_MS, signal } = {}) {
   const fields = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== undefined));
   const headers = bearer();
   if (body) headers["Content-Type"] = "application/json";
   const url = `../v1/${path}${fields.size ? `?${fields}` : ""}`;
   let answer, found;
   try {
-    const signal = AbortSignal.any([AbortSignal.timeout(silenceMs), ...(given ? [given] : [])]);
+    signal = AbortSignal.any([AbortSignal.timeout(silenceMs), ...(signal ? [signal] : [])]);
     answer = await fetch(url, { method: verb, headers, body: body && JSON.stringify(body), signal, cache: "no-store" });
     found = await answer.json();
   } catch {
     throw new Problem(0, "", SILENT, "");
   }
   if (!answer.ok) throw new Problem(answer.status, found.reason ?? "", found.title ?? "It failed", found.detail ?? "");
-  heard(found.clockMs);
+  syncClock(found.clockMs);
   return found;
 }
 
@@ -62,7 +62,7 @@ async function read(path, query) {
 /** Returns the node's metrics in Prometheus' text format, or an empty string if they are unavailable. */
 export async function metrics() {
   try {
-    const answer = await fetch("../metrics", { headers: bearer(), signal: AbortSignal.timeout(SILENCE_MS) });
+    const answer = await fetch("../metrics", { headers: bearer(), signal: AbortSignal.timeout(TIMEOUT_MS) });
     return answer.ok ? await answer.text() : "";
   } catch {
     return "";

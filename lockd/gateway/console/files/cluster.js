@@ -6,7 +6,7 @@ import { isBound, live, node } from "./frame.js";
 import { series } from "./chart.js";
 import { count, duration, wallMoment } from "./times.js";
 
-const LOOK_MS = 2000;
+const POLL_MS = 2000;
 
 const CHARTS = [
   series("Locks granted a second", (seen) => [seen.granted, performance.now() / 1000]),
@@ -143,4 +143,4 @@ function own() {
   ];
 }
 
-live(load, show, LOOK_MS);
+live(load, show, POLL_MS);

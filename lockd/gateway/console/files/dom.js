@@ -29,23 +29,23 @@ const LISTENERS = ["onclick", "onchange", "oninput", "onsubmit"];
 /** Updates the children of `parent` to match the given ones. Unchanged nodes are kept, which preserves focus and
  *  selection. An element with a key is matched by that key, even if it has moved.
  */
-export function put(place, ...children) {
+export function put(parent, ...children) {
   const fresh = document.createElement("div");
   fresh.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
-  alignChildren(place, fresh);
+  alignChildren(parent, fresh);
 }
 
-function alignChildren(place, fresh) {
-  const keyed = new Map([...place.childNodes].filter((node) => node.key !== undefined).map((node) => [node.key, node]));
-  let next = place.firstChild;
+function alignChildren(parent, fresh) {
+  const keyed = new Map([...parent.childNodes].filter((node) => node.key !== undefined).map((node) => [node.key, node]));
+  let next = parent.firstChild;
   for (const wanted of [...fresh.childNodes]) {
     let found = wanted.key === undefined ? next : keyed.get(wanted.key);
     if (!found || found.key !== wanted.key || found.nodeName !== wanted.nodeName) {
-      place.insertBefore(wanted, next);
+      parent.insertBefore(wanted, next);
       continue;
     }
     if (found === next) next = next.nextSibling;
-    else place.insertBefore(found, next);
+    else parent.insertBefore(found, next);
     align(found, wanted);
   }
   while (next) {
@@ -71,13 +71,13 @@ function align(old, wanted) {
 }
 
 // Invisible characters and those that change the text direction. They are displayed as code points.
-const UNSEEN = /([\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\u{e0000}-\u{e007f}])/u;
+const INVISIBLE = /([\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\u{e0000}-\u{e007f}])/u;
 
 /** Returns an element for text from a user, such as a name or a reason, with its text direction isolated. */
 export function said(text, props) {
-  const parts = text.split(UNSEEN).filter((part) => part !== "");
+  const parts = text.split(INVISIBLE).filter((part) => part !== "");
   const shown = parts.map((part) => {
-    if (!UNSEEN.test(part)) return part;
+    if (!INVISIBLE.test(part)) return part;
     const number = part.codePointAt(0).toString(16).toUpperCase().padStart(4, "0");
     return h("span", { class: "unseen", title: "a character that is not seen" }, `U+${number}`);
   });

@@ -33,19 +33,18 @@ export function tell(text, kind = "done") {
 }
 
 const TICK_MS = 1000;
-const NO_NEWS_MS = 3000;
 
 /** Polls `load` while the page is visible. Its result is passed to `show` every second, to keep durations current.
  *  Returns a function that reloads immediately.
  */
 export function live(load, show, everyMs = 2000) {
   let found,
-    heardAt = 0,
+    loadedAt = 0,
     asked = 0,
     problem = null,
     timer = 0;
 
-  async function look() {
+  async function poll() {
     clearTimeout(timer);
     const mine = ++asked;
     const began = performance.now();
@@ -54,7 +53,7 @@ export function live(load, show, everyMs = 2000) {
       const [news, seen] = await Promise.all([load(), status()]);
       if (mine !== asked) return;
       node = seen;
-      [found, heardAt, problem] = [news, performance.now(), null];
+      [found, loadedAt, problem] = [news, performance.now(), null];
     } catch (error) {
       if (mine !== asked) return;
       if (!(error instanceof Problem)) throw error;
@@ -62,29 +61,29 @@ export function live(load, show, everyMs = 2000) {
     } finally {
       if (mine === asked && !document.hidden) {
         // A slow node is polled less often.
-        timer = setTimeout(look, Math.max(everyMs, 10 * (performance.now() - began)));
+        timer = setTimeout(poll, Math.max(everyMs, 10 * (performance.now() - began)));
       }
     }
     draw();
   }
 
   function draw() {
-    drawState(problem, heardAt);
+    drawState(problem, loadedAt);
     if (found !== undefined) show(found);
     document.body.classList.toggle("old", problem !== null && found !== undefined);
   }
 
-  document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : look()));
-  addEventListener("lockd:signed", look);
+  document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : poll()));
+  addEventListener("lockd:signed", poll);
   setInterval(() => document.hidden || draw(), TICK_MS);
-  look();
-  return look;
+  poll();
+  return poll;
 }
 
-function drawState(problem, heardAt) {
+function drawState(problem, loadedAt) {
   drawWho();
   const trouble = byId("trouble");
-  const what = problem ? failed(problem, heardAt) : node && uneasy(node);
+  const what = problem ? failed(problem, loadedAt) : node && uneasy(node);
   trouble.hidden = !what;
   put(trouble, what ?? []);
   const wantsToken = problem?.status === 401;
@@ -94,15 +93,15 @@ function drawState(problem, heardAt) {
 }
 
 /** Returns text that a screen reader announces once, even if the text around it changes every second. */
-const loud = (text) => h("strong", { role: "alert" }, text);
+const alertText = (text) => h("strong", { role: "alert" }, text);
 
-function failed(problem, heardAt) {
+function failed(problem, loadedAt) {
   if (problem.status === 401) {
-    return [loud(`${ASKS} asks who you are. `), signInButton("Enter a token")];
+    return [alertText(`${ASKS} asks who you are. `), signInButton("Enter a token")];
   }
-  const age = heardAt ? ` What you see is ${duration(performance.now() - heardAt)} old.` : "";
-  if (problem.status !== 0) return [loud(problem.message), `.${age}`];
-  return [loud(`${problem.message}.`), `${age} It is asked again all the time. `, elsewhere(node)];
+  const age = loadedAt ? ` What you see is ${duration(performance.now() - loadedAt)} old.` : "";
+  if (problem.status !== 0) return [alertText(problem.message), `.${age}`];
+  return [alertText(`${problem.message}.`), `${age} It is asked again all the time. `, elsewhere(node)];
 }
 
 function drawWho() {

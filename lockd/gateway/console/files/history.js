@@ -13,7 +13,7 @@ const ENDS = {
 };
 
 /** Returns a lock's finished holds and waits, newest first, or null if the user may not see them. */
-export async function pastOf(name) {
+export async function loadHistory(name) {
   try {
     const found = await ask("GET", "history", { query: { name, limit: ROWS } });
     return found.entries.filter((entry) => entry.end !== "EVENT_UNSPECIFIED");
@@ -23,7 +23,7 @@ export async function pastOf(name) {
   }
 }
 
-export function showPast(entries) {
+export function showHistory(entries) {
   byId("history-part").hidden = !entries?.length;
   put(byId("history"), (entries ?? []).map(line));
 }

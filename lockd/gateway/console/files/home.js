@@ -25,9 +25,9 @@ export function uneasy(node) {
 
 /** Returns links to this page on the other nodes. `node` is null if this node has never responded. */
 export function elsewhere(node) {
-  const places = (node?.peers ?? []).filter((peer) => peer.httpAddress);
+  const peers = (node?.peers ?? []).filter((peer) => peer.httpAddress);
   const page = location.pathname.split("/").pop(); // The links go to the nodes directly, without a proxy's prefix.
-  const links = places.map((peer) => {
+  const links = peers.map((peer) => {
     const href = `${location.protocol}//${peer.httpAddress}/ui/${page}${location.search}`;
     return [" ", h("a", { href }, `Node ${peer.nodeId}`)];
   });

@@ -5,11 +5,11 @@ import { get, lockPage } from "./api.js";
 import { chainOf } from "./chain.js";
 import { byId, h, put, said } from "./dom.js";
 import { live, may } from "./frame.js";
-import { pastOf, showPast } from "./history.js";
+import { loadHistory, showHistory } from "./history.js";
 import { clock, count, duration, moment } from "./times.js";
 
 const name = new URLSearchParams(location.search).get("name") ?? "";
-const LOOK_MS = 1000;
+const POLL_MS = 1000;
 const MORE_EVERY_MS = 5000;
 
 let chain = new Map();
@@ -22,7 +22,7 @@ async function load() {
   const lock = await get(name);
   const holders = lock.holders.map((each) => each.token).join();
   if (holders !== heldBy || performance.now() - moreAt > MORE_EVERY_MS) {
-    [chain, past] = await Promise.all([chainOf(name, lock), pastOf(name)]);
+    [chain, past] = await Promise.all([chainOf(name, lock), loadHistory(name)]);
     [heldBy, moreAt] = [holders, performance.now()];
   }
   return lock;
@@ -32,12 +32,12 @@ function show(lock) {
   put(byId("answer"), answer(lock));
   put(byId("todo"), todo(lock));
   const root = lock.holders.length && rootOf(lock).holder.token;
-  const cards = lock.holders.map((each) => holderCard(each, { heardMs: lock.clockMs, isRoot: each.token === root }));
+  const cards = lock.holders.map((each) => holderCard(each, { readAtMs: lock.clockMs, isRoot: each.token === root }));
   put(byId("holders"), cards);
   byId("holders-part").hidden = !lock.holders.length;
   put(byId("queue"), lock.waiters.map(waiterRow));
   byId("queue-part").hidden = !lock.waiters.length;
-  showPast(past);
+  showHistory(past);
   const more = lock.waitersCount - lock.waiters.length;
   byId("queue-more").textContent = more > 0 ? `and ${count(more)} more` : "";
 }
@@ -47,7 +47,7 @@ const who = (each) => h("strong", {}, said(each.owner || "somebody without a nam
 const linked = (other) => h("a", { href: lockPage(other) }, said(other));
 const because = (each) => (each.reason ? [" (", said(each.reason), ")"] : "");
 const heldFor = (holder) => duration(clock() - Number(holder.acquiredMs));
-const leftOf = (holder, heardMs) => Number(heardMs) + Number(holder.leaseRemainingMs) - clock();
+const leftOf = (holder, readAtMs) => Number(readAtMs) + Number(holder.leaseRemainingMs) - clock();
 
 // -- the summary
 
@@ -101,12 +101,12 @@ function roots(lock, seen = new Set()) {
     if (seen.has(holder.token)) return [];
     seen.add(holder.token);
     const waits = waitsOf(holder);
-    return waits.length ? waits.flatMap((each) => roots(each.lock, seen)) : [{ holder, heardMs: lock.clockMs }];
+    return waits.length ? waits.flatMap((each) => roots(each.lock, seen)) : [{ holder, readAtMs: lock.clockMs }];
   });
 }
 
 /** Returns the holder that ultimately blocks this lock, with the clock of its response. */
-const rootOf = (lock) => roots(lock)[0] ?? { holder: lock.holders[0], heardMs: lock.clockMs };
+const rootOf = (lock) => roots(lock)[0] ?? { holder: lock.holders[0], readAtMs: lock.clockMs };
 
 function todo(lock) {
   if (!lock.holders.length) {
@@ -114,13 +114,13 @@ function todo(lock) {
       ? h(
           "p",
           { class: "buttons" },
-          button("Take it…", () => take(name, look), "main"),
+          button("Take it…", () => take(name, reload), "main"),
         )
       : "";
   }
-  const { holder, heardMs } = rootOf(lock);
+  const { holder, readAtMs } = rootOf(lock);
   const it = () => (holder.name === name ? "it" : linked(holder.name));
-  const left = duration(leftOf(holder, heardMs));
+  const left = duration(leftOf(holder, readAtMs));
   return [
     h("h2", {}, lock.waitersCount ? "What to do" : "If you need it"),
     h(
@@ -142,8 +142,8 @@ function buttons(holder) {
   return h(
     "p",
     { class: "buttons" },
-    may("LOCK") && button(["Release", what(), "…"], () => release(holder, look)),
-    may("ADMIN") && button(["Break", what(), "…"], () => breakHold(holder, look), "danger"),
+    may("LOCK") && button(["Release", what(), "…"], () => release(holder, reload)),
+    may("ADMIN") && button(["Break", what(), "…"], () => breakHold(holder, reload), "danger"),
   );
 }
 
@@ -153,13 +153,13 @@ const button = (text, onclick, kind = "") => h("button", { type: "button", class
 
 const row = (label, value) => (value ? [h("dt", {}, label), h("dd", {}, value)] : "");
 
-function holderCard(holder, { heardMs, isRoot }) {
+function holderCard(holder, { readAtMs, isRoot }) {
   const metadata = Object.entries(holder.metadata).map(([key, value]) => [said(key), ": ", said(value), h("br")]);
   return h(
     "li",
     { key: holder.token, class: "card" },
     h("h3", {}, said(holder.owner || "somebody without a name")),
-    Number(holder.ttlMs) ? ending(leftOf(holder, heardMs), Number(holder.ttlMs)) : h("p", {}, "until it is released"),
+    Number(holder.ttlMs) ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs)) : h("p", {}, "until it is released"),
     h(
       "dl",
       {},
@@ -191,4 +191,4 @@ function waiterRow(waiter) {
 
 document.title = `${name} · lockd`;
 put(byId("name"), said(name));
-const look = live(load, show, LOOK_MS);
+const reload = live(load, show, POLL_MS);

@@ -8,7 +8,7 @@ import { clock, count, duration, moment } from "./times.js";
 
 const ROWS = 50;
 const WAITS = 5;
-const PARTS_MAX = 25;
+const CALLS_MAX = 25;
 
 const search = byId("search");
 const pages = [""]; // The start cursor of each page up to the current one.
@@ -16,12 +16,12 @@ const pages = [""]; // The start cursor of each page up to the current one.
 /** Returns the values of the search form. */
 const wanted = () => Object.fromEntries(new FormData(search));
 
-let turns = 0;
+let navigations = 0;
 
 async function load() {
-  const mine = turns;
+  const mine = navigations;
   const found = await pageWithWaits(within(wanted().prefix));
-  if (mine === turns) document.body.classList.remove("looking");
+  if (mine === navigations) document.body.classList.remove("looking");
   return found;
 }
 
@@ -42,7 +42,7 @@ async function rowsOfPage(prefix) {
   const { owner, mode } = wanted();
   const [holders, waiters] = [[], []];
   let after = pages.at(-1);
-  for (let looked = 0; looked < PARTS_MAX; looked++) {
+  for (let calls = 0; calls < CALLS_MAX; calls++) {
     const limit = ROWS - holders.length;
     const found = await list({ prefix, owner, mode, after, limit, withWaiters: true });
     holders.push(...found.holders);
@@ -73,7 +73,7 @@ function show({ rows, next, waits }) {
   byId("none").textContent = isSearched ? "No lock that is held fits this search." : "No lock is held.";
   byId("first").disabled = byId("previous").disabled = pages.length === 1;
   byId("next").disabled = !next;
-  byId("next").onclick = () => turn(() => pages.push(next));
+  byId("next").onclick = () => navigate(() => pages.push(next));
   byId("pages").hidden = pages.length === 1 && !next;
   byId("page").textContent = `Page ${count(pages.length)}`;
   byId("take").hidden = !may("LOCK");
@@ -130,19 +130,19 @@ for (const [name, value] of new URLSearchParams(location.search)) {
   if (search.elements[name]) search.elements[name].value = value;
 }
 
-const look = live(load, show);
+const reload = live(load, show);
 
-function turn(change) {
+function navigate(change) {
   change();
-  turns++;
+  navigations++;
   document.body.classList.add("looking");
-  look();
+  reload();
 }
 
 function searched() {
   const fields = new URLSearchParams(Object.entries(wanted()).filter(([, value]) => value && value !== "ANY_MODE"));
   history.replaceState(null, "", fields.size ? `?${fields}` : location.pathname);
-  turn(() => pages.splice(1));
+  navigate(() => pages.splice(1));
 }
 
 let typed = 0;
@@ -154,6 +154,6 @@ search.onsubmit = (event) => {
   event.preventDefault();
   searched();
 };
-byId("previous").onclick = () => turn(() => pages.pop());
-byId("first").onclick = () => turn(() => pages.splice(1));
-byId("take").onclick = () => take(wanted().prefix ?? "", look);
+byId("previous").onclick = () => navigate(() => pages.pop());
+byId("first").onclick = () => navigate(() => pages.splice(1));
+byId("take").onclick = () => take(wanted().prefix ?? "", reload);

@@ -21,11 +21,11 @@ function show({ sessions, next, clockMs }) {
   byId("page").textContent = `Page ${count(pages.length)}`;
   byId("first").disabled = byId("previous").disabled = pages.length === 1;
   byId("next").disabled = next === "0";
-  byId("next").onclick = () => turn(() => pages.push(next));
+  byId("next").onclick = () => navigate(() => pages.push(next));
 }
 
-function line(session, heardMs) {
-  const left = Number(heardMs) + Number(session.leaseRemainingMs) - clock();
+function line(session, readAtMs) {
+  const left = Number(readAtMs) + Number(session.leaseRemainingMs) - clock();
   const end = button(session);
   return h(
     "tr",
@@ -51,18 +51,18 @@ function close(session) {
     async () => {
       await ask("DELETE", `sessions/${session.sessionId}`);
       tell(["The session of ", said(session.owner || "somebody"), " has ended."]);
-      look();
+      reload();
     },
     "danger",
   );
 }
 
-const look = live(load, show);
+const reload = live(load, show);
 
-function turn(change) {
+function navigate(change) {
   change();
-  look();
+  reload();
 }
 
-byId("previous").onclick = () => turn(() => pages.pop());
-byId("first").onclick = () => turn(() => pages.splice(1));
+byId("previous").onclick = () => navigate(() => pages.pop());
+byId("first").onclick = () => navigate(() => pages.splice(1));

@@ -3,7 +3,7 @@
 let ahead = -Infinity;
 
 /** Updates the estimate of the cluster clock from a response. A lagging node reports an old time, so the latest wins. */
-export function heard(clockMs) {
+export function syncClock(clockMs) {
   const clock = Number(clockMs);
   if (clock) ahead = Math.max(ahead, clock - performance.now());
 }
@@ -24,13 +24,13 @@ export function duration(ms) {
   const first = UNITS.findIndex(([, size]) => seconds >= size);
   if (first === -1) return "0\u00a0s";
   const [unit, size] = UNITS[first];
-  const said = [`${Math.floor(seconds / size)}\u00a0${unit}`];
+  const parts = [`${Math.floor(seconds / size)}\u00a0${unit}`];
   if (first + 1 < UNITS.length) {
     const [smaller, its] = UNITS[first + 1];
     const rest = Math.floor((seconds % size) / its);
-    if (rest) said.push(`${rest}\u00a0${smaller}`);
+    if (rest) parts.push(`${rest}\u00a0${smaller}`);
   }
-  return said.join("\u00a0");
+  return parts.join("\u00a0");
 }
 
 const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });

@@ -12,7 +12,7 @@ async function load() {
   const tokens = [];
   let after = "0";
   try {
-    for (let looked = 0; looked < PAGES_MAX; looked++) {
+    for (let calls = 0; calls < PAGES_MAX; calls++) {
       const page = await ask("GET", "tokens", { query: { after, limit: 100 } });
       tokens.push(...page.tokens);
       after = page.next;
@@ -60,14 +60,14 @@ function revoke(token) {
     async () => {
       await ask("DELETE", `tokens/${token.tokenId}`);
       tell(["The token of ", said(token.name), " is revoked."]);
-      look();
+      reload();
     },
     "danger",
   );
 }
 
 /** Returns a random secret in the same format as `lockd token create`. */
-function secretMade() {
+function newSecret() {
   const text = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(32))));
   return `lockd_${text.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "")}`;
 }
@@ -92,19 +92,19 @@ function make() {
     ),
   ];
   dialog("Make a token", fields, "Make it", async ({ name, role, prefixes }) => {
-    const secret = secretMade();
+    const secret = newSecret();
     const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(secret)));
     const secretSha256 = btoa(String.fromCharCode(...hash));
     const id = btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(16))));
     const request = { id, notAfterMs: Math.round(clock()) + 240_000 };
     const names = prefixes.split(/\s+/).filter(Boolean);
     await ask("POST", "tokens", { body: { name, role, prefixes: names, secretSha256, request } });
-    handOver(name, secret);
-    look();
+    showSecret(name, secret);
+    reload();
   });
 }
 
-function handOver(name, secret) {
+function showSecret(name, secret) {
   const shown = h("input", { readonly: true, value: secret, spellcheck: "false", class: "secret" });
   const fields = [
     h("p", {}, "Copy it now. Nobody can show it again: the cluster keeps its hash alone."),
@@ -121,5 +121,5 @@ function handOver(name, secret) {
   shown.select();
 }
 
-const look = live(load, show, 5000);
+const reload = live(load, show, 5000);
 byId("make").onclick = make;
