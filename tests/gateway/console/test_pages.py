@@ -53,11 +53,11 @@ def row(page: Page, name: str) -> object:
 
 def test_a_lock_is_taken_found_and_released(page: Page, client: LockdClient) -> None:
     page.goto("/")
-    page.get_by_role("button", name="Take a lock").click()
+    page.get_by_role("button", name="Acquire a lock").click()
     page.get_by_label("Lock", exact=True).fill("deploy/shop")
     page.get_by_label("Your name").fill("ann")
-    page.get_by_label("Why").fill("maintenance")
-    page.get_by_role("button", name="Take it").click()
+    page.get_by_label("Reason").fill("maintenance")
+    page.get_by_role("button", name="Acquire", exact=True).click()
     page.get_by_label("Name begins with").fill("deploy/")
     page.get_by_role("link", name="deploy/shop").click()
     expect(page.get_by_text("ann has held this lock")).to_be_visible()
@@ -74,7 +74,7 @@ def test_who_blocks_a_job_is_seen_and_broken(page: Page, client: LockdClient) ->
     page.goto("/ui/lock?name=db%2Fmain")
     expect(page.get_by_text("ada@host1 has held this lock")).to_be_visible()
     page.get_by_role("button", name="Break…").click()
-    page.get_by_label("Why").fill("host1 is gone")
+    page.get_by_label("Reason").fill("host1 is gone")
     page.get_by_label("Your name").fill("ann")
     page.get_by_role("button", name="Break the lock").click()
     expect(page.get_by_text("This lock is free.")).to_be_visible()
@@ -83,7 +83,7 @@ def test_who_blocks_a_job_is_seen_and_broken(page: Page, client: LockdClient) ->
 
 def test_the_list_follows_what_happens(page: Page, client: LockdClient) -> None:
     page.goto("/ui/?prefix=live/")
-    expect(page.get_by_text("No lock that is held fits this search.")).to_be_visible()
+    expect(page.get_by_text("No held locks match this search.")).to_be_visible()
     client.Lock("live/one")
     expect(page.get_by_role("link", name="live/one")).to_be_visible()
     client.Unlock("live/one")
@@ -108,10 +108,10 @@ def test_everybody_can_use_the_pages(chromium: Browser, node: Nodes, client: Loc
     with looking(chromium, node.url(), color_scheme=scheme, viewport={"width": 390, "height": 844}) as page:
         for path, shown in {
             "/ui/": "seen",
-            "/ui/lock?name=seen": "Nobody waits for it.",
+            "/ui/lock?name=seen": "No requests are waiting.",
             "/ui/sessions": "A session is",
-            "/ui/tokens": "This cluster asks nobody",
-            "/ui/cluster": "Node 1 leads.",
+            "/ui/tokens": "Authentication is off",
+            "/ui/cluster": "Node 1 is the leader.",
         }.items():
             page.goto(path)
             expect(page.get_by_text(shown).first).to_be_visible()
@@ -128,8 +128,8 @@ def test_the_first_page_is_small(chromium: Browser, node: Nodes) -> None:
 
 
 def enter(page: Page, secret: str) -> None:
-    page.get_by_label("Token", exact=True).fill(secret)
-    page.get_by_role("button", name="Enter", exact=True).click()
+    page.get_by_label("Access token", exact=True).fill(secret)
+    page.get_by_role("button", name="Sign in", exact=True).click()
 
 
 def test_a_token_opens_what_it_is_for(chromium: Browser, tmp_path: Path) -> None:
@@ -139,21 +139,21 @@ def test_a_token_opens_what_it_is_for(chromium: Browser, tmp_path: Path) -> None
         with looking(chromium, cluster.url(), ignore_https_errors=True) as page:
             page.goto("/")
             enter(page, "not a token of this cluster, at all")
-            expect(page.get_by_text("is not known here")).to_be_visible()
+            expect(page.get_by_text("is not authenticated")).to_be_visible()
             enter(page, cluster.secured.secret("dashboard"))
             expect(page.get_by_role("link", name="db/main")).to_be_visible()
-            expect(page.get_by_role("button", name="Take a lock")).to_be_hidden()
-            page.get_by_role("button", name="Forget the token").click()
+            expect(page.get_by_role("button", name="Acquire a lock")).to_be_hidden()
+            page.get_by_role("button", name="Sign out").click()
             enter(page, cluster.secured.secret("ci"))
             expect(page.get_by_role("link", name="ci/build")).to_be_visible()
             expect(page.get_by_role("link", name="db/main")).to_have_count(0)
-            page.get_by_role("button", name="Forget the token").click()
+            page.get_by_role("button", name="Sign out").click()
             enter(page, cluster.secured.secret("admin"))
             page.get_by_role("link", name="Tokens").click()
-            page.get_by_role("button", name="Make a token").click()
-            page.get_by_label("Who is it for?").fill("backup")
-            page.get_by_role("button", name="Make it").click()
-            secret = page.get_by_label("Token", exact=True).input_value()
+            page.get_by_role("button", name="Create a token").click()
+            page.get_by_label("Name", exact=True).fill("backup")
+            page.get_by_role("button", name="Create", exact=True).click()
+            secret = page.get_by_label("Access token", exact=True).input_value()
             page.get_by_role("button", name="Cancel").click()
             expect(page.get_by_role("row", name="backup")).to_be_visible()
             assert secret.startswith("lockd_")
@@ -183,15 +183,15 @@ def test_a_node_dies(chromium: Browser, tmp_path: Path) -> None:
     with nodes(tmp_path, 3) as cluster, cluster.client() as client, looking(chromium, cluster.url(1)) as page:
         client.Lock("kept")
         page.goto("/ui/cluster")
-        expect(page.get_by_text("3 of 3 nodes are seen")).to_be_visible()
+        expect(page.get_by_text("3 of 3 nodes up")).to_be_visible()
         cluster.kill(3)
-        expect(page.get_by_text("2 of 3 nodes are seen")).to_be_visible()
+        expect(page.get_by_text("2 of 3 nodes up")).to_be_visible()
         cluster.kill(2)
-        expect(page.get_by_text("The cluster has no leader now.")).to_be_visible()
+        expect(page.get_by_text("The cluster has no leader.")).to_be_visible()
         page.goto("/")
         expect(page.get_by_role("link", name="kept")).to_be_visible()
         cluster.kill(1)
-        expect(page.get_by_text("This node does not answer.")).to_be_visible()
+        expect(page.get_by_text("This node is not responding.")).to_be_visible()
         cluster.start()
         cluster.wait_until_whole()
         expect(page.get_by_role("alert")).to_be_hidden()

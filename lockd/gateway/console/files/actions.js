@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { h, said } from "./dom.js";
 import { dialog, field, node, tell } from "./frame.js";
-import { clock } from "./times.js";
+import { clock, plural } from "./times.js";
 
 const NAME = "lockd.name";
 
@@ -14,7 +14,7 @@ const nameField = () =>
   field(
     "Your name",
     h("input", { name: "owner", required: true, maxlength: 256, value: myName(), autocomplete: "name" }),
-    "Others see who did it.",
+    "Shown to other users.",
   );
 
 const MINUTE_MS = 60_000;
@@ -42,26 +42,26 @@ export function take(name, done) {
   const fields = [
     field("Lock", h("input", { name: "name", required: true, maxlength: 512, value: name, spellcheck: "false" })),
     nameField(),
-    field("Why", h("input", { name: "reason", maxlength: 512, placeholder: "maintenance until noon" })),
-    field("For", choice("ttlMs", TIMES), "It is free again after that time."),
+    field("Reason", h("input", { name: "reason", maxlength: 512, placeholder: "maintenance until noon" })),
+    field("Duration", choice("ttlMs", TIMES), "The lock expires after this time."),
     field(
-      "Others may",
+      "Mode",
       choice("mode", [
-        ["not hold it", "EXCLUSIVE"],
-        ["share it", "SHARED"],
+        ["exclusive", "EXCLUSIVE"],
+        ["shared", "SHARED"],
       ]),
     ),
-    field("If it is taken", choice("waitMs", WAITS), "You wait in line as long as this window is open."),
+    field("If the lock is held", choice("waitMs", WAITS), "Closing this dialog ends the wait."),
   ];
-  dialog("Take a lock", fields, "Take it", async (given, closed) => {
+  dialog("Acquire a lock", fields, "Acquire", async (given, closed) => {
     localStorage.setItem(NAME, given.owner);
     const answer = await acquireOrCancel(given, closed);
     if (answer.acquired) {
       tell(["You hold ", said(given.name), "."]);
     } else {
       const [holder] = answer.holders;
-      const by = holder ? [" ", said(holder.owner || "somebody"), " holds it."] : " Others wait for it.";
-      tell(["You did not get ", said(given.name), ".", by], "failed");
+      const by = holder ? [" ", said(holder.owner || "someone"), " holds it."] : " Others are waiting for it.";
+      tell(["Could not acquire ", said(given.name), ".", by], "failed");
     }
     done(given.name);
   });
@@ -87,28 +87,28 @@ export function release(holder, done) {
   const text = h(
     "p",
     {},
-    said(holder.owner || "Somebody"),
-    " holds this lock. Release it if the work that it protects is over. The next in line gets it at once.",
+    said(holder.owner || "Someone"),
+    " holds this lock. Release it only if the protected work has finished. The next waiter gets it immediately.",
   );
   dialog(["Release ", said(holder.name), "?"], text, "Release", async () => {
     const answer = await ask("POST", "unlock", { body: { token: holder.token, name: holder.name } });
-    report(answer, holder, "is released");
+    report(answer, holder, "was released");
     done();
   });
 }
 
 /** Opens the dialog that breaks a lock whose owner has crashed or hangs. */
 export function breakHold(holder, done) {
-  const more =
-    holder.names > 1 ? ` Its holder loses the ${holder.names - 1} other locks that it took with it, too.` : "";
+  const others = plural(holder.names - 1, "other lock", "other locks");
+  const more = holder.names > 1 ? ` The holder also loses ${others} acquired with this one.` : "";
   const fields = [
     h(
       "p",
       {},
-      said(holder.owner || "Somebody"),
-      ` loses the lock at once, and may still be at work. First make sure that it is not, or stop it.${more}`,
+      said(holder.owner || "Someone"),
+      ` loses the lock immediately, but may still be running. Make sure that it has stopped first.${more}`,
     ),
-    field("Why", h("input", { name: "reason", required: true, maxlength: 512 }), "It is recorded, with your name."),
+    field("Reason", h("input", { name: "reason", required: true, maxlength: 512 }), "Recorded with your name."),
     nameField(),
   ];
   dialog(
@@ -118,7 +118,7 @@ export function breakHold(holder, done) {
     async (given) => {
       localStorage.setItem(NAME, given.owner);
       const body = { token: holder.token, name: holder.name, force: true, ...given };
-      report(await ask("POST", "unlock", { body }), holder, "is broken");
+      report(await ask("POST", "unlock", { body }), holder, "was broken");
       done();
     },
     "danger",
@@ -127,5 +127,5 @@ export function breakHold(holder, done) {
 
 function report(answer, holder, what) {
   if (answer.released) tell([said(holder.name), ` ${what}.`]);
-  else tell([said(holder.name), " had been released already. Nothing was changed."], "failed");
+  else tell([said(holder.name), " was already released. Nothing was changed."], "failed");
 }

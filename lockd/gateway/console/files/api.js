@@ -40,7 +40,9 @@ export async function ask(verb, path, { query = {}, body, silenceMs = TIMEOUT_MS
   } catch {
     throw new Problem(0, "", SILENT, "");
   }
-  if (!answer.ok) throw new Problem(answer.status, found.reason ?? "", found.title ?? "It failed", found.detail ?? "");
+  if (!answer.ok) {
+    throw new Problem(answer.status, found.reason ?? "", found.title ?? "The request failed", found.detail ?? "");
+  }
   syncClock(found.clockMs);
   return found;
 }

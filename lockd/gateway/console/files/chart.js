@@ -33,7 +33,7 @@ export function series(title, read, unit = "") {
     const shown = (value) => `${count(Math.round(value * 100) / 100)}${unit}`;
     const since = duration(end - first);
     const line = points.map((point) => `${left(point)},${top(point)}`).join(" ");
-    const text = `${title}: ${shown(last)} now, at most ${shown(most)} in ${since}`;
+    const text = `${title}: ${shown(last)} now, peak ${shown(most)} in the last ${since}`;
     return h(
       "figure",
       { key: title, class: "card" },
@@ -43,7 +43,7 @@ export function series(title, read, unit = "") {
         { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": text, preserveAspectRatio: "none" },
         points.length > 1 && svg("polyline", { points: line }),
       ),
-      h("small", {}, `at most ${shown(most)} in ${since}`),
+      h("small", {}, `peak ${shown(most)} in the last ${since}`),
     );
   }
 

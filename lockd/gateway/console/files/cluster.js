@@ -4,15 +4,15 @@ import { metrics } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
 import { isBound, live, node } from "./frame.js";
 import { series } from "./chart.js";
-import { count, duration, wallMoment } from "./times.js";
+import { count, duration, plural, wallMoment } from "./times.js";
 
 const POLL_MS = 2000;
 
 const CHARTS = [
-  series("Locks granted a second", (seen) => [seen.granted, performance.now() / 1000]),
-  series("Mean wait for a lock", (seen) => [seen.waitedS, seen.waits], " s"),
+  series("Locks granted per second", (seen) => [seen.granted, performance.now() / 1000]),
+  series("Mean wait time", (seen) => [seen.waitedS, seen.waits], " s"),
   series("Locks held", () => Number(node.heldLocks)),
-  series("Requests that wait", () => Number(node.waiters)),
+  series("Requests waiting", () => Number(node.waiters)),
 ];
 
 /** Sums the samples of a metric whose labels contain `label`. */
@@ -39,7 +39,7 @@ function show(seen) {
   put(byId("problems"), problems.map(problemItem));
   put(byId("nodes"), nodes().map(nodeRow));
   byId("lag").textContent =
-    isLeader() || !node.leaderId ? "" : `Node ${node.leaderId} leads: its page says how far the others are behind.`;
+    isLeader() || !node.leaderId ? "" : `Node ${node.leaderId} is the leader. Its page shows each follower's lag.`;
   put(byId("own"), own());
   byId("charts-part").hidden = isBound();
   if (seen !== drawn) for (const chart of CHARTS) chart.add(seen);
@@ -78,35 +78,30 @@ function nodes() {
 function answer() {
   const all = nodes();
   const up = all.filter((each) => each.isUp && !isIgnored(each.id)).length;
-  const majority = Math.floor(all.length / 2) + 1;
-  const spare = up - majority;
-  if (!node.leaderId) {
-    return h(
-      "p",
-      {},
-      h("strong", {}, "No node leads. "),
-      `${up} of ${all.length} nodes are seen from here; ${majority} are needed.`,
-    );
-  }
-  const seen = all.length === 1 ? "This is the only node." : `${up} of ${all.length} nodes are seen from here.`;
-  const more =
-    all.length === 1 ? "" : spare > 0 ? ` ${spare} of them may fail.` : " If one more fails, no lock can be taken.";
-  return h("p", {}, h("strong", {}, `Node ${node.leaderId} leads. `), seen, more);
+  const quorum = Math.floor(all.length / 2) + 1;
+  const summary = (state, text) => h("p", {}, h("strong", {}, `${state}: `), text);
+  const upText = `${up} of ${plural(all.length, "node", "nodes")} up`;
+  if (!node.leaderId) return summary("No leader", `${upText}; a quorum requires ${quorum}.`);
+  const leader = `Node ${node.leaderId} is the leader.`;
+  if (all.length === 1) return summary("Single node", leader);
+  const tolerates =
+    up > quorum ? `tolerates ${plural(up - quorum, "failure", "failures")}` : "cannot tolerate a failure";
+  return summary(up === all.length ? "Healthy" : "Degraded", `${upText}, ${tolerates}. ${leader}`);
 }
 
 function nodeRow({ id, address, http, isHere, isUp, lag }) {
-  const part = id === node.leaderId ? "leads" : isHere ? ({ joining: "joins" }[node.role] ?? "follows") : "follows";
+  const role = isHere ? node.role : id === node.leaderId ? "leader" : "follower";
   const works = isUp && !isIgnored(id);
-  const state = works ? "up" : isUp ? "ignored" : "not seen";
+  const state = works ? "up" : isUp ? "ignored" : "unreachable";
   const label = http ? h("a", { href: `${location.protocol}//${http}/ui/cluster` }, `Node ${id}`) : `Node ${id}`;
   return h(
     "tr",
     { key: id },
-    h("th", { scope: "row" }, label, isHere && " (this one)"),
+    h("th", { scope: "row" }, label, isHere && " (this node)"),
     h("td", { "data-label": "State" }, h("span", { class: `badge ${works ? "good" : "bad"}` }, state)),
-    h("td", { "data-label": "Part" }, works ? part : ""),
-    h("td", { "data-label": "At" }, address),
-    h("td", { "data-label": "Behind the leader" }, lag === null ? "" : lag <= 0 ? "no" : `${count(lag)} entries`),
+    h("td", { "data-label": "Role" }, works ? role : ""),
+    h("td", { "data-label": "Address" }, address),
+    h("td", { "data-label": "Lag" }, lag === null ? "" : lag <= 0 ? "none" : plural(lag, "entry", "entries")),
   );
 }
 
@@ -117,8 +112,8 @@ const row = (label, value) => [h("dt", {}, label), h("dd", {}, value)];
 function totals() {
   return [
     row("Sessions", count(node.sessions)),
-    row("Memory for locks", `about ${megabytes(node.stateBytes)} of ${megabytes(node.stateBytesMax)} MB`),
-    row("Requests remembered", count(node.requestRecords)),
+    row("State size", `about ${megabytes(node.stateBytes)} of ${megabytes(node.stateBytesMax)} MB`),
+    row("Request IDs kept", count(node.requestRecords)),
   ];
 }
 
@@ -128,12 +123,12 @@ function own() {
   return [
     row("Cluster ID", node.clusterId ? h("code", {}, node.clusterId) : "none yet"),
     node.restoredFrom?.length ? row("Restored from", h("code", {}, node.restoredFrom.join(", "))) : [],
-    row("lockd", node.version),
+    row("Version", node.version),
     row("Term", count(node.term)),
     row("Log", `entries ${count(node.firstLogIndex)} to ${count(node.lastLogIndex)}`),
-    row("Applied", count(node.appliedIndex)),
+    row("Applied index", count(node.appliedIndex)),
     isBound() ? [] : totals(),
-    expires ? row("Certificate", `until ${wallMoment(expires)} (${duration(expires - Date.now())})`) : [],
+    expires ? row("Certificate", `expires ${wallMoment(expires)} (in ${duration(expires - Date.now())})`) : [],
     refused.length
       ? row(
           "Refused calls",

@@ -36,7 +36,9 @@ export function put(parent, ...children) {
 }
 
 function alignChildren(parent, fresh) {
-  const keyed = new Map([...parent.childNodes].filter((node) => node.key !== undefined).map((node) => [node.key, node]));
+  const keyed = new Map(
+    [...parent.childNodes].filter((node) => node.key !== undefined).map((node) => [node.key, node]),
+  );
   let next = parent.firstChild;
   for (const wanted of [...fresh.childNodes]) {
     let found = wanted.key === undefined ? next : keyed.get(wanted.key);
@@ -79,7 +81,7 @@ export function said(text, props) {
   const shown = parts.map((part) => {
     if (!INVISIBLE.test(part)) return part;
     const number = part.codePointAt(0).toString(16).toUpperCase().padStart(4, "0");
-    return h("span", { class: "unseen", title: "a character that is not seen" }, `U+${number}`);
+    return h("span", { class: "unseen", title: "invisible character" }, `U+${number}`);
   });
   return h("bdi", { class: "said", ...props }, shown);
 }

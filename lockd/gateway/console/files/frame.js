@@ -97,18 +97,18 @@ const alertText = (text) => h("strong", { role: "alert" }, text);
 
 function failed(problem, loadedAt) {
   if (problem.status === 401) {
-    return [alertText(`${ASKS} asks who you are. `), signInButton("Enter a token")];
+    return [alertText(`${ASKS} requires an access token. `), signInButton("Sign in…")];
   }
-  const age = loadedAt ? ` What you see is ${duration(performance.now() - loadedAt)} old.` : "";
+  const age = loadedAt ? ` The data shown is ${duration(performance.now() - loadedAt)} old.` : "";
   if (problem.status !== 0) return [alertText(problem.message), `.${age}`];
-  return [alertText(`${problem.message}.`), `${age} It is asked again all the time. `, elsewhere(node)];
+  return [alertText(`${problem.message}.`), `${age} Retrying automatically. `, elsewhere(node)];
 }
 
 function drawWho() {
   const who = [];
   if (node) who.push(whose(node));
   if (node?.identity) who.push(said(node.identity));
-  if (token()) who.push(h("button", { type: "button", class: "quiet", onclick: signOut }, "Forget the token"));
+  if (token()) who.push(h("button", { type: "button", class: "quiet", onclick: signOut }, "Sign out"));
   put(
     byId("who"),
     who.map((each) => h("li", {}, each)),
@@ -178,7 +178,7 @@ export function field(label, input, hint) {
 }
 
 function askForToken(problem) {
-  const given = token() ? "The token that you gave is not known here. " : "";
+  const given = token() ? "Your access token is not valid. " : "";
   const input = h("input", {
     name: "token",
     type: "password",
@@ -187,10 +187,10 @@ function askForToken(problem) {
     spellcheck: "false",
   });
   const fields = [
-    h("p", {}, `${problem ? given : ""}Enter a token of the lockd cluster. It is kept for this tab alone.`),
-    field("Token", input, "An admin makes one with: lockd token create NAME --role read"),
+    h("p", {}, `${problem ? given : ""}Enter a lockd access token. It is stored only in this tab.`),
+    field("Access token", input, "An admin can create one with: lockd token create NAME --role read"),
   ];
-  dialog("Who are you?", fields, "Enter", async ({ token: text }) => {
+  dialog("Sign in", fields, "Sign in", async ({ token: text }) => {
     const before = token();
     keepToken(text.trim());
     try {

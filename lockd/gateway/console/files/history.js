@@ -7,7 +7,7 @@ import { duration, wallMoment } from "./times.js";
 const ROWS = 20;
 const ENDS = {
   EVENT_RELEASED: "released",
-  EVENT_EXPIRED: "its time ran out",
+  EVENT_EXPIRED: "expired",
   EVENT_BROKEN: "broken",
   EVENT_LEFT: "left the queue",
 };
@@ -37,10 +37,10 @@ function line(entry) {
   return h(
     "tr",
     { key: `${entry.token} ${entry.revision}` },
-    h("th", { scope: "row" }, said(entry.owner || "somebody")),
-    h("td", { "data-label": "From" }, began ? wallMoment(began) : ""),
-    h("td", { "data-label": "For" }, entry.token === "0" ? "never held it" : duration(held)),
+    h("th", { scope: "row" }, said(entry.owner || "someone")),
+    h("td", { "data-label": "Start" }, began ? wallMoment(began) : ""),
+    h("td", { "data-label": "Held for" }, entry.token === "0" ? "never granted" : duration(held)),
     h("td", { "data-label": "Waited" }, waited ? duration(waited) : ""),
-    h("td", { "data-label": "End" }, ENDS[entry.end] ?? "ended", by, why),
+    h("td", { "data-label": "Outcome" }, ENDS[entry.end] ?? "ended", by, why),
   );
 }

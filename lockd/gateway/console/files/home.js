@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 /** The subject of the sentence that asks for an access token. */
 export const ASKS = "This cluster";
 
-export const SILENT = "This node does not answer";
+export const SILENT = "This node is not responding";
 
 export const status = () => ask("GET", "status");
 
@@ -17,9 +17,9 @@ export const whose = (node) => h("a", { href: "cluster" }, `Node ${node.nodeId}`
 export function uneasy(node) {
   if (node.leaderId) return null;
   return [
-    h("strong", { role: "alert" }, "The cluster has no leader now."),
-    " Locks stay held, but none can be taken or released until a majority of the nodes runs. ",
-    h("a", { href: "cluster" }, "Look at the nodes"),
+    h("strong", { role: "alert" }, "The cluster has no leader."),
+    " Locks stay held, but none can be acquired or released until a quorum of nodes is up. ",
+    h("a", { href: "cluster" }, "View the nodes"),
   ];
 }
 
@@ -31,5 +31,5 @@ export function elsewhere(node) {
     const href = `${location.protocol}//${peer.httpAddress}/ui/${page}${location.search}`;
     return [" ", h("a", { href }, `Node ${peer.nodeId}`)];
   });
-  return ["Meanwhile, the other nodes may serve the same pages. ", h("span", {}, links)];
+  return ["You can try the console of another node. ", h("span", {}, links)];
 }

@@ -6,7 +6,7 @@ import { chainOf } from "./chain.js";
 import { byId, h, put, said } from "./dom.js";
 import { live, may } from "./frame.js";
 import { loadHistory, showHistory } from "./history.js";
-import { clock, count, duration, moment } from "./times.js";
+import { clock, count, duration, moment, plural } from "./times.js";
 
 const name = new URLSearchParams(location.search).get("name") ?? "";
 const POLL_MS = 1000;
@@ -43,7 +43,7 @@ function show(lock) {
 }
 
 const waitsOf = (holder) => chain.get(holder.token) ?? [];
-const who = (each) => h("strong", {}, said(each.owner || "somebody without a name"));
+const who = (each) => h("strong", {}, said(each.owner || "an unnamed owner"));
 const linked = (other) => h("a", { href: lockPage(other) }, said(other));
 const because = (each) => (each.reason ? [" (", said(each.reason), ")"] : "");
 const heldFor = (holder) => duration(clock() - Number(holder.acquiredMs));
@@ -58,15 +58,9 @@ function answer(lock) {
     lock.holdersCount > 1
       ? ` and ${count(lock.holdersCount - 1)} more hold this lock, the first`
       : " has held this lock";
-  const waits = { 0: "Nobody waits for it.", 1: "1 request waits for it." };
+  const waiting = lock.waitersCount ? plural(lock.waitersCount, "request is", "requests are") : "No requests are";
   return [
-    h(
-      "p",
-      {},
-      who(first),
-      `${others} for ${heldFor(first)}. `,
-      waits[lock.waitersCount] ?? `${count(lock.waitersCount)} requests wait for it.`,
-    ),
+    h("p", {}, who(first), `${others} for ${heldFor(first)}. ${waiting} waiting.`),
     reasons(lock.holders, new Set([name])),
   ];
 }
@@ -74,10 +68,10 @@ function answer(lock) {
 function nobodyHolds(lock) {
   const delayMs = Number(lock.delayedUntilMs) - clock();
   if (delayMs > 0) {
-    const text = ` It stays free for ${duration(delayMs)}, since its last holder was lost and may still be at work.`;
-    return [h("strong", {}, "Nobody may have this lock yet."), text];
+    const text = ` It cannot be acquired for ${duration(delayMs)}, because its last holder may still be running.`;
+    return [h("strong", {}, "A lock delay is in effect."), text];
   }
-  return h("strong", {}, lock.waiters.length ? "The next in line is about to get this lock." : "This lock is free.");
+  return h("strong", {}, lock.waiters.length ? "The next waiter is about to get this lock." : "This lock is free.");
 }
 
 /** Returns nested lists of the locks that these holders are waiting for, and of who holds those. */
@@ -87,7 +81,7 @@ function reasons(holders, above) {
       const [first] = lock.holders;
       const by = first ? [", which ", who(first), ` has held for ${heldFor(first)}`, because(first)] : "";
       const deeper = above.has(other) ? "" : reasons(lock.holders, new Set([...above, other]));
-      return h("li", {}, who(holder), " waits for ", linked(other), by, ".", deeper);
+      return h("li", {}, who(holder), " is waiting for ", linked(other), by, ".", deeper);
     }),
   );
   return items.length ? h("ul", { class: "chain" }, items) : "";
@@ -114,7 +108,7 @@ function todo(lock) {
       ? h(
           "p",
           { class: "buttons" },
-          button("Take it…", () => take(name, reload), "main"),
+          button("Acquire…", () => take(name, reload), "main"),
         )
       : "";
   }
@@ -128,8 +122,8 @@ function todo(lock) {
       {},
       h("li", {}, "Ask ", who(holder), " to release ", it(), because(holder), "."),
       Number(holder.ttlMs)
-        ? h("li", {}, `Or wait. If the holder is gone, it is free in ${left}. A holder at work renews it.`)
-        : h("li", {}, "Waiting does not help if the holder is gone: this lock has no time limit."),
+        ? h("li", {}, `Or wait. The lock expires in ${left} unless its holder renews it.`)
+        : h("li", {}, "This lock never expires, so waiting will not help if its holder has crashed."),
       h("li", {}, "Or make sure that the holder has stopped, and break ", it(), "."),
     ),
     buttons(holder),
@@ -158,8 +152,8 @@ function holderCard(holder, { readAtMs, isRoot }) {
   return h(
     "li",
     { key: holder.token, class: "card" },
-    h("h3", {}, said(holder.owner || "somebody without a name")),
-    Number(holder.ttlMs) ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs)) : h("p", {}, "until it is released"),
+    h("h3", {}, said(holder.owner || "an unnamed owner")),
+    Number(holder.ttlMs) ? ending(leftOf(holder, readAtMs), Number(holder.ttlMs)) : h("p", {}, "Never expires"),
     h(
       "dl",
       {},
@@ -167,10 +161,10 @@ function holderCard(holder, { readAtMs, isRoot }) {
       row("Since", `${moment(holder.acquiredMs)}, for ${heldFor(holder)}`),
       row("Mode", holder.mode === "SHARED" ? "shared" : "exclusive"),
       row("Fencing token", holder.token),
-      row("Known as", holder.identity && said(holder.identity)),
+      row("Identity", holder.identity && said(holder.identity)),
       row("Session", holder.sessionId !== "0" && holder.sessionId),
-      row("Locks", holder.names > 1 && `${holder.names}, taken together`),
-      row("Taken", holder.count > 1 && `${holder.count} times`),
+      row("Locks", holder.names > 1 && `${holder.names}, acquired together`),
+      row("Acquired", holder.count > 1 && `${holder.count} times`),
       row("Metadata", metadata.length > 0 && metadata),
     ),
     isRoot ? "" : buttons(holder),
@@ -179,13 +173,13 @@ function holderCard(holder, { readAtMs, isRoot }) {
 
 function ending(left, ttl) {
   const value = Math.max(0, Math.min(left, ttl));
-  const text = left > 0 ? `ends in ${duration(left)} unless it is renewed` : "ends now unless it is renewed";
+  const text = left > 0 ? `Expires in ${duration(left)} unless renewed` : "Expires now unless renewed";
   return h("p", { class: "ending" }, h("meter", { min: 0, max: ttl, value, "aria-hidden": "true" }), text);
 }
 
 function waiterRow(waiter) {
-  const shared = waiter.mode === "SHARED" ? ", to share it" : "";
-  const since = ` has waited for ${duration(clock() - Number(waiter.sinceMs))}${shared}`;
+  const shared = waiter.mode === "SHARED" ? ", in shared mode" : "";
+  const since = ` has been waiting for ${duration(clock() - Number(waiter.sinceMs))}${shared}`;
   return h("li", { key: `${waiter.sinceMs} ${waiter.owner} ${waiter.agent}` }, who(waiter), since, because(waiter));
 }
 

@@ -4,7 +4,7 @@ import { take } from "./actions.js";
 import { awaited, list, lockPage } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
 import { isBound, live, may, node } from "./frame.js";
-import { clock, count, duration, moment } from "./times.js";
+import { clock, count, duration, moment, plural } from "./times.js";
 
 const ROWS = 50;
 const WAITS = 5;
@@ -66,11 +66,11 @@ function show({ rows, next, waits }) {
   put(byId("summary"), isBound() ? bounds() : summary());
   put(byId("awaited"), waits.locks.map(waitLine));
   byId("awaited-part").hidden = !waits.locks.length;
-  byId("awaited-more").textContent = waits.next === "0" ? "" : "These have waited longest. There are more.";
+  byId("awaited-more").textContent = waits.next === "0" ? "" : "Only the longest waits are shown.";
   put(byId("rows"), rows.map(line));
   byId("table").hidden = !rows.length;
   byId("none").hidden = rows.length > 0;
-  byId("none").textContent = isSearched ? "No lock that is held fits this search." : "No lock is held.";
+  byId("none").textContent = isSearched ? "No held locks match this search." : "No locks are held.";
   byId("first").disabled = byId("previous").disabled = pages.length === 1;
   byId("next").disabled = !next;
   byId("next").onclick = () => navigate(() => pages.push(next));
@@ -79,46 +79,40 @@ function show({ rows, next, waits }) {
   byId("take").hidden = !may("LOCK");
 }
 
-const plural = (number, one, many) => `${count(number)} ${Number(number) === 1 ? one : many}`;
-
 function bounds() {
   const own = node.prefixes.map((prefix, index) => [index ? ", " : "", said(prefix)]);
-  return h("span", {}, "You see locks whose names begin with ", own);
+  return h("span", {}, "Your access token is restricted to names that begin with ", own);
 }
 
 function summary() {
   const waiting = Number(node.waiters);
   return [
-    h("span", {}, plural(node.heldLocks, "lock is held", "locks are held")),
-    h(
-      "span",
-      { class: waiting ? "waits" : "" },
-      waiting ? plural(waiting, "request waits", "requests wait") : "nobody waits",
-    ),
+    h("span", {}, plural(node.heldLocks, "lock held", "locks held")),
+    h("span", { class: waiting ? "waits" : "" }, plural(waiting, "request waiting", "requests waiting")),
   ];
 }
 
 function waitLine({ name, waitersCount, sinceMs, holder, holdersCount }) {
   const others = holdersCount > 1 ? ` and ${count(holdersCount - 1)} more hold` : " holds";
-  const by = holder ? [h("strong", {}, said(holder.owner || "Somebody")), `${others} `] : "Nobody holds ";
+  const by = holder ? [h("strong", {}, said(holder.owner || "Someone")), `${others} `] : "No one holds ";
   const since = duration(clock() - Number(sinceMs));
   const waits =
     waitersCount === 1
-      ? `1 request has waited for it for ${since}.`
-      : `${count(waitersCount)} requests wait for it, the first for ${since}.`;
+      ? `1 request has been waiting for ${since}.`
+      : `${count(waitersCount)} requests are waiting, the oldest for ${since}.`;
   return h("li", { key: name }, by, h("a", { href: lockPage(name) }, said(name)), `. ${waits}`);
 }
 
 function line({ name, holders, waiters }) {
   const [first] = holders;
   const others = holders.length > 1 ? ` and ${count(holders.length - 1)} more` : "";
-  const waits = waiters.length ? h("span", { class: "badge waits" }, plural(waiters.length, "waits", "wait")) : "";
+  const waits = waiters.length ? h("span", { class: "badge waits" }, `${count(waiters.length)} waiting`) : "";
   return h(
     "tr",
     { key: name },
     h("th", { scope: "row" }, h("a", { href: lockPage(name) }, said(name, { title: name }))),
-    h("td", { "data-label": "Held by" }, first ? [said(first.owner || "somebody"), others] : "nobody now"),
-    h("td", { "data-label": "For", title: first && moment(first.acquiredMs) }, first ? age(first) : ""),
+    h("td", { "data-label": "Owner" }, first ? [said(first.owner || "someone"), others] : "no one"),
+    h("td", { "data-label": "Held for", title: first && moment(first.acquiredMs) }, first ? age(first) : ""),
     h("td", { "data-label": "Mode" }, first?.mode === "SHARED" ? "shared" : first ? "exclusive" : ""),
     h("td", { "data-label": "Queue" }, waits),
   );

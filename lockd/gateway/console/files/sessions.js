@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { byId, h, put, said } from "./dom.js";
 import { dialog, live, may, tell } from "./frame.js";
-import { clock, count, duration } from "./times.js";
+import { clock, count, duration, plural } from "./times.js";
 
 const ROWS = 100;
 const pages = ["0"];
@@ -30,27 +30,28 @@ function line(session, readAtMs) {
   return h(
     "tr",
     { key: session.sessionId },
-    h("th", { scope: "row" }, said(session.owner || session.identity || "somebody")),
+    h("th", { scope: "row" }, said(session.owner || session.identity || "someone")),
     h("td", { "data-label": "Session" }, session.sessionId),
     h("td", { "data-label": "Locks held" }, count(session.holds)),
-    h("td", { "data-label": "Waits" }, count(session.waiters)),
-    h("td", { "data-label": "Ends unless kept alive" }, `in ${duration(left)}`),
+    h("td", { "data-label": "Waiting" }, count(session.waiters)),
+    h("td", { "data-label": "Expires in" }, duration(left)),
     h("td", {}, may("LOCK") && end),
   );
 }
 
-const button = (session) => h("button", { type: "button", class: "danger", onclick: () => close(session) }, "End…");
+const button = (session) => h("button", { type: "button", class: "danger", onclick: () => close(session) }, "Close…");
 
 function close(session) {
-  const text = `Its ${count(session.holds)} locks are released at once, and its ${count(session.waiters)} waits end.`;
+  const [locks, requests] = [plural(session.holds, "lock", "locks"), plural(session.waiters, "request", "requests")];
+  const text = `This releases ${locks} immediately and removes ${requests} from the queues.`;
   const more = " First make sure that the program has stopped.";
   dialog(
-    ["End the session of ", said(session.owner || "somebody"), "?"],
+    ["Close the session of ", said(session.owner || "someone"), "?"],
     h("p", {}, text, more),
-    "End it",
+    "Close the session",
     async () => {
       await ask("DELETE", `sessions/${session.sessionId}`);
-      tell(["The session of ", said(session.owner || "somebody"), " has ended."]);
+      tell(["The session of ", said(session.owner || "someone"), " was closed."]);
       reload();
     },
     "danger",

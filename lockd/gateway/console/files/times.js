@@ -2,7 +2,7 @@
 
 let ahead = -Infinity;
 
-/** Updates the estimate of the cluster clock from a response. A lagging node reports an old time, so the latest wins. */
+/** Updates the estimated cluster clock from a response. A lagging node reports an old time, so the latest wins. */
 export function syncClock(clockMs) {
   const clock = Number(clockMs);
   if (clock) ahead = Math.max(ahead, clock - performance.now());
@@ -42,3 +42,6 @@ export const wallMoment = (unixMs) => MOMENT.format(new Date(Number(unixMs)));
 
 /** Formats a number with thousands separators. */
 export const count = (number) => Number(number).toLocaleString();
+
+/** Formats a number with the singular or plural noun, such as "1 entry" or "2 entries". */
+export const plural = (number, one, many) => `${count(number)} ${Number(number) === 1 ? one : many}`;

@@ -5,7 +5,7 @@ import { byId, h, put, said } from "./dom.js";
 import { dialog, field, live, node, tell } from "./frame.js";
 import { clock, moment } from "./times.js";
 
-const ROLES = { READ: "look", LOCK: "look, and take locks", ADMIN: "everything" };
+const ROLES = { READ: "inspect locks", LOCK: "also acquire and release locks", ADMIN: "full access" };
 const PAGES_MAX = 100;
 
 async function load() {
@@ -31,10 +31,10 @@ function show(tokens) {
   byId("table").hidden = !tokens?.length;
   byId("none").hidden = Boolean(tokens?.length);
   byId("none").textContent = isOpen
-    ? "This cluster asks nobody who they are, and so has no tokens. The section auth of cluster.yml changes that."
+    ? "Authentication is off, so there are no access tokens. To turn it on, add an auth section to cluster.yml."
     : tokens
-      ? "No tokens were made. Those that cluster.yml declares are not listed."
-      : "Only an admin whose token is for all names may see the tokens.";
+      ? "No access tokens have been created. Tokens declared in cluster.yml are not listed."
+      : "Viewing access tokens requires an unrestricted admin token.";
   put(byId("rows"), (tokens ?? []).map(line));
 }
 
@@ -44,22 +44,22 @@ function line(token) {
     "tr",
     { key: token.tokenId },
     h("th", { scope: "row" }, said(token.name)),
-    h("td", { "data-label": "May" }, ROLES[token.role] ?? token.role),
-    h("td", { "data-label": "Locks that begin with" }, prefixes.length ? prefixes : "all locks"),
-    h("td", { "data-label": "Made" }, moment(token.createdMs), token.createdBy && [" by ", said(token.createdBy)]),
+    h("td", { "data-label": "Role" }, token.role.toLowerCase()),
+    h("td", { "data-label": "Prefixes" }, prefixes.length ? prefixes : "all locks"),
+    h("td", { "data-label": "Created" }, moment(token.createdMs), token.createdBy && [" by ", said(token.createdBy)]),
     h("td", {}, h("button", { type: "button", class: "danger", onclick: () => revoke(token) }, "Revoke…")),
   );
 }
 
 function revoke(token) {
-  const text = h("p", {}, "Whoever uses it is shut out at once. What was done with it stays, locks that are held too.");
+  const text = h("p", {}, "The token stops working immediately. Locks that were acquired with it stay held.");
   dialog(
     ["Revoke token ", String(token.tokenId), " of ", said(token.name), "?"],
     text,
-    "Revoke it",
+    "Revoke",
     async () => {
       await ask("DELETE", `tokens/${token.tokenId}`);
-      tell(["The token of ", said(token.name), " is revoked."]);
+      tell(["The token of ", said(token.name), " was revoked."]);
       reload();
     },
     "danger",
@@ -74,24 +74,26 @@ function newSecret() {
 
 function make() {
   if (!crypto.subtle) {
-    tell("A browser makes tokens over https alone. Use: lockd token create NAME --role ROLE", "failed");
+    tell("Creating a token in the browser requires HTTPS. Use: lockd token create NAME --role ROLE", "failed");
     return;
   }
-  const options = Object.entries(ROLES).map(([value, text]) => h("option", { value }, text));
+  const options = Object.entries(ROLES).map(([value, text]) =>
+    h("option", { value }, `${value.toLowerCase()}: ${text}`),
+  );
   const fields = [
     field(
-      "Who is it for?",
+      "Name",
       h("input", { name: "name", required: true, maxlength: 64, pattern: "[A-Za-z0-9._@:\\-]+" }),
-      "Letters, digits and . _ @ : -",
+      "The caller's identity. Use letters, digits and . _ @ : -",
     ),
-    field("May", h("select", { name: "role" }, options)),
+    field("Role", h("select", { name: "role" }, options)),
     field(
-      "Locks that begin with",
+      "Prefixes",
       h("input", { name: "prefixes", spellcheck: "false" }),
-      "Several with blanks between them. Empty: all locks.",
+      "Lock name prefixes, separated by spaces. Leave empty for all locks.",
     ),
   ];
-  dialog("Make a token", fields, "Make it", async ({ name, role, prefixes }) => {
+  dialog("Create an access token", fields, "Create", async ({ name, role, prefixes }) => {
     const secret = newSecret();
     const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(secret)));
     const secretSha256 = btoa(String.fromCharCode(...hash));
@@ -107,16 +109,16 @@ function make() {
 function showSecret(name, secret) {
   const shown = h("input", { readonly: true, value: secret, spellcheck: "false", class: "secret" });
   const fields = [
-    h("p", {}, "Copy it now. Nobody can show it again: the cluster keeps its hash alone."),
-    field("Token", shown),
+    h("p", {}, "Copy the token now. It cannot be shown again, because the cluster stores only its hash."),
+    field("Access token", shown),
   ];
-  dialog(["The token of ", said(name)], fields, "Copy it, and close", async () => {
+  dialog(["The token of ", said(name)], fields, "Copy and close", async () => {
     try {
       await navigator.clipboard.writeText(secret);
     } catch {
-      throw new Problem(0, "", "This browser lets no page copy. Copy the token by hand, then close this", "");
+      throw new Problem(0, "", "The browser blocked the clipboard. Copy the token manually", "");
     }
-    tell("The token is copied.");
+    tell("The token was copied.");
   });
   shown.select();
 }
