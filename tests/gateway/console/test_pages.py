@@ -179,6 +179,22 @@ def test_the_cluster_page_shows_the_id_and_a_foreign_node(chromium: Browser, nod
         page.unroute_all(behavior="ignoreErrors")
 
 
+@pytest.mark.parametrize("learner", [1, 4], ids=["this node", "another node"])
+def test_a_learner_is_listed_but_does_not_count_towards_the_quorum(page: Page, learner: int) -> None:
+    def with_learner(route: Route) -> None:
+        nodes = [{"nodeId": id, "address": f"db{id}:2080", "connected": True} for id in (1, 2, 3, 4)]
+        members = [each | {"part": "LEARNS" if each["nodeId"] == learner else "VOTES"} for each in nodes]
+        peers = [each for each in nodes if each["nodeId"] not in (1, learner)]
+        changes = {"role": "follower", "leaderId": 2, "peers": peers, "members": members}
+        route.fulfill(json=route.fetch().json() | changes)
+
+    page.route("**/status", with_learner)
+    page.goto("/ui/cluster")
+    expect(page.get_by_role("row", name=f"Node {learner}")).to_contain_text("learner")
+    expect(page.get_by_text("3 of 3 voters up, tolerates 1 failure.")).to_be_visible()
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_a_node_dies(chromium: Browser, tmp_path: Path) -> None:
     with nodes(tmp_path, 3) as cluster, cluster.client() as client, looking(chromium, cluster.url(1)) as page:
         client.Lock("kept")

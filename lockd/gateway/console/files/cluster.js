@@ -61,36 +61,42 @@ const isLeader = () => node.leaderId === node.nodeId;
 const isIgnored = (id) =>
   (node.problems ?? []).some(({ kind, nodeId }) => nodeId === id && ["foreign_node", "rolled_back"].includes(kind));
 
+const learners = () => (node.members ?? []).filter((member) => member.part === "LEARNS");
+const isLearner = (id) => learners().some((member) => member.nodeId === id);
+
 /** Returns a description of every node, including this one, sorted by ID. */
 function nodes() {
   const here = { id: node.nodeId, address: location.hostname, http: "", isHere: true, isUp: true, lag: null };
-  const others = node.peers.map((peer) => ({
+  // The peers are the other voters, so learners have to be added. Status has no lag for them.
+  const otherLearners = learners().filter((member) => member.nodeId !== node.nodeId);
+  const others = [...node.peers, ...otherLearners].map((peer) => ({
     id: peer.nodeId,
     address: peer.address,
     http: peer.httpAddress ?? "",
     isHere: false,
     isUp: peer.connected,
-    lag: isLeader() && peer.connected ? Number(node.lastLogIndex) - Number(peer.matchIndex) : null,
+    lag: isLeader() && peer.connected && peer.matchIndex ? Number(node.lastLogIndex) - Number(peer.matchIndex) : null,
   }));
   return [here, ...others].sort((one, other) => one.id - other.id);
 }
 
 function answer() {
-  const all = nodes();
+  const all = nodes().filter((each) => !isLearner(each.id));
   const up = all.filter((each) => each.isUp && !isIgnored(each.id)).length;
   const quorum = Math.floor(all.length / 2) + 1;
   const summary = (state, text) => h("p", {}, h("strong", {}, `${state}: `), text);
-  const upText = `${up} of ${plural(all.length, "node", "nodes")} up`;
+  const noun = learners().length ? "voter" : "node";
+  const upText = `${up} of ${plural(all.length, noun, `${noun}s`)} up`;
   if (!node.leaderId) return summary("No leader", `${upText}; a quorum requires ${quorum}.`);
   const leader = `Node ${node.leaderId} is the leader.`;
-  if (all.length === 1) return summary("Single node", leader);
+  if (all.length === 1) return summary(`Single ${noun}`, leader);
   const tolerates =
     up > quorum ? `tolerates ${plural(up - quorum, "failure", "failures")}` : "cannot tolerate a failure";
   return summary(up === all.length ? "Healthy" : "Degraded", `${upText}, ${tolerates}. ${leader}`);
 }
 
 function nodeRow({ id, address, http, isHere, isUp, lag }) {
-  const role = isHere ? node.role : id === node.leaderId ? "leader" : "follower";
+  const role = isLearner(id) ? "learner" : isHere ? node.role : id === node.leaderId ? "leader" : "follower";
   const works = isUp && !isIgnored(id);
   const state = works ? "up" : isUp ? "ignored" : "unreachable";
   const label = http ? h("a", { href: `${location.protocol}//${http}/ui/cluster` }, `Node ${id}`) : `Node ${id}`;
