@@ -5,9 +5,8 @@ The document is built from the protobuf descriptors and the comments in the .pro
 
 import json
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from dataclasses import field as _field
 from pathlib import Path
 from typing import Any
 
@@ -50,10 +49,6 @@ class Api:
     protocol: FileDescriptor
     routes: tuple[Route, ...]
     older: Older
-    also: Mapping[str, tuple[int, ...]] = _field(default_factory=dict)
-    """Statuses of errors that not all calls have, by call."""
-    examples: Mapping[str, Part] = _field(default_factory=dict)
-    """Bodies to begin with, by call: most fields are for few."""
 
 
 _ANY_OBJECT = "google.protobuf.Struct"
@@ -112,10 +107,9 @@ def _operation(api: Api, route: Route, schemas: "_Schemas") -> Part:
         "parameters": [_parameter(field, "path", schemas) for field in path_fields],
         "responses": {"200": _response(method, schemas)},
     }
-    statuses = {*ALWAYS, *route.errors, *api.also.get(route.call, ())}
+    statuses = {*ALWAYS, *route.errors}
     if route.verb == "POST":
-        example = api.examples.get(route.call, route.example)
-        operation["requestBody"] = body(schemas.request(method.input_type), is_required=False, example=example)
+        operation["requestBody"] = body(schemas.request(method.input_type), is_required=False, example=route.example)
         statuses.add(415)
     else:
         operation["parameters"] += [_parameter(field, "query", schemas) for field in fields if field not in path_fields]
