@@ -7,9 +7,8 @@ from datetime import datetime
 from prometheus_client import GCCollector, ProcessCollector
 from prometheus_client.core import CounterMetricFamily as Counter
 from prometheus_client.core import GaugeMetricFamily as Gauge
-from prometheus_client.core import HistogramMetricFamily as Histogram
+from prometheus_client.core import HistogramMetricFamily, Metric
 from prometheus_client.core import InfoMetricFamily as Info
-from prometheus_client.core import Metric
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector, CollectorRegistry
 
@@ -247,8 +246,8 @@ def counter(name: str, help: str, labels: tuple[str, ...], counts: Iterable[tupl
     return family
 
 
-def histogram(name: str, help: str, label: str, distributions: Mapping[str, Distribution]) -> Histogram:
-    family = Histogram(name, help, labels=[label] if label else [])
+def histogram(name: str, help: str, label: str, distributions: Mapping[str, Distribution]) -> HistogramMetricFamily:
+    family = HistogramMetricFamily(name, help, labels=[label] if label else [])
     for value, distribution in distributions.items():
         family.add_metric([value] if label else [], distribution.buckets(), distribution.sum)
     return family
