@@ -122,7 +122,7 @@ function todo(lock) {
       {},
       h("li", {}, "Ask ", who(holder), " to release ", it(), because(holder), "."),
       Number(holder.ttlMs)
-        ? h("li", {}, `Or wait. The lock expires in ${left} unless its holder renews it.`)
+        ? h("li", {}, "Or wait: ", it(), ` expires in ${left} unless its holder renews it.`)
         : h("li", {}, "This lock never expires, so waiting will not help if its holder has crashed."),
       h("li", {}, "Or make sure that the holder has stopped, and break ", it(), "."),
     ),
