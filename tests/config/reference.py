@@ -1,4 +1,4 @@
-"""What docs/configuration.md has to say of each field that is a number, from the dataclasses and the one validation."""
+"""Derives the rows of docs/configuration.md for numeric settings from the dataclasses and the validation ranges."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ class Number:
     highest: int
 
     def cells(self) -> list[str]:
-        """Of its row: the field, its unit, its default, its bounds."""
+        """Returns the expected table cells: the field, its unit, its default and its range."""
         unit = next((unit for unit in _UNITS if self.name.endswith(f"_{unit}") or f"_{unit}_" in self.name), "number")
         return [f"`{self.name}`", unit, str(self.default), f"{self.lowest} to {self.highest}"]
 

@@ -1,4 +1,4 @@
-"""cluster.yml and the Go lockd's JSON: what is read, and what each refusal says."""
+"""Tests the parsing of cluster.yml and of the Go lockd's JSON file, including the error messages."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ nodes:
 
 
 def refusal(text: str) -> str:
-    """The message for a file with this content, be it parsing or validation that refuses it."""
+    """Returns the error message that parsing or validation gives for a file with this content."""
     with pytest.raises(ConfigError) as raised:
         resolve(parse(text, "cluster.yml"), Flags(id=1), {"HOME": "/home/me"}, lambda host: False)
     return str(raised.value)
@@ -49,7 +49,7 @@ def test_everything_given() -> None:
 
 
 def test_values_are_what_is_written() -> None:
-    """YAML 1.1 has other numbers, and other words for true and false."""
+    """YAML 1.1 would read some of these as octal or base-60 numbers, or as booleans."""
     cluster = parse(
         "nodes: [{id: '1', host: 127.0.0.1, port: '2080'}]\ncompact_entries: 10_000\npeer_secret: 0777\n"
         "data_dir: 1:30\ninsecure: 'no'\n",

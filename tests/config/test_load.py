@@ -1,4 +1,4 @@
-"""Flags, environment and this machine: which node, which addresses, which directory, which secret."""
+"""Tests how the flags, the environment and the machine select a node's ID, addresses, data directory and secret."""
 
 import socket
 import stat

@@ -1,4 +1,4 @@
-"""How much memory a process may have: that of the machine, or of its control groups."""
+"""Tests how the available memory is derived from the machine and from cgroup limits."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""docs/configuration.md has every field, with the defaults and bounds that are in force."""
+"""Checks that docs/configuration.md lists every field with its actual default and range."""
 
 import re
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ PAGE = (ROOT / "docs" / "configuration.md").read_text()
 
 
 def rows() -> Iterator[list[str]]:
-    """The cells of each row of its tables."""
+    """Yields the cells of each table row on the page."""
     for line in PAGE.splitlines():
         if line.startswith("| `"):
             yield [cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]]

@@ -1,4 +1,4 @@
-"""The sections tls and auth, the files that they name, and what is refused beyond loopback."""
+"""Tests the tls and auth sections, the files that they name, and the protection required outside loopback."""
 
 import hashlib
 from dataclasses import replace
@@ -160,7 +160,7 @@ def test_a_prefix_that_is_meant_as_a_pattern_is_warned_of() -> None:
 
 
 def test_what_stands_where_the_hash_should_is_not_repeated() -> None:
-    """It may be the secret."""
+    """An invalid hash might be the secret itself, so the error must not show it."""
     said = refusal(NODE + f"auth: {{tokens: [{{name: a, role: lock, sha256: {SECRET}}}]}}")
     assert SECRET not in said
 

@@ -10,7 +10,7 @@ from lockd.fd_limit import RESERVE, connection_limits
 
 @pytest.fixture
 def limits(monkeypatch):
-    """The limits that the system reports, and the ones that it was asked to set."""
+    """Fakes the system's limits on open files, and records the ones that the code sets."""
     found = {"soft": 1_024, "hard": 65_536, "set": None}
     monkeypatch.setattr(resource, "getrlimit", lambda _: (found["soft"], found["hard"]))
     monkeypatch.setattr(resource, "setrlimit", lambda _, both: found.update(set=both))

@@ -1,4 +1,4 @@
-"""What strangers cause to be logged is bounded."""
+"""Tests the rate limit on warnings that unauthenticated peers can cause."""
 
 import structlog
 from structlog.testing import capture_logs

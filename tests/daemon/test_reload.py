@@ -1,4 +1,4 @@
-"""Certificates that change while a node runs: what it takes, and what it keeps."""
+"""Tests which changed certificates a running node accepts, and when it keeps the old ones."""
 
 from dataclasses import fields, replace
 from datetime import UTC, datetime, timedelta
@@ -25,7 +25,7 @@ def config(tmp_path: Path) -> Config:
 
 
 def test_certificates_that_cannot_be_used_are_not_taken(config: Config, tmp_path: Path) -> None:
-    """Whatever finds it: the node keeps what it has, says why once, and takes the next ones."""
+    """Whichever check fails, the node keeps its certificates, logs the reason once, and accepts the next valid ones."""
     taken: list[Material] = []
     refuses = True
 
@@ -59,7 +59,7 @@ def said(renewal: Renewal) -> list[str]:
 
 
 def test_it_reminds_once_a_day_that_the_certificate_will_soon_end(config: Config, tmp_path: Path) -> None:
-    """Which command replaces it stands beside."""
+    """The reminder includes the command that renews the certificate."""
     authority = Authority(tmp_path)
     authority.node(1, days=39.5)
     config, now = replace(config, source="/etc/lockd/cluster.yml"), datetime.now(UTC)

@@ -1,4 +1,4 @@
-"""A client's host that loses its power: how long a node believes that it is still there."""
+"""Tests how soon a node drops the connection of a client whose host has lost power."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +13,8 @@ from tests.support.eventually import async_eventually
 
 FASTER = 20
 WITHIN_S = 30.0
-"""Half of gRPC's own time-out for a ping, which decides unless it is set: far from both on a busy machine too."""
+"""The test's timeout is half of gRPC's default ping timeout, so a busy machine cannot confuse that default with ours.
+"""
 
 SETTINGS, HEADERS, DATA, ACK, END_STREAM, END_HEADERS = 4, 1, 0, 1, 1, 4
 
@@ -23,7 +24,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def watch_of_health() -> bytes:
-    """All that a client sends for a call that stays open, in HTTP/2."""
+    """Returns the HTTP/2 bytes that a client sends to open a health watch, which stays open."""
     fields = {
         ":method": "POST",
         ":scheme": "http",
@@ -45,7 +46,9 @@ def watch_of_health() -> bytes:
 
 
 def test_a_connection_whose_other_end_is_silent_breaks() -> None:
-    """After keepalive_time and keepalive_timeout, here a twentieth of them, and not after gRPC's minute."""
+    """The connection breaks after keepalive_time plus keepalive_timeout (scaled down 20 times), not after gRPC's
+    minute.
+    """
 
     async def run(worker: ThreadPoolExecutor) -> None:
         config = replace(load(Flags(persistence="memory"), {}), listen_port=0)
@@ -59,7 +62,7 @@ def test_a_connection_whose_other_end_is_silent_breaks() -> None:
         assert answer
         with suppress(ConnectionResetError):
             async with asyncio.timeout(WITHIN_S):
-                await reader.read()  # to its end
+                await reader.read()  # until the node closes the connection
         writer.close()
         node.stop()
         await running

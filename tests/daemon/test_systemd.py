@@ -1,4 +1,4 @@
-"""What a node says to systemd, heard on a socket such as systemd has."""
+"""Tests the notifications that a node sends to systemd, using a socket that stands in for systemd's."""
 
 import os
 import socket
@@ -16,7 +16,7 @@ WITHIN_S = 60.0
 
 
 class Manager:
-    """systemd's end. environment: what it gives a unit."""
+    """Stands in for systemd. `environment` holds the variables that systemd would give the unit."""
 
     def __init__(self, folder: Path, watchdog_s: float = 0.3) -> None:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -25,7 +25,7 @@ class Manager:
         self.environment = {"NOTIFY_SOCKET": str(folder / "notify"), "WATCHDOG_USEC": str(int(watchdog_s * 1e6))}
 
     def hear(self, *expected: str) -> list[str]:
-        """All up to the last of these, which came in this order."""
+        """Returns the notifications received up to the last of the given ones, which must arrive in this order."""
         heard: list[str] = []
         for each in expected:
             while each not in (said := self.socket.recv(4096).decode()):

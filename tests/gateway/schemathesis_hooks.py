@@ -1,4 +1,4 @@
-"""Loaded by schemathesis (schemathesis.toml)."""
+"""Defines the hooks that schemathesis loads through schemathesis.toml."""
 
 from typing import Any
 
@@ -7,6 +7,6 @@ import schemathesis
 
 @schemathesis.hook
 def before_call(context: Any, case: Any, _kwargs: Any) -> None:
-    """Nobody frees the locks of others here: who waits for one waits for ever."""
+    """Keeps generated requests from waiting for a lock, because nothing in the run would ever release it."""
     if isinstance(case.body, dict) and "waitMs" in case.body:
         case.body["waitMs"] = 0

@@ -1,4 +1,4 @@
-"""lockd.v1 over HTTP: the same answers as over gRPC, in JSON."""
+"""Tests that lockd.v1 gives the same responses over HTTP, in JSON, as over gRPC."""
 
 import asyncio
 import json

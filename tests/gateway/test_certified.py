@@ -1,4 +1,4 @@
-"""HTTP connections whose callers showed a certificate: they end with it, and where other authorities are believed."""
+"""Tests that an HTTP connection is closed when its client certificate expires or the trusted CAs change."""
 
 import asyncio
 import socket
@@ -20,7 +20,7 @@ ANSWER = b"HTTP/1.1 200 OK"
 
 
 async def app(scope: Any, receive: Any, send: Any) -> None:
-    """/events never ends."""
+    """Answers every request. The response to /events never ends."""
     await send({"type": "http.response.start", "status": 200, "headers": []})
     has_more = scope["path"] == "/events"
     await send({"type": "http.response.body", "body": b"begun", "more_body": has_more})
@@ -45,7 +45,7 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 async def asked(listener: Listener, authority: Authority, path: str, days: float = 30) -> Connection:
-    """A connection on which this was asked, and the answer begun."""
+    """Returns a connection on which `path` was requested and the response has begun."""
     context = ssl.create_default_context(cafile=str(authority.ca))
     context.load_cert_chain(*authority.client("ann", days=days))
     reader, writer = await asyncio.open_connection(*listener.address, ssl=context)

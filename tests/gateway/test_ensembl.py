@@ -1,4 +1,4 @@
-"""The REST of Ensembl's resource locks: its shapes, and errors where the old service had faults."""
+"""Tests Ensembl's resource lock API: its response formats, and proper errors where the old service failed."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""The Go lockd's REST: what its users' programs send, and what they get."""
+"""Tests the Go lockd's REST API with the requests that its existing clients send."""
 
 import asyncio
 from typing import Any
@@ -14,7 +14,7 @@ NOT_FOUND = (404, {"error": "Not Found"})
 
 
 async def said(http: httpx.AsyncClient, verb: str, path: str, **options: Any) -> tuple[int, Any]:
-    """path: as it is sent."""
+    """Sends a request with `path` exactly as given, and returns the status and the JSON body."""
     url = httpx.URL(str(http.base_url)).copy_with(raw_path=path.encode())
     answer = await http.request(verb, url, **options)
     return answer.status_code, answer.json()

@@ -1,4 +1,4 @@
-"""Who may ask over HTTP: callers with tokens, and pages of this node."""
+"""Tests which HTTP requests are accepted, depending on their access token, host name and origin."""
 
 import asyncio
 import hashlib

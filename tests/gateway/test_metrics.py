@@ -1,4 +1,4 @@
-"""/metrics says what happened, counted exactly."""
+"""Tests that /metrics counts calls and lock events exactly."""
 
 import asyncio
 import hashlib
@@ -81,7 +81,7 @@ def test_calls_count_once_whichever_way_they_come():
 
 
 def test_a_call_shows_as_soon_as_it_is_answered(monkeypatch: pytest.MonkeyPatch):
-    """Without the tick at which a node counts of its own accord."""
+    """A scrape includes the call without waiting for the node's periodic flush of its counters."""
 
     async def go() -> None:
         async with whole() as (node, http), connected(node) as channel:

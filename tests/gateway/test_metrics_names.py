@@ -1,4 +1,4 @@
-"""Wait and hold times by name: few names, however many locks there are, and none that a caller may not know."""
+"""Tests that the lock name labels of metrics stay few, and reveal no names that the caller may not see."""
 
 import asyncio
 import hashlib

@@ -1,4 +1,6 @@
-"""The dashboard and the alert rules in packaging/ fit what a node tells, and Prometheus takes them."""
+"""Checks that the dashboard and the alert rules in packaging/ match a node's metrics, and that Prometheus
+accepts them.
+"""
 
 import asyncio
 import json
@@ -29,12 +31,12 @@ FROM_SETTINGS = {
     "lockd_quota_used",
     "lockd_quota_max",
 }
-"""Told by a node that has a certificate, a bound, a disk, and a quota."""
+"""These metrics exist only on a node that has a certificate, a state size limit, a disk or a quota."""
 
 
 @pytest.fixture(scope="module")
 def told() -> str:
-    """What a node says after a call over HTTP."""
+    """Provides the metrics that a node exports after one HTTP call."""
 
     async def go() -> str:
         async with whole() as (_, http):
@@ -51,7 +53,7 @@ def alerts() -> list[dict[str, Any]]:
 
 
 def expressions() -> Iterator[str]:
-    """Of the dashboard, with values for its variables."""
+    """Returns the dashboard's PromQL expressions, with values filled in for its variables."""
     for panel in json.loads(DASHBOARD.read_text())["panels"]:
         for target in panel.get("targets", ()):
             yield target["expr"].replace("$__rate_interval", "5m").replace("$job", "lockd").replace("$instance", ".*")

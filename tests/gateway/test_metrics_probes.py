@@ -1,4 +1,4 @@
-"""/livez and /readyz: whether a node lives, and whether it can serve now."""
+"""Tests the liveness and readiness probes, /livez and /readyz."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta

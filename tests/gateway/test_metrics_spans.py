@@ -1,4 +1,4 @@
-"""Spans for OpenTelemetry, where the process has somebody who takes them."""
+"""Tests the OpenTelemetry spans that a node emits when its process has a tracer provider."""
 
 import asyncio
 

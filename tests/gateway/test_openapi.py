@@ -1,4 +1,4 @@
-"""The description of what HTTP offers to programs, and the page that shows it."""
+"""Tests the OpenAPI document and the page that displays it."""
 
 import asyncio
 import re
@@ -14,7 +14,7 @@ from lockd.gateway.routes import ROUTES
 from tests.gateway.web import serving
 
 UNNAMED = {"HEAD", "LOCK", "UNLOCK"}
-"""Methods that are there, and are not described: OpenAPI has no names for two of them."""
+"""These HTTP methods are served but not documented. OpenAPI cannot describe LOCK and UNLOCK."""
 
 
 def test_every_path_is_described_with_its_methods() -> None:

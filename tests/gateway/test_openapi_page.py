@@ -1,4 +1,4 @@
-"""Swagger UI in a browser: it shows the API and sends a request, and its policy lets nothing else in."""
+"""Tests in a browser that Swagger UI shows the API and sends a request, without violating its security policy."""
 
 from pathlib import Path
 

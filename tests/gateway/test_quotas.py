@@ -1,4 +1,4 @@
-"""Quotas over HTTP, and in the metrics."""
+"""Tests quotas over HTTP and in the metrics."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A node is asked all that its OpenAPI document describes, and much that it does not: schemathesis.toml says how."""
+"""Sends a node valid and invalid requests generated from its OpenAPI document, as configured in schemathesis.toml."""
 
 import asyncio
 import os
@@ -9,14 +9,14 @@ from tests.support.cluster import ROOT
 
 SEED = "1"
 PHASES = "coverage,fuzzing"
-"""The first asks for the bounds of each field. Sequences of requests are left to longer runs by hand."""
+"""The coverage phase tries the boundary values of each field. Request sequences are left to longer manual runs."""
 
 EXAMPLES = "2"
-"""Of fuzzing, for each operation."""
+"""The fuzzing phase generates this many requests for each operation."""
 
 
 async def ask_much(url: str) -> None:
-    """Of whatever serves HTTP there."""
+    """Runs schemathesis against the HTTP server at this address."""
     config = ["--config-file", "tests/gateway/schemathesis.toml"]
     budget = ["--seed", SEED, "--phases", PHASES, "--max-examples", EXAMPLES, "--no-shrink", "--no-color"]
     process = await asyncio.create_subprocess_exec(

@@ -1,4 +1,4 @@
-"""What Terraform and OpenTofu send to lock their state, and what they need to get."""
+"""Tests state locking with the requests that Terraform and OpenTofu send."""
 
 import asyncio
 import hashlib
@@ -15,7 +15,7 @@ STATE = "/terraform/prod/network"
 
 
 def info(id: str, who: str = "ann@web1") -> dict[str, str]:
-    """As Terraform 1.11 sends it."""
+    """Returns lock info in the form that Terraform 1.11 sends."""
     return {
         "ID": id,
         "Operation": "OperationTypeApply",

@@ -1,4 +1,4 @@
-"""What a node says in its log before it stops, and while it cannot serve."""
+"""Tests the warnings that a node logs when its disk is nearly full, and when it has no leader."""
 
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Connections to the HTTP server."""
+"""Tests how the HTTP server accepts connections."""
 
 import asyncio
 import socket
@@ -7,7 +7,7 @@ from lockd.gateway.web_server import Listener
 
 
 async def app(_scope: object, _receive: object, _send: object) -> None:
-    """Never asked."""
+    """An ASGI application that these tests never call."""
 
 
 def test_the_body_of_an_answer_does_not_wait_for_its_head_to_be_acknowledged() -> None:
@@ -23,7 +23,7 @@ def test_connections_are_taken_in_as_soon_as_it_was_started() -> None:
             place.bind(("127.0.0.1", 0))
             listener = Listener(app, place, None, 1)
             listener.start()
-            socket.create_connection(place.getsockname()).close()  # without a turn of the loop
+            socket.create_connection(place.getsockname()).close()  # before the event loop runs again
             await listener.stop()
 
     asyncio.run(go())

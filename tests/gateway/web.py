@@ -1,4 +1,4 @@
-"""A node's HTTP side on loopback, and a client of it."""
+"""Serves a test node's HTTP application on loopback, and provides a client for it."""
 
 import socket
 from collections.abc import AsyncIterator, Sequence

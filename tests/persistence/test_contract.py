@@ -1,4 +1,4 @@
-"""What every store does, the durable one and its twin."""
+"""Tests the Store interface against both LevelStore and MemoryStore."""
 
 import asyncio
 import os
@@ -152,7 +152,7 @@ def test_closing_the_store_ends_a_scan_in_another_thread_orderly(store: Store):
         begun.wait()
         store.close()
         closed.set()
-        # The twin's view is a copy and may go on; neither crashes, and neither answers less without saying so.
+        # MemoryStore's view is a copy and may continue. Neither store crashes or silently returns fewer records.
         error = reading.exception()
     assert isinstance(error, StoreClosed) if error else reading.result() == 999
 
@@ -180,7 +180,7 @@ def test_the_twin_can_begin_with_what_an_earlier_life_wrote():
     assert earlier == {b"a": b"1"}
 
 
-# The durable one alone:
+# Tests of LevelStore only:
 
 
 def test_what_was_written_is_there_after_reopening(tmp_path: Path):
@@ -230,7 +230,7 @@ def test_a_write_runs_where_the_caller_says_unless_it_is_large(tmp_path: Path):
 
 
 def test_writes_that_overlap_against_the_rules_leave_no_hole(tmp_path: Path):
-    """Their order is open, their numbering is not: the directory opens again."""
+    """Concurrent writes may happen in any order, but their numbers have no gap, so the store opens again."""
     with ThreadPoolExecutor(4) as pool:
         store = open_store(
             tmp_path, node_id=1, offload=lambda call: asyncio.get_running_loop().run_in_executor(pool, call)

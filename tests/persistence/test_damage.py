@@ -1,7 +1,7 @@
-"""Whatever happened to the files, a store opens with everything that was acknowledged, or not at all.
+"""Tests that a store with damaged files either opens with every acknowledged batch or refuses to open.
 
-Usually "everything" includes the last batch: the ACKNOWLEDGED file knows of it. Where that file lags, as it may after a
-power failure (`forget_mark`), the last batch may be gone: its damage cannot be told from a write that was cut off.
+That normally includes the last batch, because the ACKNOWLEDGED file records it. If that file lags, as it may after a
+power failure (`forget_mark`), the last batch may be lost, because damage to it looks like an interrupted write.
 """
 
 import asyncio
@@ -45,7 +45,7 @@ def key(number: int) -> bytes:
 
 
 def held(path: Path) -> int:
-    """How many batches the store opens with; they are the first ones, without a hole."""
+    """Opens the store and returns the number of batches in it, after checking that they have no gap."""
     store = open_store(path, node_id=1)
     entries = [name for name, _ in store.scan(b"e")]
     applied = dict(store.scan(b"applied"))
@@ -88,7 +88,7 @@ def flip(offset: int, mask: int = 1) -> Change:
 
 @pytest.fixture(scope="module")
 def pristine(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """All batches in the write-ahead log."""
+    """Provides a store whose batches are all in the write-ahead log."""
     path = tmp_path_factory.mktemp("pristine") / "data"
     fill(path, BATCHES)
     return path
@@ -96,7 +96,7 @@ def pristine(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def in_tables(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Batches in several table files, the last ones in the log."""
+    """Provides a store whose batches are in several table files, with the last ones in the log."""
     path = tmp_path_factory.mktemp("tables") / "data"
     for size in (0, 1, 2):  # each open writes the log out to a table
         store = open_store(path, node_id=1)
@@ -123,7 +123,7 @@ def tables(in_tables: Path, tmp_path: Path) -> Path:
 
 
 def plain_count(path: Path) -> int:
-    """What LevelDB makes of it without this room's care."""
+    """Returns the number of batches that plain LevelDB finds, without lockd's checks."""
     db = plyvel.DB(str(path))
     count = sum(1 for _ in db.iterator(prefix=b"e"))
     newest = db.get(b"applied")
@@ -293,7 +293,7 @@ def test_an_old_log_put_in_the_place_of_a_new_one(tmp_path: Path):
 
 
 def test_a_hole_is_named(data: Path):
-    """Were a log read over a hole after all, the numbers would tell."""
+    """Even if LevelDB read past a gap in its log, the batch numbers would reveal it."""
     db = plyvel.DB(str(data))
     db.delete(leveldb._number_key(50))
     db.delete(leveldb._number_key(51))
@@ -369,7 +369,7 @@ def test_a_store_of_format_1_is_read_and_is_of_format_2_from_then_on(data: Path)
 
 
 def test_the_numbers_are_kept_for_longer_than_the_logs_can_be(tmp_path: Path):
-    """The arithmetic at WINDOW, against LevelDB itself: the smallest batches, not synced to save time."""
+    """Checks the calculation at WINDOW against LevelDB itself, with the smallest batches, unsynced to save time."""
     db = plyvel.DB(str(tmp_path), create_if_missing=True, write_buffer_size=leveldb.WRITE_BUFFER_BYTES)
     count = 0
     while not list(tmp_path.glob("*.ldb")):
@@ -398,7 +398,7 @@ asyncio.run(write(open_store(Path(sys.argv[1]), node_id=1)))
 
 
 def test_a_killed_process_has_lost_nothing_that_it_acknowledged(tmp_path: Path):
-    """Long enough for the log to be changed several times; at most the batch under way is there as well."""
+    """The process runs through several log files. At most one unacknowledged batch may survive as well."""
     begun = 0
     for count in (1, 90, 250):
         command = [sys.executable, "-c", WRITING_UNTIL_KILLED, str(tmp_path), str(begun)]

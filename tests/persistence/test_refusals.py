@@ -1,4 +1,4 @@
-"""Directories that a store does not open, and writes that the system refuses."""
+"""Tests the directories that a store refuses to open, and writes that the operating system refuses."""
 
 import asyncio
 import os
@@ -138,7 +138,7 @@ store.close()
 
 
 def test_a_write_that_fails_costs_nothing_that_was_acknowledged(tmp_path: Path):
-    """After it nothing more is written, even if there is room again: the log would not be readable behind it."""
+    """After a failed write the store writes nothing more, even with free space, since the log would be unreadable."""
     process = subprocess.run(
         [sys.executable, "-c", FILLING_THE_DISK, str(tmp_path)], capture_output=True, text=True, check=True
     )

@@ -1,4 +1,4 @@
-"""What every shelf does, the one on disk and its twin."""
+"""Tests the snapshot files, both on disk and in memory."""
 
 import os
 from collections.abc import Iterator
@@ -97,7 +97,7 @@ def test_an_absent_file_is_not_read_as_an_empty_one(shelf: Shelf):
         shelf.read("a", 0, 1)
 
 
-# The one on disk alone:
+# Tests of the files on disk only:
 
 
 def test_files_stay_and_what_was_half_put_goes(tmp_path: Path):

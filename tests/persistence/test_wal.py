@@ -1,4 +1,6 @@
-"""Telling a torn end from damage in the middle, on log files made here by LevelDB's published format."""
+"""Tests that a torn end is distinguished from damage in the middle, on log files built from LevelDB's published
+format.
+"""
 
 import os
 import struct
@@ -21,7 +23,7 @@ def fragment(kind: int, payload: bytes) -> bytes:
 
 
 def log_of(*records: bytes) -> tuple[bytes, list[int]]:
-    """The file, and the offset at which each record's bytes end."""
+    """Returns a log file with these records, and the offset at which each record ends."""
     log, ends = bytearray(), []
     for record in records:
         rest, kind_first, kind_whole = record, FIRST, FULL
@@ -84,7 +86,7 @@ def test_a_file_that_ends_anywhere_is_never_damaged(records: list[bytes], data: 
 
 @given(records=RECORDS, data=st.data())
 def test_whatever_the_last_record_became_is_a_torn_end(records: list[bytes], data: st.DataObject):
-    """Its pages reach the disk in any order: some are there, some are zero, some are noise."""
+    """The last record's pages reach the disk in any order, so each may be intact, zeroed or garbage."""
     log, ends = log_of(*records)
     start = ends[-2] if len(ends) > 1 else 0
     pages = range(start, len(log), 4096)
@@ -98,7 +100,7 @@ def test_whatever_the_last_record_became_is_a_torn_end(records: list[bytes], dat
 @given(records=RECORDS.filter(lambda records: len(records) > 1), data=st.data())
 @example(records=[b"a" * 100, b"b" * 100, b"c" * 100], data=None)
 def test_any_flipped_byte_before_the_last_record_is_damage(records: list[bytes], data: st.DataObject | None):
-    """Also where it is a length that breaks, and the rest of the block cannot be found by following it."""
+    """This includes a damaged length, which makes the rest of the block unreachable by following the records."""
     log, ends = log_of(*records)
     offsets = [4, 5, 6, 106] if data is None else [data.draw(st.integers(0, ends[-2] - 1))]
     for offset in offsets:
@@ -120,7 +122,7 @@ def test_records_that_are_sound_but_do_not_follow_each_other_are_damage():
 
 
 def test_a_block_of_zeros_between_records_is_damage():
-    """LevelDB takes it for preallocated space and goes on behind it."""
+    """LevelDB would mistake the block for preallocated space, and continue after it."""
     log, _ = log_of(*(os.urandom(1000) for _ in range(100)))
     holed = log[:BLOCK_SIZE] + bytes(BLOCK_SIZE) + log[2 * BLOCK_SIZE :]
     assert isinstance(examine(holed), Damage)

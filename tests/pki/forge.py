@@ -1,4 +1,4 @@
-"""Certificates that lockd would not make: of other authorities, for other uses, with parts missing."""
+"""Builds certificates that lockd would not create: from other CAs, for other uses, or with missing extensions."""
 
 import ipaddress
 from collections.abc import Sequence
@@ -54,7 +54,9 @@ def node(
     days: tuple[float, float] = (-1, 30),
     private: Any = None,
 ) -> Forged:
-    """names: URIs begin with urn:. uses: None leaves the extension out; so do no names."""
+    """Returns a node certificate. Names that begin with `urn:` are URIs. No names, or `uses=None`, omits that
+    extension.
+    """
     extensions: list[tuple[x509.ExtensionType, bool]] = []
     if names:
         extensions.append((x509.SubjectAlternativeName([_name(name) for name in names]), False))

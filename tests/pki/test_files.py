@@ -1,4 +1,4 @@
-"""Files that will do, files that will not and what is said of them, and changes that are seen."""
+"""Tests which certificate files are accepted, the errors for the others, and the detection of changes."""
 
 import base64
 import codecs
@@ -27,7 +27,7 @@ from tests.support.certificates import Authority
 
 @dataclass
 class Files:
-    """In a folder: the three that a node has."""
+    """Manages a node's CA, certificate and key files in one directory."""
 
     folder: Path
 
@@ -105,7 +105,7 @@ def test_a_bundle_of_an_old_and_a_new_authority(files: Files) -> None:
 
 
 def test_two_authorities_of_one_name(files: Files) -> None:
-    """They are told apart by key identifiers, which ours have; without them OpenSSL takes the first."""
+    """lockd's CAs are distinguished by their key identifiers. Without those, OpenSSL picks the first."""
     old, new = make_ca("one"), make_ca("one")
     node = make_node(new, 1, ["127.0.0.1"])
     assert files.write(old.cert + new.cert, node.cert, node.key).read()
@@ -174,7 +174,7 @@ def test_every_truncation_is_refused(files: Files) -> None:
 
 
 def saved_by_others(clean: bytes) -> dict[str, bytes]:
-    """The ways in which people, editors and Windows save a PEM file."""
+    """Returns variants of a PEM file as people, editors and Windows tools save it."""
     text = clean.decode()
     return {
         "a byte-order mark": codecs.BOM_UTF8 + clean,
@@ -388,7 +388,7 @@ def test_the_first_answer_is_that_they_have_changed(files: Files) -> None:
 
 
 def put(path: Path, content: bytes) -> None:
-    """In another file that takes the path's place, with the same time."""
+    """Replaces a file with a new one that always has the same modification time."""
     other = path.with_name("other")
     other.write_bytes(content)
     os.utime(other, ns=(1, 1))
@@ -417,7 +417,7 @@ def test_each_change_is_seen_once(tmp_path: Path) -> None:
 
 
 def test_a_link_that_leads_elsewhere_is_a_change(tmp_path: Path) -> None:
-    """As Kubernetes swaps secrets: node.key -> ..data/node.key, and ..data -> a folder of the day."""
+    """Kubernetes swaps secrets this way: node.key links to ..data/node.key, and ..data to a dated directory."""
     for day in ("monday", "tuesday"):
         (tmp_path / day).mkdir()
         (tmp_path / day / "node.key").write_bytes(b"the same")

@@ -1,4 +1,4 @@
-"""Certificates issued by an authority whose files somebody has saved again."""
+"""Tests issuing certificates from a CA whose files were saved again in another encoding."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Threads for calls that wait: time stands still for whoever would move it."""
+"""Runs blocking calls in threads, so that the test itself stays free to advance the clock."""
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 WITHIN_S = 10.0
-"""Of real time, for what takes no time of the hand's."""
+"""The real-time timeout for things that take no time on the manual clock."""
 
 Call = Callable[..., "Future[Any]"]
 
@@ -17,4 +17,4 @@ def in_thread(lockd_server) -> Iterator[Call]:
     """Makes a call in a thread of its own."""
     with ThreadPoolExecutor(8) as pool:
         yield pool.submit
-        lockd_server.close()  # whoever still waits is told so
+        lockd_server.close()  # This ends the calls that are still waiting.

@@ -1,4 +1,4 @@
-"""Clients of asyncio, whose event loop time must not block."""
+"""Tests InProcessLockd with asyncio clients, whose event loop must not be blocked while the clock advances."""
 
 import asyncio
 import time

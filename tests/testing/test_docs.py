@@ -1,4 +1,4 @@
-"""docs/testing.md: each of its examples runs as it stands."""
+"""Runs every example in docs/testing.md."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""From its start to its end: what it takes of the process, and gives back."""
+"""Tests starting and stopping InProcessLockd, and that it restores the process-wide state that it changes."""
 
 import contextlib
 import os
@@ -100,7 +100,7 @@ assert not structlog.is_configured()
 
 
 def test_it_prints_nothing_and_logs_through_logging():
-    """In a process of its own: another test may have configured structlog."""
+    """This runs in its own process, because another test may have configured structlog."""
     done = subprocess.run([sys.executable, "-c", LOGGING], capture_output=True, text=True)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
@@ -153,7 +153,7 @@ def test_patience_may_be_without_end():
 
 
 def test_grpc_counts_down_no_call_while_time_stands_still():
-    """Its deadlines are in real time."""
+    """gRPC's deadlines run in real time, so they must not apply to these calls."""
     assert grpc_timeout(5) == 5
     with InProcessLockd():
         assert grpc_timeout(5) is None

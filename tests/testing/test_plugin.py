@@ -1,4 +1,4 @@
-"""The plugin, as pytest finds it where lockd is installed: each run in its own process, with warnings as errors."""
+"""Tests the installed pytest plugin. Each pytest run has its own process, and treats warnings as errors."""
 
 from collections.abc import Callable
 

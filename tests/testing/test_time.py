@@ -1,4 +1,4 @@
-"""Time stands still until it is moved, and what it brings about has happened when advance() returns."""
+"""Tests that the clock stands still until advance() is called, and that its effects are complete when it returns."""
 
 import math
 import threading
@@ -76,7 +76,7 @@ def test_whoever_waits_is_asked_for_no_more_than_its_timeout(lockd_server, lockd
 
 
 def test_a_wait_without_a_bound_outlasts_any_leap(lockd_server, lockd_client, in_thread):
-    """The node keeps its own lease meanwhile, under which calls without a session wait."""
+    """Calls without a session wait under the node's own lease, which the node keeps renewing."""
     lock = lockd_client.lock("a", ttl=600)
     lock.acquire()
     other = lockd_server.client().lock("a")
@@ -116,7 +116,7 @@ def test_callbacks_have_run_when_time_has_been_moved(lockd_server, lockd_client)
 
 
 def test_the_next_in_line_is_renewed_from_its_grant_on(lockd_server, in_thread):
-    """However far time is moved at once."""
+    """The next holder keeps its lock, however far the clock is advanced in one call."""
     lockd_server.client().lock("a", ttl=30, auto_renew=False).acquire()
     other = lockd_server.client().lock("a", ttl=30)
     waits = in_thread(other.acquire)

@@ -1,4 +1,4 @@
-"""What a test can let happen to clients: the network is cut, leases end, locks are lost."""
+"""Tests the faults that InProcessLockd can inject: partitions, expired leases and lost locks."""
 
 import pytest
 
@@ -77,7 +77,7 @@ def test_a_client_goes_on_after_a_long_partition(lockd_server, lockd_client):
 
 
 def test_what_is_asked_at_once_after_a_partition_is_not_lost_on_a_broken_connection(lockd_server, lockd_client):
-    """Lock carries no id, and would leave its outcome open: now and then, if heal() did not look at the connection."""
+    """Lock() has no request ID, so its outcome would sometimes be unknown if heal() did not check the connection."""
     for seconds in (1, *[20] * 10):
         lockd_client.is_locked("a")
         lockd_server.partition(lockd_client)
@@ -103,7 +103,7 @@ def test_the_others_do_not_notice_a_partition(lockd_server, lockd_client):
 
 
 def test_who_is_cut_off_while_it_waits_leaves_the_queue_when_the_node_notices(lockd_server, lockd_client, in_thread):
-    """After 15 s without an answer from the other end, and 2 s in which it could come back."""
+    """The waiter leaves after the 15 s keepalive timeout, plus 2 s in which it could reconnect."""
     lockd_server.client().lock("a").acquire()
     waits = in_thread(lockd_client.lock("a").acquire)
     lockd_server.until_waiting("a")

@@ -1,4 +1,4 @@
-"""Real nodes with their pages, and a real browser that looks at them."""
+"""Starts real nodes that serve the console, and a real browser to drive it."""
 
 import contextlib
 import os
@@ -13,12 +13,12 @@ from tests.support.cluster import Cluster, free_port
 from tests.support.eventually import stretched
 
 LOOKS_WITHIN_S = 10.0
-"""What a page shows after something has happened, on a machine with nothing else to do."""
+"""On an otherwise idle machine, a page must show a change within this many seconds."""
 
 CHROMIUM = os.environ.get("CHROMIUM") or shutil.which("chromium") or "chromium"
 
 QUIET = ("--disable-background-networking", "--disable-component-update", "--disable-quic", "--disable-sync")
-"""The browser asks nobody but the node."""
+"""These Chromium flags keep the browser from contacting anything but the node."""
 
 
 class Nodes(Cluster):
@@ -56,7 +56,7 @@ def browser() -> Iterator[Browser]:
 
 @contextlib.contextmanager
 def looking(chromium: Browser, url: str, **options: Any) -> Iterator[Page]:
-    """A tab of somebody new. Leaving it fails if a page had a fault, or asked for anything beyond its node."""
+    """Opens a tab in a fresh browser context. On exit, it fails if a page had an error or contacted another host."""
     context = chromium.new_context(base_url=url, **options)
     within_ms = stretched(LOOKS_WITHIN_S) * 1000
     context.set_default_timeout(within_ms)

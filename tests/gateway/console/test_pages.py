@@ -1,4 +1,4 @@
-"""The pages for people, used as people do: in a browser, at a real node."""
+"""Tests the web console in a browser against real nodes."""
 
 from collections.abc import Iterator
 from pathlib import Path
