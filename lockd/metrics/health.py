@@ -50,7 +50,7 @@ class Health:
         if not replica.reaches_leader:
             return "this node cannot reach a leader"
         members = len(replica.others) + 1
-        reached = len(replica.connected) + 1
+        reached = len(replica.connected & replica.others) + 1  # Learners are connected too, but do not vote.
         if replica.is_leader and 2 * reached <= members:
             return f"this node is the leader but reaches only {reached} of {members} nodes, which is not a quorum"
         return ""

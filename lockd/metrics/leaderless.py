@@ -47,9 +47,10 @@ class Leaderless:
     def _cause(self) -> str:
         if ignored := ", ".join(map(str, sorted(self._member.ignored))):
             return f"this node ignores node {ignored}, because one of them has the wrong data directory"
-        reached, members = len(self._member.connected) + 1, len(self._member.others) + 1
+        voters = self._member.others
+        reached, members = len(self._member.connected & voters) + 1, len(voters) + 1
         if 2 * reached <= members:
-            down = ", ".join(map(str, sorted(self._member.others - self._member.connected)))
+            down = ", ".join(map(str, sorted(voters - self._member.connected)))
             return f"this node reaches {reached} of {members} nodes, which is not a quorum; unreachable: {down}"
         return (
             f"{reached} of {members} nodes are connected but cannot elect a leader. If their latency exceeds "

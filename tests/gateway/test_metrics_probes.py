@@ -50,6 +50,17 @@ def test_a_node_that_stops_is_not_ready():
     asyncio.run(go())
 
 
+def test_a_leader_that_reaches_only_a_learner_is_not_ready():
+    async def go() -> None:
+        async with whole() as (node, _):
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(node.replica.members, "others", frozenset({2, 3}))
+                patch.setattr(node.replica, "connected", {4})
+                assert "reaches only 1 of 3 nodes" in node.services.health.ready()["leader"]
+
+    asyncio.run(go())
+
+
 def test_an_expired_certificate_is_named():
     async def go() -> None:
         async with whole() as (node, _):

@@ -61,6 +61,11 @@ def said(member: Member, *moments: float) -> list[str]:
     return [str(line["event"]) for line in logs]
 
 
+def test_a_connected_learner_does_not_make_a_quorum():
+    (line,) = said(Member(connected=frozenset({4})), FIRST_S)
+    assert "reaches 1 of 3 nodes, which is not a quorum" in line
+
+
 def test_why_there_is_no_leader():
     (alone,) = said(Member(), FIRST_S - 1, FIRST_S, FIRST_S + 1)
     assert "reaches 1 of 3 nodes, which is not a quorum; unreachable: 2, 3" in alone
