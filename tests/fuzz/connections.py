@@ -31,7 +31,7 @@ class Phase:
     work: Callable[["Abuse"], Any]
     peers: bool = False
     open_files_max: int = 0
-    """How many files the node may open; 0: as many as this process may."""
+    """The node's limit on open files, or 0 to inherit this process's limit."""
 
 
 class Abuse:
@@ -50,7 +50,7 @@ class Abuse:
     # -- phases
 
     async def nothing(self) -> None:
-        """Does nothing, to have figures to compare the other phases with."""
+        """Does nothing, to provide a baseline for the other phases."""
         await self.pause()
 
     async def idle(self) -> None:
@@ -212,7 +212,7 @@ def _abuse(phase: int, port: int, peer_port: int, seconds: float, scale: float) 
 
 
 def fuzz_phase(phase: Phase, cluster: Cluster, findings: Findings, seconds: float, scale: float) -> str:
-    """Runs one phase against node 1 of a running cluster. Returns what was done, in words."""
+    """Runs one phase against node 1 of a running cluster, and returns a summary."""
     node = cluster.nodes[1]
     target = Target(node.endpoint)
     findings.note({"phase": phase.name})

@@ -34,7 +34,7 @@ from tests.fuzz.watching import Findings, Target
 from tests.support.cluster import Cluster, running
 
 BESIDE = ("LOG", "LOG.old", "LOCK")
-"""Files of LevelDB's from which nothing is read, so that damage to them means nothing."""
+"""LevelDB never reads these files, so damaging them would test nothing."""
 
 LAST_WRITES = 3
 PROGRESS = b"h/progress"
@@ -49,9 +49,7 @@ STARTS_WITHIN_S = 20.0
 
 
 def fill(cluster: Cluster) -> None:
-    """Puts something into every table of the state, has the log compacted and LevelDB write tables, and adds a snapshot
-    file.
-    """
+    """Fills every table of the state, makes the log compact and LevelDB write tables, and adds a snapshot file."""
     for life in range(3):
         with Target(cluster.nodes[1].endpoint).channel() as channel:
             locks = lockd_pb2_grpc.LockServiceStub(channel)
@@ -110,7 +108,7 @@ _damages: st.SearchStrategy[dict[str, Any]] = weighted(
 
 
 def do(damage: dict[str, Any], data: Path) -> str:
-    """Damages the directory. Returns what it did, in words."""
+    """Applies one damage to a data directory, and returns a description of it."""
     if damage["kind"] == "torn":
         return _tear(damage, data / "store")
     if damage["kind"] == "record":
@@ -120,7 +118,7 @@ def do(damage: dict[str, Any], data: Path) -> str:
 
 
 def _tear(damage: dict[str, Any], store: Path) -> str:
-    """Cuts the last writes short, as a crash does before they are acknowledged: the mark does not know of them."""
+    """Truncates the last writes and clears the store's mark, as a crash does before those writes are acknowledged."""
     (log,) = store.glob("*.log")
     begun = log.stat().st_size * (LAST_WRITES - 1) // LAST_WRITES
     size = begun + int(damage["place"] * (log.stat().st_size - begun))
@@ -200,9 +198,9 @@ class Refused(Exception):
 
 
 def start_inside(data: Path, worker: ThreadPoolExecutor, *, turn: bool) -> dict[bytes, bytes]:
-    """Starts the node in this process and returns the records that it finds.
+    """Starts the node in this process, and returns the records that it finds. With `turn` it also takes a lock.
 
-    turn: it also takes a lock. Raises Refused.
+    Raises Refused if the node rejects its store.
     """
     try:
         store = open_store(data / "store", node_id=1)
@@ -250,16 +248,16 @@ async def _take_a_turn(
 
 
 def start_outside(cluster: Cluster) -> str:
-    """Starts the node as a process.
+    """Starts the node as a process, and returns "serving" or the reason why it refused to start.
 
-    Returns `serving`, or why it refused. Raises AssertionError if it does neither properly.
+    Raises AssertionError if the node does neither of these cleanly.
     """
     node = cluster.nodes[1]
     node.log.unlink(missing_ok=True)
     cluster.start(1)
     deadline = time.monotonic() + STARTS_WITHIN_S
     while node.is_running and cluster.leader() is None and time.monotonic() < deadline:
-        pass  # each question waits for its answer
+        pass  # Each status call blocks, so this loop does not spin.
     if node.is_running:
         assert cluster.leader(), "it neither leads nor ends"
         assert cluster.stop(1) == [0]
@@ -319,7 +317,7 @@ class Round:
 
 
 def fuzz(folder: Path, findings: Findings, seconds: float, steps: list[dict[str, Any]] | None = None) -> str:
-    """Damages copies of the directory until the time is over. Returns what it did, in words."""
+    """Damages copies of a data directory for `seconds`, and returns a summary."""
     with running(folder, 1, settings={"compact_entries": 100}) as cluster:
         fill(cluster)
         damaging = Round(cluster, findings)

@@ -1,4 +1,4 @@
-"""Hypothesis as a source of examples for as long as a run lasts."""
+"""Draws examples from Hypothesis for a fixed length of time."""
 
 import time
 import warnings
@@ -16,15 +16,15 @@ EXAMPLES_A_ROUND = 200
 
 
 def weighted(*choices: tuple[int, st.SearchStrategy[T]]) -> st.SearchStrategy[T]:
-    """Chooses one strategy, each as likely as its weight says. Hypothesis' own one_of flattens nested choices."""
+    """Chooses among strategies in proportion to their weights. Hypothesis's own one_of() flattens nested choices."""
     places = [place for place, (weight, _) in enumerate(choices) for _ in range(weight)]
     return st.sampled_from(places).flatmap(lambda place: choices[place][1])
 
 
 def drive(strategy: st.SearchStrategy[T], body: Callable[[T], None], *, seed: int, until: float) -> int:
-    """Calls body with one example after another until time.monotonic() reaches until.
+    """Calls `body` with one example after another until the monotonic time `until`, and returns the number of examples.
 
-    Returns how many. body must not raise.
+    `body` must not raise.
     """
     count = 0
 

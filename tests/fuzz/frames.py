@@ -1,4 +1,4 @@
-"""The bytes of whole connections to the clients' port: HTTP/2 made by hand, and what is no HTTP/2 at all."""
+"""Builds the raw bytes of connections to the client port: hand-made HTTP/2, and data that is not HTTP/2 at all."""
 
 import struct
 
@@ -15,12 +15,12 @@ def frame(kind: int, flags: int = 0, stream: int = 0, payload: bytes = b"") -> b
 
 
 def _literal(name: str, value: str) -> bytes:
-    """An HTTP/2 header field, uncompressed and not indexed. Name and value must be shorter than 127 bytes."""
+    """Encodes an HTTP/2 header field without compression or indexing. The name and value must be under 127 bytes."""
     return b"\x00" + bytes([len(name)]) + name.encode() + bytes([len(value)]) + value.encode()
 
 
 def request(path: str, *more: tuple[str, str]) -> bytes:
-    """The encoded HTTP/2 headers of a gRPC call."""
+    """Returns the encoded HTTP/2 headers of a gRPC call."""
     headers = [
         (":method", "POST"),
         (":scheme", "http"),
@@ -42,7 +42,7 @@ OPENING = PREFACE + frame(SETTINGS)
 
 
 def rapid_reset(count: int) -> bytes:
-    """Many calls that are each reset at once (CVE-2023-44487)."""
+    """Builds many calls that are each reset immediately (CVE-2023-44487)."""
     return OPENING + b"".join(
         call(stream) + frame(RST_STREAM, 0, stream, struct.pack(">I", 8)) for stream in range(1, 2 * count, 2)
     )

@@ -9,13 +9,15 @@ from google.protobuf.message import DecodeError, Message
 from hypothesis import strategies as st
 
 Descriptor = Any
-"""Any, because protobuf's type stubs have two classes for descriptors."""
+"""A protobuf descriptor. It is typed as Any, because the type stubs have two classes for descriptors."""
 
 OWN = 3
 """A placeholder in fields for tokens and sessions: before it is sent, one of the fuzzer's own takes its place."""
 
 GUARDED = range(OWN + 1, 2**30)
-"""Tokens and sessions that other clients may hold. The fuzzer never names them: whoever names a hold may release it."""
+"""The fencing tokens and session IDs that other clients may hold. The fuzzer avoids them, since naming a hold can
+release it.
+"""
 
 NAMING = ("token", "session_id")
 
@@ -53,9 +55,9 @@ _PLAIN: dict[str, list[Any]] = {
     "name": ["a", "b", "c", "fuzz/1", "fuzz/2", *_TEXTS],
     "timeout_ms": [1, 5, 50, 1000],
     "node": [0, 9, 2**32 - 1],
-    "node_id": [0, 9, 2**32 - 1],  # none of the cluster's: whoever removes a node ends it
+    "node_id": [0, 9, 2**32 - 1],  # These are not members, because removing one would stop it.
 }
-"""Values by the name of their field, which pass the first checks more often than random ones."""
+"""Values for fields with these names, which pass the first checks more often than random values do."""
 
 
 def _of_type(field: FieldDescriptor, depth: int) -> st.SearchStrategy[Any]:
@@ -102,7 +104,7 @@ def _of_field(field: FieldDescriptor, depth: int) -> st.SearchStrategy[Any]:
 
 
 def fields(kind: Descriptor, depth: int = 4) -> st.SearchStrategy[dict[str, Any]]:
-    """Arguments for a message's constructor: at most one field of each oneof, and any of the others."""
+    """Generates the arguments of a message's constructor: at most one field of each oneof, and any of the others."""
     optional = {
         field.name: _of_field(field, depth)
         for field in kind.fields
@@ -151,7 +153,7 @@ _TAME: dict[str, list[Any]] = {
 
 
 def tame(kind: Descriptor, depth: int = 4) -> st.SearchStrategy[dict[str, Any]]:
-    """Arguments for a message that a node may well carry out: only sensible values."""
+    """Generates the arguments of a message with only sensible values, so that a node may actually execute it."""
     needed, optional, of_oneofs = {}, {}, []
     for field in kind.fields:
         values: st.SearchStrategy[Any]
@@ -182,7 +184,7 @@ def likely(kind: Descriptor) -> st.SearchStrategy[Message]:
 
 
 def raw(kind: Descriptor) -> st.SearchStrategy[bytes]:
-    """Random bytes, and bytes that are nearly such a message."""
+    """Generates random bytes, and slightly corrupted encodings of a message."""
     nearly = st.builds(_mutated, valid(kind).map(lambda message: message.SerializeToString()), _changes)
     return st.one_of(st.binary(max_size=64), nearly, nearly, st.sampled_from(ODD)).filter(lambda d: is_allowed(kind, d))
 
@@ -228,7 +230,7 @@ def _mutated(data: bytes, changes: list[tuple[str, float, bytes]]) -> bytes:
 
 
 def is_allowed(kind: Descriptor, data: bytes) -> bool:
-    """Whether the bytes name no token or session of another client. Bytes that do not decode name nothing."""
+    """Returns whether the bytes name no token or session of another client. Bytes that do not decode name nothing."""
     try:
         message = message_factory.GetMessageClass(kind).FromString(data)
     except (DecodeError, UnicodeDecodeError):

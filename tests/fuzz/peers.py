@@ -1,7 +1,8 @@
-"""Abuses the peers' port, as a stranger and as a node that knows the secret and misbehaves.
+"""Fuzzes the peer port, both without credentials and as a misbehaving node that knows the peer secret.
 
-Node 3 of three is stopped, and the fuzzer takes its place. It connects to the other nodes, and serves them snapshots
-that it offered. It does not act as a leader with entries of its own: docs/fuzzing.md says what a lying node can break.
+Node 3 of three is stopped, and the fuzzer takes its place. It connects to the other nodes, and serves the snapshots
+that it offers them. It never acts as a leader with entries of its own; docs/fuzzing.md says what a lying node can
+break.
 """
 
 import asyncio
@@ -26,7 +27,7 @@ from tests.support.cluster import Cluster
 SECRET = "a secret between fuzzed nodes"
 LIAR = 3
 TERMS = [0, 1, 2, 2**31, 2**40, 2**53, 2**62, 2**63, 2**64 - 1]
-"""Terms to claim: the first ones are over, and the others are far ahead of the cluster's."""
+"""The terms that the fuzzer claims. The first few are in the past, and the others are far ahead of the cluster's."""
 
 WITHIN_S = 5.0
 
@@ -83,7 +84,7 @@ def _envelope(content: dict[str, Any], term: int, sequence: int) -> bytes:
 
 
 _current = 2**64
-"""A placeholder for the term in which the nodes are."""
+"""A placeholder for the cluster's current term."""
 
 _steps_of_members: st.SearchStrategy[dict[str, Any]] = st.fixed_dictionaries(
     {
@@ -127,7 +128,7 @@ _examples = weighted((4, _steps_of_members), (1, _steps_of_fetchers), (2, _steps
 
 
 def _leads(data: bytes) -> bool:
-    """Whether the bytes decode as a message that only a leader sends."""
+    """Returns whether the bytes decode as a message that only a leader sends."""
     with contextlib.suppress(Exception):
         return peers_pb2.Envelope.FromString(data).WhichOneof("what") in ("append_entries", "manifest")
     return False
@@ -208,11 +209,13 @@ class Liar:
             writer.transport.abort()
 
     def learn(self) -> None:
-        """Finds out in which term the nodes are."""
+        """Asks the nodes for their current term."""
         self._term = max((status.term for status in self._cluster.statuses((1, 2)).values()), default=self._term)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answers a node that connects. If it wants a snapshot, it gets one that is whole, cut, too large or wrong."""
+        """Answers a node that connects. A request for a snapshot gets one that is complete, truncated, too large or
+        wrong.
+        """
         self._accepted.append(writer)
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, LinkError):
             handshake = Accepting(me=LIAR, members=frozenset({1, 2, 3}), secret=SECRET.encode())
@@ -239,7 +242,7 @@ async def _frame(reader: asyncio.StreamReader) -> bytes:
 
 
 def fuzz(cluster: Cluster, findings: Findings, seconds: float, steps: list[dict[str, Any]] | None = None) -> str:
-    """Abuses nodes 1 and 2 of a cluster whose node 3 is stopped. Returns what it did, in words."""
+    """Fuzzes nodes 1 and 2 of a cluster whose node 3 is stopped, and returns a summary."""
     with asyncio.Runner() as runner:
         liar = Liar(cluster, findings)
         runner.run(liar.open())

@@ -1,4 +1,4 @@
-"""Abuses every method of every service with odd bytes, odd messages and odd behaviour, and the port itself with odd
+"""Fuzzes every gRPC method with bad bytes, odd messages and odd client behaviour, and the port itself with bad
 bytes.
 """
 
@@ -43,10 +43,10 @@ WITHOUT_REASON = {
     _C.UNIMPLEMENTED,
     _C.UNAVAILABLE,  # a connection that ended with a call before it
 }
-"""Errors without a reason of lockd's, because gRPC itself answers them."""
+"""The status codes that may lack a `lockd-reason` trailer, because gRPC itself returns them."""
 
 CLIENTS_OWN = "Internal error from Core"
-"""What gRPC's own client reports if a stream ends while it is sending."""
+"""The error text that gRPC's own client reports if a stream ends while it is sending."""
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,7 @@ METHODS = {
 
 @cache
 def fields_of(kind: Descriptor) -> frozenset[str]:
-    """The names of all fields of a message and of its parts. A refusal has to name one of them."""
+    """Returns the names of all fields of a message, including nested ones. A refusal has to name one of them."""
     names: set[str] = set()
     todo, seen = [kind], set()
     while todo:
@@ -132,7 +132,7 @@ _examples: st.SearchStrategy[Any] = weighted(
 
 
 def _written(step: dict[str, Any]) -> dict[str, Any]:
-    """The step as it is written to a file."""
+    """Converts a step into the JSON form in which it is saved."""
     if "tcp" in step:
         return {"tcp": [b64encode(chunk).decode() for chunk in step["tcp"]]}
     messages = [b64encode(message).decode() for message in step["messages"]]
@@ -158,7 +158,7 @@ class Abuser:
         self._turn = 0
         self._running: set[asyncio.Task[None]] = set()
         self.answers: Counter[str] = Counter()
-        """How many answers there were, by code and reason."""
+        """The number of replies, by status code and reason."""
 
     async def open(self) -> None:
         self._channel = self._target.aio_channel()
@@ -169,7 +169,9 @@ class Abuser:
         await self._channel.close(None)
 
     async def run(self, steps: list[dict[str, Any]]) -> None:
-        """Begins all these steps at once, while earlier ones may still run. Returns when few are left."""
+        """Starts all these steps at once, alongside earlier ones, and returns when at most AT_ONCE are still
+        running.
+        """
         for step in steps:
             task = asyncio.create_task(self._bounded(self._with_bytes(step)))
             self._running.add(task)
@@ -342,7 +344,7 @@ def _listening() -> Iterator[Callable[[Coroutine[Any, Any, None]], None]]:
 
 
 def fuzz(target: Target, findings: Findings, seconds: float) -> str:
-    """Abuses the node until the time is over. Returns what it did, in words."""
+    """Fuzzes a node's client port for `seconds`, and returns a summary."""
     with _listening() as run:
         abuser = Abuser(target, findings)
         run(abuser.open())

@@ -38,7 +38,7 @@ def run_rpc(
     *,
     secured: bool = False,
 ) -> str:
-    """Abuses the clients' port. secured: over TLS, with an admin's token."""
+    """Fuzzes the client port. With `secured`, it does so over TLS and with an admin's access token."""
     settings = {"limits": LIMITS, "compact_entries": 2_000}
     guard: dict[str, Any] = {"tls": "none", "auth": CALLERS} if secured else {}
     with running(folder, 1, settings=settings, **guard) as cluster:
@@ -99,10 +99,7 @@ def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict
 def run_connections(
     findings: Findings, seconds: float, folder: Path, *, phases: Sequence[str] | None = None, scale: float = 1.0
 ) -> str:
-    """Runs the phases one after the other, each with a node of its own.
-
-    scale: multiplies the numbers of connections.
-    """
+    """Runs the phases in sequence, each with a node of its own. `scale` multiplies the numbers of connections."""
     said = []
     chosen = [phase for phase in connections.PHASES if not phases or phase.name in phases]
     for place, phase in enumerate(chosen):
@@ -135,12 +132,11 @@ SURFACES: dict[str, Callable[..., str]] = {
 
 
 def run(surface: str, seconds: float, seed: int, found: Path, **options: Any) -> Findings:
-    """Fuzzes one surface and prints a line at the end.
-
-    found: the folder for the steps of findings. options: of the surface.
+    """Fuzzes one surface, and prints a summary line. The steps that led to each finding are saved in the folder
+    `found`.
     """
     findings = Findings(surface, seed, found)
-    memory = Path("/dev/shm")  # thousands of directories are made and damaged: no disk is needed for that
+    memory = Path("/dev/shm")  # The thousands of damaged directories need not be on disk.
     folder = Path(tempfile.mkdtemp(prefix="lockd-fuzz-", dir=memory if surface == "disk" and memory.is_dir() else None))
     begun = time.monotonic()
     try:

@@ -1,4 +1,4 @@
-"""Runs a little of `make fuzz`, from a fixed seed."""
+"""Runs a short `make fuzz` with a fixed seed."""
 
 from pathlib import Path
 

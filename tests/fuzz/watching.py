@@ -1,4 +1,4 @@
-"""What the fuzzer watches while it abuses a node: the calls of another client, and the node's memory, log and end."""
+"""Monitors a node while it is fuzzed: another client's calls, and the node's memory, log and exit code."""
 
 import json
 import statistics
@@ -20,10 +20,10 @@ from tests.support.load import Load
 from tests.support.tally import Tally
 
 DEADLINE_S, ATTEMPT_S = 10.0, 2.5
-"""How long a call of the other client may take, and when it is sent again."""
+"""How long one of the sentinel's calls may take in total, and how long each attempt may take."""
 
 GROWTH_MAX = 48 * 1024 * 1024
-"""By how many bytes a node's memory may grow after the warm-up."""
+"""The number of bytes by which a node's memory may grow after the warm-up."""
 
 RECORD_KEEP_S = 310.0
 """How long a node keeps records of requests. Until then, a node that serves many requests grows."""
@@ -35,7 +35,7 @@ LINES_OF_STRANGERS_MAX = 200
 
 @dataclass(frozen=True)
 class Target:
-    """A node to abuse. token, ca: if the node needs them."""
+    """A node to fuzz, with the access token and the CA certificate that it may require."""
 
     endpoint: str
     token: str = ""
@@ -50,7 +50,7 @@ class Target:
         return grpc.ssl_channel_credentials(self.ca.read_bytes())
 
     def channel(self, *options: tuple[str, Any]) -> grpc.Channel:
-        """A channel that shares its connection with no other."""
+        """Opens a channel with a TCP connection of its own."""
         own = [("grpc.use_local_subchannel_pool", 1), *options]
         if self.ca:
             return grpc.secure_channel(self.endpoint, self.credentials(), own)
@@ -65,7 +65,7 @@ class Target:
 
 @dataclass
 class Findings:
-    """What was found, and the steps that led to it."""
+    """Collects the problems that a fuzzing run finds, and the steps that led to them."""
 
     surface: str
     seed: int
@@ -77,7 +77,9 @@ class Findings:
         self.steps.append(step)
 
     def add(self, what: str, step: dict[str, Any] | None = None) -> None:
-        """Reports a finding. step: the step that caused it, if that is known. Otherwise the last steps are saved."""
+        """Reports a finding, and saves the `step` that caused it. If that is unknown, the most recent steps are
+        saved.
+        """
         if len(self.found) >= 50:
             return
         self.found.append(what)
@@ -131,7 +133,7 @@ class Sentinel:
             self._findings.add(f"the lock that was held all the time is now {state}")
 
     def percentiles(self) -> tuple[float, float]:
-        """The median and the 99th percentile of the latencies, in ms."""
+        """Returns the median and the 99th percentile of the latencies, in milliseconds."""
         if len(self.latencies) < 2:
             return 0.0, 0.0
         cuts = statistics.quantiles(self.latencies, n=100)
@@ -199,8 +201,10 @@ class Memory:
         self._thread.join()
 
     def growth(self) -> int:
-        """By how many bytes the memory has grown since the warm-up: a third of the run, and as long as records are
-        kept.
+        """Returns how many bytes the memory has grown since the warm-up.
+
+        The warm-up is a third of the run. It extends to the time for which request records are kept, up to 60 % of the
+        run.
         """
         seconds = self.samples[-1][0]
         warm_up = max(seconds / 3, min(RECORD_KEEP_S, 0.6 * seconds))
@@ -229,7 +233,7 @@ def _stranger(cluster: Cluster, id: int) -> str:
 
 
 def check_end(cluster: Cluster, ids: Sequence[int], findings: Findings) -> None:
-    """Stops these nodes as an operator does, and looks at how they ended and what they logged."""
+    """Stops these nodes gracefully, and checks their exit codes and their logs."""
     for id in ids:
         if not cluster.nodes[id].is_running:
             findings.add(f"node {id} ended by itself: {cluster.nodes[id].process.poll()}")  # type: ignore[union-attr]

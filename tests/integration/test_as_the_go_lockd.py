@@ -1,4 +1,4 @@
-"""What users of the Go lockd bring along: its sample session, its form of the cluster file."""
+"""The Go lockd's sample session and its format of the cluster file work unchanged."""
 
 import os
 import subprocess
@@ -22,7 +22,9 @@ True
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_the_sample_session_runs_as_it_stands(tmp_path, size):
-    """Under its form of the cluster file too. The address comes from the environment: 2080 may be taken here."""
+    """The cluster file has the Go lockd's format. The address comes from the environment, because port 2080 may be in
+    use.
+    """
     session = tmp_path / "session.txt"
     session.write_text(SAMPLE)
     with running(tmp_path, size, form="go") as cluster:

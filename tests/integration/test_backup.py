@@ -1,4 +1,6 @@
-"""A backup taken under load, and three new nodes that begin with it: every hold of one moment, and tokens above all."""
+"""A backup taken under load restores into a new cluster with exactly the locks of one moment, and with higher fencing
+tokens.
+"""
 
 import json
 import threading
@@ -22,7 +24,7 @@ ENDS = (EventKind.RELEASED, EventKind.EXPIRED, EventKind.BROKEN)
 
 @contextmanager
 def witnessed(cluster: Cluster) -> Iterator[list[Event]]:
-    """All events from now on, as they come."""
+    """Yields a list to which a thread appends every event from now on."""
     seen: list[Event] = []
     with cluster.client() as client:
         feed = client.watch(from_revision=client.status().revision + 1)
@@ -30,7 +32,7 @@ def witnessed(cluster: Cluster) -> Iterator[list[Event]]:
         def listen() -> None:
             with suppress(ClientClosed):
                 for event in feed:
-                    seen.append(event)  # as they come
+                    seen.append(event)  # extend() would add nothing until the feed ends.
 
         thread = threading.Thread(target=listen, daemon=True)
         thread.start()

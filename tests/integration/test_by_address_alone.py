@@ -1,4 +1,6 @@
-"""Clients that have nothing of lockd's but an address: reflection, health, errors, and the lines of docs/api.md."""
+"""Tests gRPC clients that know only a node's address: reflection, health checks, errors and the examples of
+docs/api.md.
+"""
 
 import re
 import shlex
@@ -23,7 +25,7 @@ DEADLINE_S = 10.0
 
 
 class Stranger:
-    """Knows an address. Everything else it asks."""
+    """A client without generated code, which discovers the API through gRPC reflection."""
 
     def __init__(self, address: str) -> None:
         self.channel = grpc.insecure_channel(address)
@@ -34,12 +36,12 @@ class Stranger:
         return set(self.database.get_services())
 
     def methods(self) -> dict[str, MethodDescriptor]:
-        """By service/method, as grpcurl writes them."""
+        """Returns every method by "service/method", as grpcurl names them."""
         services = [self.pool.FindServiceByName(name) for name in self.services()]
         return {f"{service.full_name}/{method.name}": method for service in services for method in service.methods}
 
     def request(self, path: str, fields: dict[str, Any]) -> Message:
-        """Raises json_format.ParseError for a field that the call does not have."""
+        """Builds a request from JSON fields. Raises json_format.ParseError for a field that the message lacks."""
         return json_format.ParseDict(fields, message_factory.GetMessageClass(self.methods()[path].input_type)())
 
     def call(self, path: str, fields: dict[str, Any]) -> dict[str, Any]:
@@ -50,7 +52,7 @@ class Stranger:
         return found
 
     def send(self, path: str, request: bytes) -> bytes:
-        call: Any = self.channel.unary_unary(f"/{path}")  # bytes, both ways
+        call: Any = self.channel.unary_unary(f"/{path}")  # The call sends and returns raw bytes.
         answer = call(request, timeout=DEADLINE_S)
         assert isinstance(answer, bytes)
         return answer
@@ -58,7 +60,7 @@ class Stranger:
 
 @pytest.fixture(scope="module")
 def stranger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stranger]:
-    """Speaks with a node that does not lead."""
+    """Provides a reflection client that is connected to a follower."""
     with running(tmp_path_factory.mktemp("cluster")) as cluster:
         follower = cluster.others(cluster.wait_for_leader())[0]
         stranger = Stranger(cluster.nodes[follower].endpoint)
@@ -92,7 +94,9 @@ def test_a_lock_is_taken_and_listed(stranger):
 
 @pytest.mark.parametrize("service", ["", "lockd.v1.LockService", "lockd.v1.ClusterService", "lockapi.Locking"])
 def test_health_says_serving(stranger, service):
-    """Soon after the node knows a leader: health follows the replica, it is not asked by every call."""
+    """The health status follows the replica in the background, so it changes shortly after the node learns of a
+    leader.
+    """
     health: Any = health_pb2_grpc.HealthStub(stranger.channel)
     asked = health_pb2.HealthCheckRequest(service=service)
     serving = health_pb2.HealthCheckResponse.SERVING
@@ -152,7 +156,7 @@ def test_a_refusal_carries_its_details(stranger, path, fields, code, reason, sai
 
 
 def grpcurl_lines() -> list[tuple[str, str]]:
-    """What each line of the page calls, and the JSON that it sends."""
+    """Returns the method and the JSON request of each grpcurl example in docs/api.md."""
     lines = re.findall(r"^\$? ?(grpcurl .*)$", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
     calls = []
     for line in lines:

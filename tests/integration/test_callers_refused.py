@@ -1,7 +1,6 @@
-"""Callers without a token, or with one that is not good for what they ask: by every way in, at any node.
+"""Callers without a valid access token, or without permission, are refused on every method and at every node.
 
-What a leader does with a command whose node let it through, because it had not applied a revocation yet, is in
-tests/raft/test_denials.py.
+tests/raft/test_denials.py covers a leader that gets a command from a node which has not yet applied a revocation.
 """
 
 import hashlib
@@ -82,7 +81,7 @@ def force(token: int) -> dict[str, Way]:
 
 
 class Door:
-    """A node, as somebody with these headers meets it."""
+    """A connection to one node that sends these `authorization` headers with every call."""
 
     def __init__(self, cluster: Cluster, id: int, *headers: str) -> None:
         credentials = grpc.ssl_channel_credentials(cluster.secured.authority.ca.read_bytes())
@@ -96,7 +95,9 @@ class Door:
         self.channel.close()
 
     def reasons(self, ways: Mapping[str, Way]) -> dict[str, set[str]]:
-        """Why each was refused, by both calls and streams; an empty reason: it was not."""
+        """Makes each request as a call and on a stream, and returns the reasons for its refusal. "" means that it was
+        accepted.
+        """
         found = {name: {self.ask(way)} for name, way in ways.items()}
         for name, way in ways.items():
             if way.method.field:
@@ -104,7 +105,9 @@ class Door:
         return found
 
     def ask(self, way: Way, refused: str = "") -> str:
-        """refused: the reason where there is no connection."""
+        """Makes one call, and returns the reason for its refusal. `refused` is returned if the connection itself
+        fails.
+        """
         method = way.method
         kind = self.channel.unary_stream if method is methods.WATCH else self.channel.unary_unary
         call = kind(
@@ -122,7 +125,9 @@ class Door:
         return ""
 
     def operation(self, way: Way) -> str:
-        """By a stream: it, or its one operation, is refused."""
+        """Sends one operation on a stream, and returns the reason with which the stream or the operation was
+        refused.
+        """
         operation = pb.Operation(id=1, **{way.method.field: way.request})
         try:
             answers = list(self.stream(iter([pb.StreamRequest(operations=[operation])])))
@@ -168,7 +173,7 @@ def admin(cluster: Cluster) -> Iterator[LockdClient]:
 
 @pytest.fixture
 def held(admin: LockdClient) -> Iterator[int]:
-    """The token of a lock that is held; nothing that is refused changes anything."""
+    """Provides the fencing token of a held lock, and checks afterwards that the refused calls changed nothing."""
     answer = admin.try_lock("db/held", ttl=600)
     before, tokens = list(admin.list()), admin.list_tokens()
     yield answer.token
@@ -182,8 +187,8 @@ def all_of(reason: str, ways: Mapping[str, Way]) -> dict[str, set[str]]:
 
 
 def test_an_admin_may_do_all_of_it(cluster: Cluster, id: int, admin: LockdClient) -> None:
-    """What the others are refused is refused to them, and not to everybody."""
-    own = {name: way for name, way in SESSIONS.items() if name == "OpenSession"}  # the others need what it answers
+    """This is the control: the requests that other callers are refused are valid in themselves."""
+    own = {name: way for name, way in SESSIONS.items() if name == "OpenSession"}  # The others need its result.
     ways = {**reads("free"), **writes("free"), **own, **ADMINS, **STATUS}
     with Door(cluster, id, f"Bearer {cluster.secured.secret('admin')}") as door:
         assert door.reasons(ways) == all_of("", ways)
@@ -224,7 +229,7 @@ def test_without_a_token_that_is_known_there_is_nothing(
 def test_outside_of_its_prefix_a_token_is_good_for_nothing(
     cluster: Cluster, id: int, held: int, admin: LockdClient
 ) -> None:
-    """It may still unlock what is its own. What is another's is answered as if nobody held it."""
+    """Unlock is still allowed, for the caller's own locks. Another caller's lock is treated as if it were free."""
     unlock = {name: {""} for name in ("Unlock", "Unlock by name")}
     ways = {**reads("db/held"), **writes("db/held"), **reads("c"), **writes("cx"), **ADMINS, **force(held)}
     with Door(cluster, id, f"Bearer {cluster.secured.secret('ci')}") as door:
@@ -249,8 +254,9 @@ def test_a_role_that_is_too_small(cluster: Cluster, id: int, held: int) -> None:
 
 
 def test_a_revoked_token(cluster: Cluster, id: int, held: int, admin: LockdClient) -> None:
-    """At another node than the one that it is used at. What goes through the log is refused from then on; what a node
-    says from what it has applied, when it has applied that.
+    """The token is revoked through another node than the one where it is used.
+
+    Calls that go through the log are refused at once. Local reads are refused once the node has applied the revocation.
     """
     token = admin.create_token("robot", "lock")
     with Door(cluster, id, f"Bearer {token.secret}") as door, cluster.client(*cluster.others(id)) as elsewhere:

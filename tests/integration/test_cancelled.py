@@ -1,4 +1,4 @@
-"""Acquisitions that are given up at any moment leave no hold and no waiter behind."""
+"""Acquisitions that are cancelled at any moment leave no held lock and no waiter behind."""
 
 import asyncio
 import contextlib
@@ -31,7 +31,7 @@ def left_behind(client: LockdClient) -> list[object]:
 
 
 async def cancelled(client: AsyncLockdClient, number: int, chance: random.Random) -> bool:
-    """Whether it had the lock before it was cancelled."""
+    """Cancels an acquisition after a random delay, and returns whether it had already succeeded."""
     lock = client.lock(f"name/{number % NAMES}", ttl=30)
     task = asyncio.create_task(lock.acquire())
     await asyncio.wait({task}, timeout=chance.uniform(0, LATEST_S))

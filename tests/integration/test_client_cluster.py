@@ -1,4 +1,4 @@
-"""Clients of real nodes keep to one cluster, also in calls that do not travel on their stream."""
+"""Clients of real nodes stay with one cluster, including in calls that do not use their stream."""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The examples of README.md, pyclient/README.md and docs/migrating.md, run against a real node."""
+"""Runs the examples of README.md, pyclient/README.md and docs/migrating.md against a real node."""
 
 import doctest
 import re
@@ -15,7 +15,7 @@ README, CLIENTS = ROOT / "README.md", ROOT / "pyclient" / "README.md"
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MIGRATING = ROOT / "docs" / "migrating.md"
 SHOWN = {README: (0, 1), CLIENTS: (0, 3), MIGRATING: (1, 5)}
-"""Of each file how many sessions of an interpreter, and how many pieces of code."""
+"""The number of interpreter sessions and of code examples that each file must have."""
 
 
 @pytest.fixture(scope="module")
@@ -26,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def here(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node of `make run`, at an address of its own."""
+    """Points the examples, which expect the node of `make run`, at the test's node."""
     monkeypatch.setenv("LOCKD_ENDPOINTS", cluster.nodes[1].endpoint)
 
 

@@ -1,6 +1,6 @@
-"""Who has no place among the nodes or at their doors: without TLS, with strange certificates, without the secret.
+"""Nodes and clients without TLS, with untrusted certificates or without the peer secret are rejected.
 
-Through all of it the others go on serving.
+The rest of the cluster must keep serving throughout.
 """
 
 import pickle
@@ -48,7 +48,9 @@ def foreign(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 @pytest.fixture(autouse=True)
 def goes_on(cluster: Cluster) -> Iterator[None]:
-    """Every node serves before and after."""
+    """Checks that every node serves before and after the test, that nodes 1 and 2 never restart, and that no error is
+    logged.
+    """
     check_that_all_serve(cluster)
     processes = {id: node.pid for id, node in cluster.nodes.items()}
     yield
@@ -72,7 +74,9 @@ def check_that_all_serve(cluster: Cluster) -> None:
 
 @contextmanager
 def configured(cluster: Cluster, **changes: Any) -> Iterator[None]:
-    """What is started meanwhile reads another file. changes: fields of cluster.yml; None takes one away."""
+    """Makes nodes that start within the block read a cluster file with these changes. A value of None removes a
+    field.
+    """
     right, settings = cluster.file, cluster.settings
     cluster.file = cluster.folder / "intruder.yml"
     cluster.settings = {name: value for name, value in {**settings, **changes}.items() if value is not None}
@@ -85,7 +89,9 @@ def configured(cluster: Cluster, **changes: Any) -> Iterator[None]:
 
 @contextmanager
 def intruder(cluster: Cluster, **changes: Any) -> Iterator[None]:
-    """In the place of node 3, which comes back afterwards. changes: as in configured()."""
+    """Stops node 3 so that the block can start it with a changed cluster file, and restores the real node
+    afterwards.
+    """
     cluster.stop(3)
     try:
         with configured(cluster, **changes):
@@ -97,7 +103,7 @@ def intruder(cluster: Cluster, **changes: Any) -> Iterator[None]:
 
 
 def check_that_it_is_kept_out(cluster: Cluster, why: str) -> None:
-    """Node 3 is started, and the others say why they do not take it for a peer."""
+    """Starts node 3, and checks that the others reject it as a peer and log the reason `why`."""
     leader = cluster.wait_for_leader(1, 2)
     cluster.start(3)
 
@@ -115,7 +121,7 @@ def check_that_it_is_kept_out(cluster: Cluster, why: str) -> None:
 
 
 def reasons(node: Node) -> list[str]:
-    """Why it has no connection to others, whether it was dialled by them or dialled them."""
+    """Returns the reasons that a node has logged for failed peer connections, both incoming and outgoing."""
     return [str(line["reason"]) for line in node.log_lines() if line.get("reason")]
 
 
@@ -147,7 +153,7 @@ def test_a_node_that_does_not_know_the_secret(cluster: Cluster) -> None:
 
 
 def test_certificates_with_which_no_node_starts(cluster: Cluster, foreign: Authority, tmp_path: Path) -> None:
-    """They are looked at before anything else: that the node runs already is not even noticed."""
+    """Certificates are checked first, even before the node notices that it is already running."""
     authority = cluster.secured.authority
     expired = write(tmp_path, "expired", make_node(authority.pair, 3, ["127.0.0.1"], days=-1))
     client = write(tmp_path, "client", make_client(authority.pair, "node3"))
@@ -169,7 +175,7 @@ def test_certificates_with_which_no_node_starts(cluster: Cluster, foreign: Autho
 
 
 class Peer:
-    """A connection to a node's peer port, by hand."""
+    """A raw connection to a node's peer port."""
 
     def __init__(self, node: Node, context: ssl.SSLContext | None) -> None:
         plain = socket.create_connection(("127.0.0.1", node.peer_port), SOCKET_S)
@@ -195,13 +201,13 @@ class Peer:
         return data
 
     def shake_hands(self, secret: str, me: int = 3, purpose: str = RAFT) -> None:
-        """Raises LinkError, OSError."""
+        """Performs the peer handshake as node `me`. Raises LinkError or OSError if the node rejects it."""
         handshake = Dialling(me=me, peer=self._node.id, secret=secret.encode(), purpose=purpose)
         self.send(framed(handshake.hello(self.frame())))
         handshake.verify(self.frame())
 
     def ended(self) -> None:
-        """Returns when the node has closed the connection."""
+        """Waits until the node closes the connection."""
         try:
             while self._socket.recv(65_536):
                 pass
@@ -219,7 +225,7 @@ def with_certificate(cluster: Cluster, pair: tuple[Path, Path] | None) -> ssl.SS
 
 
 def knock(cluster: Cluster, context: ssl.SSLContext | None, *, secret: str | None = None, me: int = 3) -> str:
-    """What became of a handshake with node 1; empty where it is a peer."""
+    """Attempts a peer handshake with node 1, and returns the error message, or an empty string if it succeeds."""
     try:
         with closing(Peer(cluster.nodes[1], context)) as peer:
             peer.shake_hands(cluster.secured.peer_secret.read_text().strip() if secret is None else secret, me)
@@ -277,7 +283,7 @@ def pair(files: tuple[Path, Path]) -> dict[str, Path]:
 
 
 def asked(cluster: Cluster, credentials: dict[str, Any]) -> bool:
-    """Raises what the client does. Short, since what is closed at once is asked again for a while."""
+    """Makes one call with these credentials. The timeout is short, because the client retries a rejected connection."""
     with LockdClient(endpoints=cluster.endpoints(1), timeout=4.0, **credentials) as client:
         return client.is_locked("db/a")
 
@@ -286,7 +292,7 @@ def asked(cluster: Cluster, credentials: dict[str, Any]) -> bool:
 
 
 class Opened:
-    """Whoever unpickles it opens a file."""
+    """An object that creates a file if it is ever unpickled."""
 
     def __init__(self, path: Path) -> None:
         self._path = str(path)
@@ -297,7 +303,7 @@ class Opened:
 
 @pytest.fixture
 def loaded(tmp_path: Path) -> Iterator[list[bytes]]:
-    """Pickles of every protocol, also as PySyncObj sends them. None of them is ever loaded."""
+    """Provides pickles of every protocol, also in PySyncObj's message format, and checks that none was unpickled."""
     path = tmp_path / "unpickled"
     messages: list[Any] = [Opened(path), {"type": "append_entries", "term": 1 << 40, "entries": [Opened(path)]}]
     yield [pickle.dumps(each, protocol) for each in messages for protocol in range(pickle.HIGHEST_PROTOCOL + 1)]
@@ -323,7 +329,7 @@ def test_pickles_at_the_clients_port(cluster: Cluster, loaded: list[bytes]) -> N
 
 
 def test_pickles_at_the_peers_port(cluster: Cluster, loaded: list[bytes], tmp_path: Path) -> None:
-    """Also from one who has the certificate and the secret of a node."""
+    """Pickles are not loaded even if the sender has a node's certificate and the peer secret."""
     authority, node = cluster.secured.authority, cluster.nodes[1]
     secret = cluster.secured.peer_secret.read_text().strip()
     right = with_certificate(cluster, write(tmp_path, "node-3", make_node(authority.pair, 3, ["127.0.0.1"])))

@@ -1,6 +1,6 @@
-"""Members come, go and are lost on real nodes, while callers never rest: no call fails, and no lock is lost.
+"""Adds, removes and loses members of a real cluster under load. No call may fail, and no lock may be lost.
 
-Figures: --log-cli-level=INFO.
+Run it with --log-cli-level=INFO to see the measurements.
 """
 
 import logging
@@ -23,7 +23,7 @@ KEPT = {"kept/1": 1, "kept/2": 2}
 
 
 def member(cluster: Cluster, *arguments: str) -> str:
-    """The newest node is asked first, which may not know yet who is a member."""
+    """Runs `lockd member`. It asks the newest node first, which may not know the members yet."""
     endpoints = [word for endpoint in reversed(cluster.endpoints()) for word in ("--endpoint", endpoint)]
     began = time.monotonic()
     result = run(None, "member", *arguments, *endpoints)
@@ -38,13 +38,13 @@ def votes(cluster: Cluster) -> list[int]:
 
 
 def name(cluster: Cluster, nodes: dict[int, Node], size: int) -> None:
-    """cluster.yml names the first of the nodes."""
+    """Rewrites cluster.yml so that it names only the first `size` nodes."""
     cluster.nodes = {id: node for id, node in nodes.items() if id <= size}
     cluster.write_file(cluster.file)
 
 
 def begin_alone(cluster: Cluster, nodes: dict[int, Node]) -> None:
-    """Node 1 holds locks before its cluster.yml names others."""
+    """Lets node 1 take locks as a cluster of one, and then restarts it with a cluster.yml that names three nodes."""
     name(cluster, nodes, 1)
     cluster.start(1)
     cluster.wait_until_whole()
@@ -104,7 +104,7 @@ def test_one_three_five_a_lost_host_and_back_to_one(tmp_path: Path) -> None:
 
 
 def await_replaced(cluster: Cluster, node: int) -> None:
-    """A new disk votes in the place of the lost one."""
+    """Waits until a node that lost its disk is a voter again."""
 
     def has_joined() -> bool:
         status = cluster.status(node)
@@ -115,7 +115,7 @@ def await_replaced(cluster: Cluster, node: int) -> None:
 
 
 def test_a_member_gets_another_address(tmp_path: Path) -> None:
-    """By the steps of docs/members.md. Each node tells the new address, and the doctor finds nothing wrong with it."""
+    """Follows docs/members.md. Every node must report the new address, and `lockd doctor` must accept it."""
     with running(tmp_path, tls="none") as cluster:
         at_the_cluster = ("--cluster", str(cluster.file))
         moved = cluster.nodes[3]

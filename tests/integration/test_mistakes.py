@@ -1,4 +1,4 @@
-"""Real nodes that are started on the wrong data directory, or with the wrong cluster.yml."""
+"""Starts real nodes on the wrong data directory or with the wrong cluster.yml."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Names and their bounds, over the wire: lockd.v1 by single calls and on a Stream, and lockapi."""
+"""Tests lock names and their limits over the wire: in unary calls, on a stream, and through the Go lockd's API."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -39,10 +39,12 @@ NO_NAMES = {
     "a\x7f": "has the control character U+007F at position 2",
     "\x85": "has the control character U+0085 at position 1",
 }
-"""And what is said of them."""
+"""Invalid lock names, and the error message for each."""
 
 NOT_UTF8 = [b"\xff\xfe", b"\xc0\xaf", b"\xed\xa0\x80", b"\xe6\x97", b"a\x80", b"\xf5\x80\x80\x80"]
-"""No text at all, an overlong slash, a surrogate, a character cut short, a continuation alone, beyond Unicode."""
+"""Invalid UTF-8: bad lead bytes, an overlong slash, a surrogate, a truncated character, a lone continuation, and a
+value beyond Unicode.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -172,8 +174,8 @@ def answers(channel: grpc.Channel, request: pb.StreamRequest) -> list[pb.Result]
 
 
 def refusal(channel: grpc.Channel, path: str, request: bytes) -> str:
-    """The message of INVALID_ARGUMENT."""
-    call: Any = channel.unary_unary(f"/{path}")  # bytes, both ways
+    """Sends a raw request that must fail with INVALID_ARGUMENT, and returns the error message."""
+    call: Any = channel.unary_unary(f"/{path}")  # The call sends and returns raw bytes.
     with pytest.raises(grpc.RpcError) as raised:
         call(request, timeout=DEADLINE_S)
     assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
@@ -182,7 +184,7 @@ def refusal(channel: grpc.Channel, path: str, request: bytes) -> str:
 
 
 def field(number: int, data: bytes) -> bytes:
-    """As protobuf writes a field of bytes, or of text."""
+    """Encodes a protobuf field of type bytes or string."""
     size, length = len(data), b""
     while size > 127:
         length += bytes([size & 127 | 128])

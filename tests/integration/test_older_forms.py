@@ -1,4 +1,4 @@
-"""What users of the Go lockd and of Ensembl's lock service have in their scripts, while a cluster loses its leader."""
+"""Runs the curl commands of the Go lockd's and Ensembl's HTTP APIs against a cluster that loses its leader."""
 
 import json
 import shlex
@@ -51,15 +51,17 @@ LINES: Sequence[tuple[str, int, Any]] = (
     (f"curl -i -X DELETE {NODE}/locks/ID", 200, {"id": int}),
     (f"curl -i {NODE}/locks/ID", 404, ERROR),
 )
-"""In this order. ID: of the lock that the last answer with one told."""
+"""The commands to run in order, with the expected status and shape of each reply. ID stands for the last lock ID
+returned.
+"""
 
 
 class Gone(Exception):
-    """The node did not answer."""
+    """The node did not answer a curl command."""
 
 
 def run(line: str) -> tuple[int, Any]:
-    """Its status and its body. Raises Gone."""
+    """Runs a curl command, and returns the HTTP status and the JSON body. Raises Gone if the node does not answer."""
     done = subprocess.run([*shlex.split(line), "--silent", "--noproxy", "*"], capture_output=True, text=True)
     if done.returncode:
         raise Gone(f"{line} ended with {done.returncode}")
@@ -74,7 +76,7 @@ def shape(value: Any) -> Any:
 
 
 def run_all(address: str, name: str) -> None:
-    """Raises Gone, and AssertionError where an answer is another one than the old service's."""
+    """Runs every command against one node, and asserts that the replies match those of the original services."""
     id = 0
     for line, status, expected in LINES:
         found, body = run(line.replace(NODE, address).replace(NAME, name).replace("ID", str(id)))
@@ -83,7 +85,7 @@ def run_all(address: str, name: str) -> None:
 
 
 def with_http(folder: Path) -> tuple[Cluster, dict[int, str]]:
-    """A cluster, and where each of its nodes serves HTTP. A call may take as long as a busy machine's election."""
+    """Returns a cluster and the HTTP address of each node. Its deadline allows for an election on a busy machine."""
     cluster = Cluster(folder, settings={"limits": {"default_deadline_ms": 60_000}})
     written = json.loads(cluster.file.read_text())
     for node in written["nodes"]:

@@ -1,4 +1,6 @@
-"""scripts/integration with scenarios that end as the test wants. The real ones it runs itself, in CI too."""
+"""Tests scripts/integration with fake scenarios that pass or fail on demand. CI runs the real ones through the
+script.
+"""
 
 import signal
 import subprocess
@@ -19,7 +21,7 @@ PROGRAM = ROOT / "scripts" / "integration"
 
 @pytest.fixture
 def program(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
-    """As a module, so that it can be given other scenarios."""
+    """Loads the script as a module, so that a test can replace its scenarios."""
     monkeypatch.setenv("GRPC_VERBOSITY", "NONE")
     monkeypatch.syspath_prepend(str(ROOT))
     monkeypatch.setattr(sys, "dont_write_bytecode", True)

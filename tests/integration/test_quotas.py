@@ -1,4 +1,4 @@
-"""Quotas on real nodes: whichever node is asked, and whoever leads."""
+"""Quotas on real nodes are counted alike, whichever node is asked and whichever is the leader."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What a running node takes from its files again, by itself and at SIGHUP: what it says of it, and what it keeps."""
+"""Tests which files a running node reloads, by itself and on SIGHUP, what it logs, and which settings it keeps."""
 
 import signal
 from collections.abc import Iterator
@@ -34,7 +34,7 @@ def goes_on(cluster: Cluster) -> Iterator[None]:
 
 @contextmanager
 def logs(cluster: Cluster, event: str) -> Iterator[list[dict[str, Any]]]:
-    """Something happens, and the node says this of it: the line, afterwards."""
+    """Waits after the block until node 1 has logged this event, and adds that log line to the yielded list."""
     found: list[dict[str, Any]] = []
     before = len(cluster.nodes[1].said(event))
     yield found
@@ -42,7 +42,7 @@ def logs(cluster: Cluster, event: str) -> Iterator[list[dict[str, Any]]]:
 
 
 def hang_up(cluster: Cluster, **changes: Any) -> None:
-    """SIGHUP, with a file that is otherwise: changes of its fields, of which None takes one away."""
+    """Rewrites cluster.yml with these changes and sends SIGHUP to node 1. A value of None removes a field."""
     settings = cluster.settings
     cluster.settings = {name: value for name, value in {**settings, **changes}.items() if value is not None}
     cluster.write_file(cluster.file)
@@ -64,7 +64,7 @@ def is_known(cluster: Cluster, secret: str) -> bool:
 
 
 def with_another(cluster: Cluster, secret: str) -> dict[str, Any]:
-    """The section auth, with one more token."""
+    """Returns the cluster's `auth` section with one more access token."""
     path = cluster.secured.write("another.token", secret)
     tokens = [*cluster.secured.auth["tokens"], {"name": "another", "role": "read", "file": str(path)}]
     return {"tokens": tokens}

@@ -1,6 +1,6 @@
-"""What stops a node from starting, or from going on: one line that says so, an exit code, and nothing lost.
+"""A node that cannot start or continue logs one clear line, exits with a specific code, and loses no data.
 
-Exit codes are those of sysexits: 65 the data, 69 the ports, 74 the disk, 78 the configuration.
+The exit codes are those of sysexits: 65 for bad data, 69 for ports, 74 for the disk and 78 for the configuration.
 """
 
 import json
@@ -33,7 +33,7 @@ def held(cluster: Cluster, *ids: int) -> set[str]:
 
 @pytest.fixture
 def stopped(tmp_path: Path) -> Iterator[Cluster]:
-    """A node that has run, acknowledged LOCKS and was killed."""
+    """Provides a single node that has granted LOCKS and was then killed."""
     with running(tmp_path, 1) as cluster:
         with cluster.client() as client:
             take(client, LOCKS)
@@ -42,7 +42,7 @@ def stopped(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def message(run: subprocess.CompletedProcess[str]) -> str:
-    """The last line; JSON says the same as a line for people would."""
+    """Returns the last message that a failed node printed, whether as JSON or as plain text."""
     assert run.stdout == ""
     assert "Traceback" not in run.stderr
     last = run.stderr.splitlines()[-1]
@@ -70,7 +70,7 @@ def test_a_second_daemon_on_one_directory(tmp_path):
 
 
 def identity(cluster: Cluster, value: bytes | None = None) -> bytes:
-    """The record that says whose store it is; writes value there, and returns what was there before."""
+    """Returns the store's record of which node it belongs to, and overwrites it if `value` is given."""
     store = plyvel.DB(str(cluster.nodes[1].data / "store"))
     before = bytes(store.get(leveldb.IDENTITY))
     if value is not None:

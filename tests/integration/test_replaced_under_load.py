@@ -1,6 +1,6 @@
-"""Certificates, authorities and tokens replaced while calls are made: no call fails, and no lock is lost.
+"""Replaces certificates, CAs and access tokens under load. No call may fail, and no lock may be lost.
 
-Figures: --log-cli-level=INFO.
+Run it with --log-cli-level=INFO to see the measurements.
 """
 
 import logging
@@ -28,7 +28,7 @@ log = logging.getLogger("figures")
 TAKEN_WITHIN_S = 30.0
 
 TIMING = {"election_timeout_min_ms": 1500, "election_timeout_max_ms": 3000}
-"""The term must stay, on a machine that is busy with other tests too."""
+"""Long election timeouts, because the term must not change even on a machine that is busy with other tests."""
 
 GRANTS: dict[str, Any] = {
     "tokens": [
@@ -40,7 +40,9 @@ GRANTS: dict[str, Any] = {
 
 
 class Rotation:
-    """A cluster under load, of callers whose token and certificates are in files of their own."""
+    """A cluster under load, whose clients read their access token and certificates from files that the test
+    replaces.
+    """
 
     def __init__(self, cluster: Cluster, load: Load, clients: Sequence[Any]) -> None:
         self.cluster, self.load, self._clients = cluster, load, clients
@@ -58,7 +60,7 @@ class Rotation:
 
     @contextmanager
     def nodes_say(self, event: str) -> Iterator[None]:
-        """All of them, once more than before."""
+        """Waits after the block until every node has logged this event once more."""
         before = {id: len(node.said(event)) for id, node in self.cluster.nodes.items()}
         yield
         for id, said in before.items():
@@ -123,7 +125,7 @@ def log_of(cluster: Cluster) -> list[dict[str, Any]]:
 
 
 class LeftBehind:
-    """Somebody who stays on one connection to a node, with a certificate that is never replaced."""
+    """A client that keeps one connection to a node open, with a certificate that is never replaced."""
 
     def __init__(self, cluster: Cluster) -> None:
         secured = cluster.secured
@@ -161,22 +163,22 @@ def test_certificates_and_authorities_are_replaced(tmp_path: Path, client_certif
         done("certs", "init", str(folder / "next"))
         old = folder / "old.crt"
         old.write_bytes(turn.secured.authority.ca.read_bytes())
-        with turn.step("two authorities believed"), turn.clients_take_it(), turn.nodes_say("certificates renewed"):
+        with turn.step("two CAs trusted"), turn.clients_take_it(), turn.nodes_say("certificates renewed"):
             turn.believe(old, folder / "next" / "ca.crt")
         (folder / "next" / "ca.key").replace(folder / "ca.key")
-        with turn.step("nodes' certificates of the other authority"), turn.nodes_say("certificates renewed"):
+        with turn.step("nodes' certificates of the new CA"), turn.nodes_say("certificates renewed"):
             turn.renew_nodes()
         if asks:
-            with turn.step("the clients' certificate of the other authority"), turn.clients_take_it():
+            with turn.step("the clients' certificate of the new CA"), turn.clients_take_it():
                 turn.renew_client()
         with (
-            turn.step("the first authority taken away"),
+            turn.step("the old CA taken away"),
             turn.clients_take_it(),
             turn.nodes_say("certificates renewed"),
         ):
             turn.believe(folder / "next" / "ca.crt")
         if left_behind:
-            with turn.step("a connection ended that goes on with the first authority's certificate"):
+            with turn.step("a connection ended that goes on with the old CA's certificate"):
                 eventually(lambda: not left_behind.is_served(), TAKEN_WITHIN_S)
                 turn.cluster.wait_for_log(1, "connections closed: their client certificates are no longer trusted")
             left_behind.close()
@@ -203,7 +205,7 @@ def test_tokens_are_replaced(tmp_path: Path) -> None:
             turn.nodes_say("access tokens reloaded"),
         ):
             secured.write("ci-next.token", secret)
-        cluster.settings["auth"]["tokens"][2]["name"] = "ci"  # of which there are two, and so they are one caller
+        cluster.settings["auth"]["tokens"][2]["name"] = "ci"  # Two tokens with one name are the same caller.
         with turn.step("SIGHUP, with another name for a token"), turn.nodes_say("access tokens reloaded"):
             cluster.write_file(cluster.file)
             for node in cluster.nodes.values():

@@ -1,6 +1,6 @@
-"""All nodes restarted one after the other, and the lead handed round, while callers work: none of their calls fails.
+"""Restarts every node in turn and transfers leadership to each, under load. No call may fail.
 
-Figures: --log-cli-level=INFO.
+Run it with --log-cli-level=INFO to see the measurements.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""No secret is found anywhere but in its own file, and nothing that callers send moves the cursor of a log's reader."""
+"""No secret appears outside its own file, and no input from a caller puts terminal control characters into a log."""
 
 import base64
 import hashlib
@@ -21,7 +21,7 @@ from tests.support.cluster import Cluster, Node, Secured, new_secret, running
 from tests.support.eventually import eventually
 
 WITHIN_S = 20.0
-MANY = 150  # of locks taken and released: more than compact_entries, so that there are snapshots
+MANY = 150  # This exceeds compact_entries, so that the nodes write snapshots.
 LINE_CHARACTERS_MIN = 32
 
 CONTROLS = "two\nlines \x1b[2J\x1b]0;title\x07"
@@ -29,7 +29,7 @@ TURNED = '\u202eto the left\u2028 \\n {"level": "error"}'
 
 
 class Told:
-    """All that was said to callers."""
+    """Collects everything that the cluster and the command line have sent to callers."""
 
     def __init__(self) -> None:
         self.text = ""
@@ -47,7 +47,7 @@ class Told:
 
 
 def parts_of(secret: str) -> set[str]:
-    """It, or of a key each line that is long enough to be no coincidence; as they are, and encoded."""
+    """Returns the texts to search for: the secret or the long lines of a key, both plain and in base64."""
     lines = [line for line in secret.splitlines() if len(line) >= LINE_CHARACTERS_MIN and "-----" not in line]
     return {form for line in lines or [secret.strip()] for form in (line, base64.b64encode(line.encode()).decode())}
 
@@ -57,7 +57,7 @@ def found(parts: set[str], content: bytes) -> set[str]:
 
 
 def content_of(folders: Iterable[Path]) -> Iterator[tuple[Path, bytes]]:
-    """Of every file, and of what LevelDB has compressed in its own."""
+    """Yields the content of every file in the folders, and the decompressed records of each LevelDB store."""
     for folder in folders:
         for path in sorted(folder.rglob("*")):
             if path.is_file():
@@ -73,7 +73,7 @@ def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
         secured = cluster.secured
         admin_secret = secured.secret("admin")
         late = cluster.others(cluster.wait_until_whole())[-1]
-        cluster.stop(late)  # it is going to need a snapshot
+        cluster.stop(late)  # This node will need a snapshot.
         env_cert = secured.credentials()
         tokens = {name: secured.secret(name) for name in ("admin", "ci", "dashboard")}
         for name in ("cert", "key"):

@@ -1,4 +1,4 @@
-"""An acknowledgement leaves a node after the entry is on its disk; with peers, after it is on a majority's disks."""
+"""A node acknowledges a lock only after its log entry is synced to disk, and in a cluster to the disks of a quorum."""
 
 import re
 import shutil
@@ -17,18 +17,20 @@ from tests.support.eventually import eventually
 CALLS = 5
 LEADER = 1
 SYNC_TAKES_S = {LEADER: 0.02, 2: 0.04, 3: 0.06}
-"""By node. Were the followers not waited for, the leader would answer before any of their syncs has ended."""
+"""The delay added to each node's syncs. A leader that did not wait for a follower would reply before either had
+synced.
+"""
 
 TRACE_ENDS_WITHIN_S = 20.0
 
 
 def owner(number: int) -> str:
-    """What to look for in the trace: in the request, and in the entry."""
+    """Returns a unique owner name, by which a request and its log entry can be found in the trace."""
     return f"owner-number-{number}-of-the-trace"
 
 
 def traced_locks(folder: Path, size: int) -> tuple[list[LockAnswer], dict[int, list[Syscall]]]:
-    """A few locks, one after the other, through the leader: the answers, and every node's calls."""
+    """Takes a few locks in sequence through the leader, and returns the replies and each node's system calls."""
     if shutil.which("strace") is None:
         pytest.skip("strace is not installed")
     traces = {id: folder / f"strace{id}" for id in range(1, size + 1)}
@@ -50,7 +52,7 @@ def ended(trace: Path, pid: int) -> bool:
 
 
 def as_sent(answer: LockAnswer) -> bytes:
-    """The message that went to the client: whatever part of a frame it is, it stands there as it is."""
+    """Returns the bytes of a reply as they appear in the trace, inside an HTTP/2 frame."""
     message = lockd_pb2.LockResponse(
         outcome=lockd_pb2.GRANTED, acquired=True, token=answer.token, clock_ms=answer.clock_ms
     )
@@ -58,7 +60,9 @@ def as_sent(answer: LockAnswer) -> bytes:
 
 
 def synced_between(calls: list[Syscall], number: int, arrival: Syscall, response: Syscall) -> Logged | None:
-    """How the call's entry came to this node's disk; None if that was not done when the response left."""
+    """Returns the write and sync of a call's entry, or None unless both came between the call's arrival and its
+    response.
+    """
     try:
         entry = logged(calls, owner(number).encode())
     except Missing:

@@ -40,13 +40,13 @@ test.globs["lockd_client"].close()
 
 
 def commands(page: str) -> list[str]:
-    """All that a reader types, apart from those that start nodes."""
+    """Returns the shell commands that a reader of the page would type, except those that start nodes."""
     found = [command for _, text in FENCED.findall(page) for command in COMMAND.findall(text)]
     return list(dict.fromkeys(found))
 
 
 def code(page: str) -> tuple[str, str]:
-    """The session of an interpreter, and the piece of a program."""
+    """Returns the interpreter session of docs/migrating.md and the Python example of the page."""
     migrating = (ROOT / "docs" / "migrating.md").read_text()
     (session,) = [text for _, text in FENCED.findall(migrating) if text.startswith(">>> ")]
     (program,) = [text for language, text in FENCED.findall(page) if language == "python"]
@@ -60,7 +60,7 @@ class Reader:
         self._going_on: list[subprocess.Popen[bytes]] = []
 
     def start(self, command: str) -> None:
-        """In a terminal of its own."""
+        """Starts a command that keeps running, as if in a terminal of its own."""
         with (self._home / "shown").open("ab") as shown:
             self._going_on.append(
                 subprocess.Popen(shlex.split(command), env=self._env, cwd=self._home, stdout=shown, stderr=shown)
@@ -85,7 +85,7 @@ class Reader:
         return done.stdout
 
     def stop_all(self) -> None:
-        """The node last."""
+        """Stops the running commands in reverse order, so that the node stops last."""
         while self._going_on:
             process = self._going_on.pop()
             process.terminate()

@@ -1,4 +1,4 @@
-"""scripts/environments.py: the virtual environments of a checkout."""
+"""Tests scripts/environments.py, which creates the virtual environments of a checkout."""
 
 import platform
 import subprocess

@@ -1,4 +1,4 @@
-"""What a node asks of the kernel, beside what the unit of the Debian package lets it ask. systemd does not run here."""
+"""Checks a node's system calls against those that the Debian package's systemd unit allows, without running systemd."""
 
 import re
 import signal
@@ -27,7 +27,7 @@ def option(name: str) -> list[str]:
 
 
 def allowed(names: list[str]) -> set[str]:
-    """System calls, from their names and those of systemd's sets of them."""
+    """Expands a list of system calls and of systemd's named groups into the set of calls."""
     calls = {name for name in names if not name.startswith("@")}
     for each in set(names) - calls:
         listed = subprocess.run(
@@ -39,7 +39,7 @@ def allowed(names: list[str]) -> set[str]:
 
 @pytest.fixture(scope="module")
 def trace(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """Of a node that starts, gives out a lock, reads its files again and stops."""
+    """Provides the strace output of a node that starts, grants a lock, reloads its files and stops."""
     folder, port = tmp_path_factory.mktemp("traced"), free_port()
     trace = folder / "trace"
     node = [sys.executable, "-m", "lockd", "serve", "--listen", f"127.0.0.1:{port}", "--data-dir", str(folder / "data")]

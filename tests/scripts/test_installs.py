@@ -1,6 +1,6 @@
-"""lockd and lockd-client, installed in each order and uninstalled: docs/adr/0024.
+"""Installs and uninstalls lockd and lockd-client in each order (see docs/adr/0024).
 
-Each test has an environment of its own, which finds what both need in the environment of the tests.
+Each test has its own virtual environment, which borrows the dependencies from the environment of the tests.
 """
 
 import subprocess
@@ -42,7 +42,7 @@ def build(source: Path, into: Path) -> str:
 
 @pytest.fixture(scope="module")
 def wheels(tmp_path_factory) -> dict[str, str]:
-    """By name of the distribution; `older` is a lockd-client of another version."""
+    """Builds the wheels and returns their paths by distribution. `older` is a lockd-client of another version."""
     older = tmp_path_factory.mktemp("older-source") / "pyclient"
     run("cp", "-r", str(ROOT / "pyclient"), str(older))
     project = (older / "pyproject.toml").read_text()
@@ -56,7 +56,7 @@ class Environment:
         run(sys.executable, "-m", "venv", "--without-pip", str(folder))
         self.wheels, self.python = wheels, str(folder / "bin" / "python")
         (self.packages,) = folder.glob("lib/python*/site-packages")
-        (self.packages / "others.pth").write_text(OTHERS)  # their own .pth files, and so the checkout, are left out
+        (self.packages / "others.pth").write_text(OTHERS)  # This skips its .pth files, and so the checkout.
 
     def install(self, *names: str) -> None:
         for name in names:
@@ -66,7 +66,7 @@ class Environment:
         run(*PIP, "--python", self.python, "uninstall", "--yes", name)
 
     def client(self, program: str) -> str:
-        """Where the client is that this program gets."""
+        """Runs a program, and returns where the `lockd_client` that it imported is installed."""
         where = "; import sys; print(sys.modules['lockd_client'].__path__[0])"
         found = run(self.python, "-c", program + where, cwd=self.packages.parent)
         return Path(found).relative_to(self.packages).as_posix()
@@ -91,7 +91,7 @@ def test_both_go_together_in_any_order_and_each_leaves_the_other_whole(environme
     environment.install(first, second)
     assert environment.client(CLIENT_ALONE) == APART
     assert environment.client(THROUGH_LOCKD) == BUNDLED
-    assert run(environment.python, "-c", TOOZ_FINDS, cwd="/") == "LockdDriver"  # one, though both name it
+    assert run(environment.python, "-c", TOOZ_FINDS, cwd="/") == "LockdDriver"  # Both register it; it is found once.
     environment.uninstall(gone)
     if gone == "lockd":
         assert environment.client(CLIENT_ALONE) == APART
@@ -102,7 +102,7 @@ def test_both_go_together_in_any_order_and_each_leaves_the_other_whole(environme
 def test_lockd_runs_with_its_own_client_beside_one_of_another_version(environment):
     environment.install("older", "lockd")
     assert environment.client(THROUGH_LOCKD) == BUNDLED
-    assert environment.client("import lockd_client, lockd; lockd.LockdClient()") == APART  # takes locks all the same
+    assert environment.client("import lockd_client, lockd; lockd.LockdClient()") == APART  # The client still works.
     a_node = "import lockd_client; from lockd.testing import InProcessLockd"
     done = subprocess.run([environment.python, "-c", a_node], cwd="/", capture_output=True, text=True)
     version = project_version()
@@ -111,7 +111,7 @@ def test_lockd_runs_with_its_own_client_beside_one_of_another_version(environmen
 
 
 def test_a_folder_that_is_only_on_the_path_will_do(environment):
-    """As `pip install --target` makes one."""
+    """`pip install --target` creates such a folder."""
     target = environment.packages.parent / "target"
     run(
         *PIP, "install", "--no-compile", "--no-deps", "--no-index", "--target", str(target), environment.wheels["lockd"]
@@ -121,5 +121,5 @@ def test_a_folder_that_is_only_on_the_path_will_do(environment):
 
 
 def test_an_editable_install_has_no_copy_of_the_client():
-    """This environment has one, made by `make set-up`."""
+    """The tests' own environment is an editable install, made by `make set-up`."""
     assert not (Path(OTHERS) / BUNDLED / "__init__.py").exists()

@@ -1,4 +1,4 @@
-"""The examples in packaging/ are right for the daemon of this checkout."""
+"""The examples in packaging/ are valid for the daemon of this checkout."""
 
 import subprocess
 import sys
@@ -17,7 +17,7 @@ PACKAGING = ROOT / "packaging"
 
 
 def kubernetes() -> Mapping[str, Any]:
-    """Its objects by their kind."""
+    """Returns the objects of the example Kubernetes manifest, by kind."""
     return {each["kind"]: each for each in yaml.safe_load_all((PACKAGING / "kubernetes" / "lockd.yml").read_text())}
 
 

@@ -1,4 +1,4 @@
-"""scripts/run_cluster with a stand-in for the daemon, which listens or fails as the test wants."""
+"""Tests scripts/run_cluster with a fake daemon that listens or fails on demand."""
 
 import os
 import signal
@@ -108,7 +108,7 @@ def test_a_signal_stops_all_nodes(script, number):
 
 
 def test_the_end_of_its_parent_stops_all_nodes(script):
-    """make passes SIGTERM on and SIGKILL not."""
+    """make forwards SIGTERM to the script, but it cannot forward SIGKILL."""
     script.start(under_a_shell=True)
     script.wait_until_ready()
     nodes = psutil.Process(script.process.pid).children(recursive=True)
@@ -176,7 +176,7 @@ def test_a_file_that_is_no_cluster_is_refused(script):
 
 
 def test_the_file_is_read_as_the_daemon_reads_it(script):
-    """With a byte-order mark, and with a number that YAML 1.1 takes for an octal one."""
+    """The file has a byte-order mark, and a number that YAML 1.1 would read as octal."""
     port = f"port: {script.ports[0]}"
     script.cluster.write_text("\ufeff" + script.cluster.read_text().replace(port, f"port: 0{script.ports[0]}", 1))
     script.start()
