@@ -47,7 +47,7 @@ def run_rpc(
         memory = Memory(cluster.nodes[1].pid)
         try:
             with sentinel.load():
-                said = rpc.replay(target, findings, steps) if steps else rpc.fuzz(target, findings, seconds)
+                summary = rpc.replay(target, findings, steps) if steps else rpc.fuzz(target, findings, seconds)
         finally:
             memory.stop()
         if cluster.nodes[1].is_running:
@@ -55,7 +55,7 @@ def run_rpc(
         sentinel.close()
         check_memory(memory, findings)
         check_end(cluster, [1], findings)
-        return f"{said}; {told(sentinel)}; {memory}"
+        return f"{summary}; {describe_sentinel(sentinel)}; {memory}"
 
 
 def _target(cluster: Cluster, token: str) -> Target:
@@ -78,7 +78,7 @@ def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict
         memories = [Memory(cluster.nodes[id].pid) for id in (1, 2)]
         try:
             with sentinel.load():
-                said = peers.fuzz(cluster, findings, seconds, steps)
+                summary = peers.fuzz(cluster, findings, seconds, steps)
         finally:
             for memory in memories:
                 memory.stop()
@@ -93,14 +93,14 @@ def run_peers(findings: Findings, seconds: float, folder: Path, steps: list[dict
         for memory in memories:
             check_memory(memory, findings)
         check_end(cluster, [1, 2], findings)
-        return f"{said}; {told(sentinel)}, {sentinel.retries} asked again; {memories[0]}"
+        return f"{summary}; {describe_sentinel(sentinel)}, {sentinel.retries} asked again; {memories[0]}"
 
 
 def run_connections(
     findings: Findings, seconds: float, folder: Path, *, phases: Sequence[str] | None = None, scale: float = 1.0
 ) -> str:
     """Runs the phases in sequence, each with a node of its own. `scale` multiplies the numbers of connections."""
-    said = []
+    summary = []
     chosen = [phase for phase in connections.PHASES if not phases or phase.name in phases]
     for place, phase in enumerate(chosen):
         size = 3 if phase.peers else 1
@@ -108,9 +108,9 @@ def run_connections(
         under = ["prlimit", f"--nofile={files}:{files}"] if files else []
         with running(folder / str(place), size, settings={"limits": LIMITS}, under=lambda _: under) as cluster:  # noqa: B023
             part = seconds / len(chosen)
-            said.append(connections.fuzz_phase(phase, cluster, findings, part, scale))
+            summary.append(connections.fuzz_phase(phase, cluster, findings, part, scale))
             check_end(cluster, [*cluster.nodes], findings)
-    return "\n  " + "\n  ".join(said)
+    return "\n  " + "\n  ".join(summary)
 
 
 def check_memory(memory: Memory, findings: Findings) -> None:
@@ -118,7 +118,7 @@ def check_memory(memory: Memory, findings: Findings) -> None:
         findings.add(f"memory grew by {memory.growth() >> 20} MiB after the warm-up; the bound is {GROWTH_MAX >> 20}")
 
 
-def told(sentinel: Sentinel) -> str:
+def describe_sentinel(sentinel: Sentinel) -> str:
     p50, p99 = sentinel.percentiles()
     return f"another client: {len(sentinel.latencies)} calls, p50 {p50:.1f} ms, p99 {p99:.1f} ms"
 
@@ -140,14 +140,14 @@ def run(surface: str, seconds: float, seed: int, found: Path, **options: Any) ->
     folder = Path(tempfile.mkdtemp(prefix="lockd-fuzz-", dir=memory if surface == "disk" and memory.is_dir() else None))
     begun = time.monotonic()
     try:
-        said = SURFACES[surface](findings, seconds, folder, **options)
+        summary = SURFACES[surface](findings, seconds, folder, **options)
     finally:
         if findings.found:
             print(f"the nodes' folders are kept in {folder}", flush=True)
         else:
             shutil.rmtree(folder, ignore_errors=True)
     count = len(findings.found)
-    print(f"{surface}, seed {seed}, {time.monotonic() - begun:.0f} s: {count} findings; {said}", flush=True)
+    print(f"{surface}, seed {seed}, {time.monotonic() - begun:.0f} s: {count} findings; {summary}", flush=True)
     return findings
 
 

@@ -24,7 +24,7 @@ SERVICES = {"lockd.v1.LockService", "lockd.v1.ClusterService", "lockapi.Locking"
 DEADLINE_S = 10.0
 
 
-class Stranger:
+class ReflectionClient:
     """A client without generated code, which discovers the API through gRPC reflection."""
 
     def __init__(self, address: str) -> None:
@@ -59,11 +59,11 @@ class Stranger:
 
 
 @pytest.fixture(scope="module")
-def stranger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stranger]:
+def stranger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReflectionClient]:
     """Provides a reflection client that is connected to a follower."""
     with running(tmp_path_factory.mktemp("cluster")) as cluster:
         follower = cluster.others(cluster.wait_for_leader())[0]
-        stranger = Stranger(cluster.nodes[follower].endpoint)
+        stranger = ReflectionClient(cluster.nodes[follower].endpoint)
         yield stranger
         stranger.channel.close()
 
@@ -106,7 +106,7 @@ def test_health_says_serving(stranger, service):
 # ---- errors
 
 
-def refusal(stranger: Stranger, path: str, request: bytes) -> tuple[grpc.StatusCode, str, dict[str, Any]]:
+def refusal(stranger: ReflectionClient, path: str, request: bytes) -> tuple[grpc.StatusCode, str, dict[str, Any]]:
     with pytest.raises(grpc.RpcError) as raised:
         stranger.send(path, request)
     error: Any = raised.value

@@ -23,64 +23,66 @@ WITHIN_S = 20.0
 UNAUTHENTICATED, DENIED = "UNAUTHENTICATED", "PERMISSION_DENIED"
 
 
-class Way(NamedTuple):
+class Call(NamedTuple):
     method: methods.Method[Any, Any]
     request: Any
 
 
-def reads(name: str) -> dict[str, Way]:
+def reads(name: str) -> dict[str, Call]:
     stale: Any = {"consistency": pb.STALE}
     return {
-        "IsLocked": Way(methods.IS_LOCKED, pb.IsLockedRequest(name=name)),
-        "Get": Way(methods.GET, pb.GetRequest(name=name)),
-        "List": Way(methods.LIST, pb.ListRequest(prefix=name)),
-        "CheckToken": Way(methods.CHECK_TOKEN, pb.CheckTokenRequest(name=name, token=1)),
-        "IsLocked, STALE": Way(methods.IS_LOCKED, pb.IsLockedRequest(name=name, **stale)),
-        "Get, STALE": Way(methods.GET, pb.GetRequest(name=name, **stale)),
-        "List, STALE": Way(methods.LIST, pb.ListRequest(prefix=name, **stale)),
-        "ListRegistered": Way(methods.LIST_REGISTERED, pb.ListRegisteredRequest(kind=pb.RESOURCE, name=name)),
-        "IsLocked by name": Way(methods.IS_LOCKED_BY_NAME, lockapi_pb2.LockName(name=name)),
-        "Watch": Way(methods.WATCH, pb.WatchRequest(prefix=name)),
+        "IsLocked": Call(methods.IS_LOCKED, pb.IsLockedRequest(name=name)),
+        "Get": Call(methods.GET, pb.GetRequest(name=name)),
+        "List": Call(methods.LIST, pb.ListRequest(prefix=name)),
+        "CheckToken": Call(methods.CHECK_TOKEN, pb.CheckTokenRequest(name=name, token=1)),
+        "IsLocked, STALE": Call(methods.IS_LOCKED, pb.IsLockedRequest(name=name, **stale)),
+        "Get, STALE": Call(methods.GET, pb.GetRequest(name=name, **stale)),
+        "List, STALE": Call(methods.LIST, pb.ListRequest(prefix=name, **stale)),
+        "ListRegistered": Call(methods.LIST_REGISTERED, pb.ListRegisteredRequest(kind=pb.RESOURCE, name=name)),
+        "IsLocked by name": Call(methods.IS_LOCKED_BY_NAME, lockapi_pb2.LockName(name=name)),
+        "Watch": Call(methods.WATCH, pb.WatchRequest(prefix=name)),
     }
 
 
-def writes(name: str) -> dict[str, Way]:
+def writes(name: str) -> dict[str, Call]:
     both = [pb.Want(name=f"{name}/2"), pb.Want(name=f"{name}/3")]
     return {
-        "Lock": Way(methods.LOCK, pb.LockRequest(name=f"{name}/1", ttl_ms=60_000)),
-        "Lock of a set": Way(methods.LOCK, pb.LockRequest(wants=both, ttl_ms=60_000)),
-        "Unlock": Way(methods.UNLOCK, pb.UnlockRequest(token=1, name=name)),
-        "Lock by name": Way(methods.LOCK_BY_NAME, lockapi_pb2.LockName(name=f"{name}/4")),
-        "Unlock by name": Way(methods.UNLOCK_BY_NAME, lockapi_pb2.LockName(name=f"{name}/4")),
-        "Register": Way(methods.REGISTER, pb.RegisterRequest(kind=pb.RESOURCE, name=f"{name}/5")),
+        "Lock": Call(methods.LOCK, pb.LockRequest(name=f"{name}/1", ttl_ms=60_000)),
+        "Lock of a set": Call(methods.LOCK, pb.LockRequest(wants=both, ttl_ms=60_000)),
+        "Unlock": Call(methods.UNLOCK, pb.UnlockRequest(token=1, name=name)),
+        "Lock by name": Call(methods.LOCK_BY_NAME, lockapi_pb2.LockName(name=f"{name}/4")),
+        "Unlock by name": Call(methods.UNLOCK_BY_NAME, lockapi_pb2.LockName(name=f"{name}/4")),
+        "Register": Call(methods.REGISTER, pb.RegisterRequest(kind=pb.RESOURCE, name=f"{name}/5")),
     }
 
 
-def unlock_of(token: int) -> Way:
-    return Way(methods.UNLOCK, pb.UnlockRequest(token=token, name="db/held"))
+def unlock_of(token: int) -> Call:
+    return Call(methods.UNLOCK, pb.UnlockRequest(token=token, name="db/held"))
 
 
 SESSIONS = {
-    "OpenSession": Way(methods.OPEN_SESSION, pb.OpenSessionRequest(ttl_ms=10_000)),
-    "KeepAlive": Way(methods.KEEP_ALIVE, pb.KeepAliveRequest(session_id=1)),
-    "Renew": Way(methods.RENEW, pb.RenewRequest(token=1, ttl_ms=10_000)),
-    "Unregister": Way(methods.UNREGISTER, pb.UnregisterRequest(kind=pb.CLIENT, id=2**53)),
+    "OpenSession": Call(methods.OPEN_SESSION, pb.OpenSessionRequest(ttl_ms=10_000)),
+    "KeepAlive": Call(methods.KEEP_ALIVE, pb.KeepAliveRequest(session_id=1)),
+    "Renew": Call(methods.RENEW, pb.RenewRequest(token=1, ttl_ms=10_000)),
+    "Unregister": Call(methods.UNREGISTER, pb.UnregisterRequest(kind=pb.CLIENT, id=2**53)),
 }
 
 ADMINS = {
-    "CreateToken": Way(methods.CREATE_TOKEN, pb.CreateTokenRequest(name="eve", role=pb.ADMIN, secret_sha256=b"e" * 32)),
-    "ListTokens": Way(methods.LIST_TOKENS, pb.ListTokensRequest()),
-    "RevokeToken": Way(methods.REVOKE_TOKEN, pb.RevokeTokenRequest(token_id=1)),
+    "CreateToken": Call(
+        methods.CREATE_TOKEN, pb.CreateTokenRequest(name="eve", role=pb.ADMIN, secret_sha256=b"e" * 32)
+    ),
+    "ListTokens": Call(methods.LIST_TOKENS, pb.ListTokensRequest()),
+    "RevokeToken": Call(methods.REVOKE_TOKEN, pb.RevokeTokenRequest(token_id=1)),
 }
 
-STATUS = {"Status": Way(methods.STATUS, pb.StatusRequest())}
+STATUS = {"Status": Call(methods.STATUS, pb.StatusRequest())}
 
 
-def force(token: int) -> dict[str, Way]:
-    return {"Unlock by force": Way(methods.UNLOCK, pb.UnlockRequest(token=token, force=True, reason="mine"))}
+def force(token: int) -> dict[str, Call]:
+    return {"Unlock by force": Call(methods.UNLOCK, pb.UnlockRequest(token=token, force=True, reason="mine"))}
 
 
-class Door:
+class Connection:
     """A connection to one node that sends these `authorization` headers with every call."""
 
     def __init__(self, cluster: Cluster, id: int, *headers: str) -> None:
@@ -88,27 +90,27 @@ class Door:
         self.channel = grpc.secure_channel(cluster.nodes[id].endpoint, credentials, options=OPTIONS)
         self._metadata = tuple(("authorization", header) for header in headers)
 
-    def __enter__(self) -> "Door":
+    def __enter__(self) -> "Connection":
         return self
 
     def __exit__(self, *_: object) -> None:
         self.channel.close()
 
-    def reasons(self, ways: Mapping[str, Way]) -> dict[str, set[str]]:
+    def reasons(self, cases: Mapping[str, Call]) -> dict[str, set[str]]:
         """Makes each request as a call and on a stream, and returns the reasons for its refusal. "" means that it was
         accepted.
         """
-        found = {name: {self.ask(way)} for name, way in ways.items()}
-        for name, way in ways.items():
-            if way.method.field:
-                found[name].add(self.operation(way))
+        found = {name: {self.ask(case)} for name, case in cases.items()}
+        for name, case in cases.items():
+            if case.method.field:
+                found[name].add(self.operation(case))
         return found
 
-    def ask(self, way: Way, refused: str = "") -> str:
+    def ask(self, case: Call, refused: str = "") -> str:
         """Makes one call, and returns the reason for its refusal. `refused` is returned if the connection itself
         fails.
         """
-        method = way.method
+        method = case.method
         kind = self.channel.unary_stream if method is methods.WATCH else self.channel.unary_unary
         call = kind(
             method.path,
@@ -116,7 +118,7 @@ class Door:
             response_deserializer=method.answer.FromString,
         )
         try:
-            answer = call(way.request, timeout=CALL_S, metadata=self._metadata)
+            answer = call(case.request, timeout=CALL_S, metadata=self._metadata)
             if method is methods.WATCH:
                 next(answer)
                 answer.cancel()
@@ -124,11 +126,11 @@ class Door:
             return reason_of(error) or refused
         return ""
 
-    def operation(self, way: Way) -> str:
+    def operation(self, case: Call) -> str:
         """Sends one operation on a stream, and returns the reason with which the stream or the operation was
         refused.
         """
-        operation = pb.Operation(id=1, **{way.method.field: way.request})
+        operation = pb.Operation(id=1, **{case.method.field: case.request})
         try:
             answers = list(self.stream(iter([pb.StreamRequest(operations=[operation])])))
         except grpc.RpcError as error:
@@ -182,16 +184,16 @@ def held(admin: LockdClient) -> Iterator[int]:
     assert admin.unlock(answer.token).released
 
 
-def all_of(reason: str, ways: Mapping[str, Way]) -> dict[str, set[str]]:
-    return {name: {reason} for name in ways}
+def all_of(reason: str, cases: Mapping[str, Call]) -> dict[str, set[str]]:
+    return {name: {reason} for name in cases}
 
 
 def test_an_admin_may_do_all_of_it(cluster: Cluster, id: int, admin: LockdClient) -> None:
     """This is the control: the requests that other callers are refused are valid in themselves."""
-    own = {name: way for name, way in SESSIONS.items() if name == "OpenSession"}  # The others need its result.
-    ways = {**reads("free"), **writes("free"), **own, **ADMINS, **STATUS}
-    with Door(cluster, id, f"Bearer {cluster.secured.secret('admin')}") as door:
-        assert door.reasons(ways) == all_of("", ways)
+    own = {name: case for name, case in SESSIONS.items() if name == "OpenSession"}  # The others need its result.
+    cases = {**reads("free"), **writes("free"), **own, **ADMINS, **STATUS}
+    with Connection(cluster, id, f"Bearer {cluster.secured.secret('admin')}") as connection:
+        assert connection.reasons(cases) == all_of("", cases)
     for token in {holder.token for holder in admin.list("free")}:
         assert admin.break_hold(token, reason="the test is over").released
     for each in admin.list_tokens():
@@ -219,11 +221,11 @@ def test_without_a_token_that_is_known_there_is_nothing(
 ) -> None:
     secret = cluster.secured.secret("admin")
     hash = hashlib.sha256(secret.encode()).hexdigest()
-    ways = {**reads("db/held"), **writes("db/held"), **SESSIONS, **ADMINS, **STATUS, **force(held)}
-    with Door(
+    cases = {**reads("db/held"), **writes("db/held"), **SESSIONS, **ADMINS, **STATUS, **force(held)}
+    with Connection(
         cluster, id, *(header.format(admin=secret, hash=hash, another=new_secret()) for header in headers)
-    ) as door:
-        assert door.reasons(ways) == all_of(UNAUTHENTICATED, ways)
+    ) as connection:
+        assert connection.reasons(cases) == all_of(UNAUTHENTICATED, cases)
 
 
 def test_outside_of_its_prefix_a_token_is_good_for_nothing(
@@ -231,24 +233,24 @@ def test_outside_of_its_prefix_a_token_is_good_for_nothing(
 ) -> None:
     """Unlock is still allowed, for the caller's own locks. Another caller's lock is treated as if it were free."""
     unlock = {name: {""} for name in ("Unlock", "Unlock by name")}
-    ways = {**reads("db/held"), **writes("db/held"), **reads("c"), **writes("cx"), **ADMINS, **force(held)}
-    with Door(cluster, id, f"Bearer {cluster.secured.secret('ci')}") as door:
-        assert door.reasons({**ways, "Unlock": unlock_of(held)}) == all_of(DENIED, ways) | unlock
+    cases = {**reads("db/held"), **writes("db/held"), **reads("c"), **writes("cx"), **ADMINS, **force(held)}
+    with Connection(cluster, id, f"Bearer {cluster.secured.secret('ci')}") as connection:
+        assert connection.reasons({**cases, "Unlock": unlock_of(held)}) == all_of(DENIED, cases) | unlock
         assert [holder.token for holder in admin.get("db/held").holders] == [held]
-        assert door.reasons(reads("ci/")) == all_of("", reads("ci/"))
+        assert connection.reasons(reads("ci/")) == all_of("", reads("ci/"))
 
 
 def test_a_role_that_is_too_small(cluster: Cluster, id: int, held: int) -> None:
     reader = {**writes("db/held"), **SESSIONS, **ADMINS, **force(held)}
-    with Door(cluster, id, f"Bearer {cluster.secured.secret('dashboard')}") as door:
-        assert door.reasons(reader) == all_of(DENIED, reader)
-        assert door.reasons(reads("db/held")) == all_of("", reads("db/held"))
+    with Connection(cluster, id, f"Bearer {cluster.secured.secret('dashboard')}") as connection:
+        assert connection.reasons(reader) == all_of(DENIED, reader)
+        assert connection.reasons(reads("db/held")) == all_of("", reads("db/held"))
     with cluster.client(id) as admin:
         locker = admin.create_token("locker", "lock")
         try:
-            with Door(cluster, id, f"Bearer {locker.secret}") as door:
-                ways = {**ADMINS, **force(held)}
-                assert door.reasons(ways) == all_of(DENIED, ways)
+            with Connection(cluster, id, f"Bearer {locker.secret}") as connection:
+                cases = {**ADMINS, **force(held)}
+                assert connection.reasons(cases) == all_of(DENIED, cases)
         finally:
             admin.revoke_token(locker.id)
 
@@ -259,21 +261,24 @@ def test_a_revoked_token(cluster: Cluster, id: int, held: int, admin: LockdClien
     Calls that go through the log are refused at once. Local reads are refused once the node has applied the revocation.
     """
     token = admin.create_token("robot", "lock")
-    with Door(cluster, id, f"Bearer {token.secret}") as door, cluster.client(*cluster.others(id)) as elsewhere:
-        eventually(lambda: door.ask(STATUS["Status"]) == "", WITHIN_S)
+    with (
+        Connection(cluster, id, f"Bearer {token.secret}") as connection,
+        cluster.client(*cluster.others(id)) as elsewhere,
+    ):
+        eventually(lambda: connection.ask(STATUS["Status"]) == "", WITHIN_S)
         everything = {**reads("db/held"), **SESSIONS, **STATUS}
-        assert UNAUTHENTICATED not in set().union(*door.reasons(everything).values())
+        assert UNAUTHENTICATED not in set().union(*connection.reasons(everything).values())
         assert elsewhere.revoke_token(token.id)
         local = ("Watch", "Status", "IsLocked, STALE", "Get, STALE", "List, STALE")
-        ways = {
-            name: way
-            for name, way in {**reads("db/held"), **writes("db/held"), **SESSIONS, **ADMINS, **force(held)}.items()
+        cases = {
+            name: case
+            for name, case in {**reads("db/held"), **writes("db/held"), **SESSIONS, **ADMINS, **force(held)}.items()
             if name not in local
         }
-        assert door.reasons(ways) == all_of(UNAUTHENTICATED, ways)
-        eventually(lambda: door.ask(STATUS["Status"]) == UNAUTHENTICATED, WITHIN_S)
-        ways = {**reads("db/held"), **writes("db/held"), **SESSIONS, **ADMINS, **STATUS, **force(held)}
-        assert door.reasons(ways) == all_of(UNAUTHENTICATED, ways)
+        assert connection.reasons(cases) == all_of(UNAUTHENTICATED, cases)
+        eventually(lambda: connection.ask(STATUS["Status"]) == UNAUTHENTICATED, WITHIN_S)
+        cases = {**reads("db/held"), **writes("db/held"), **SESSIONS, **ADMINS, **STATUS, **force(held)}
+        assert connection.reasons(cases) == all_of(UNAUTHENTICATED, cases)
 
 
 @pytest.mark.parametrize("keeps_its_store", [True, False])
@@ -289,8 +294,10 @@ def test_a_node_that_comes_back_refuses_no_token_that_was_made_meanwhile(
     seen: set[str] = set()
 
     def is_let_in() -> bool:
-        with Door(cluster, away, f"Bearer {token.secret}") as door:  # one that was refused a connection would wait
-            seen.add(door.ask(STATUS["Status"], refused="no connection"))
+        with Connection(
+            cluster, away, f"Bearer {token.secret}"
+        ) as connection:  # one that was refused a connection would wait
+            seen.add(connection.ask(STATUS["Status"], refused="no connection"))
         return "" in seen
 
     eventually(is_let_in, WITHIN_S)
@@ -300,7 +307,7 @@ def test_a_node_that_comes_back_refuses_no_token_that_was_made_meanwhile(
 
 def test_streams_and_watches_of_a_revoked_token_end(cluster: Cluster, id: int, held: int, admin: LockdClient) -> None:
     token = admin.create_token("robot", "lock")
-    with Door(cluster, id, f"Bearer {token.secret}") as door:
+    with Connection(cluster, id, f"Bearer {token.secret}") as connection:
         hold_open = iter(lambda: eventually(lambda: ended, WITHIN_S), None)
         ended: list[str] = []
         first = pb.StreamRequest(operations=[pb.Operation(id=1, status=pb.StatusRequest())])
@@ -309,8 +316,8 @@ def test_streams_and_watches_of_a_revoked_token_end(cluster: Cluster, id: int, h
             yield first
             next(hold_open)
 
-        eventually(lambda: door.ask(STATUS["Status"]) == "", WITHIN_S)
-        stream, watch = door.stream(requests()), door.watch()
+        eventually(lambda: connection.ask(STATUS["Status"]) == "", WITHIN_S)
+        stream, watch = connection.stream(requests()), connection.watch()
         assert len(list(islice(stream, 1))) == len(list(islice(watch, 1))) == 1
         assert admin.revoke_token(token.id)
         for call in (stream, watch):

@@ -30,11 +30,11 @@ def left_behind(client: LockdClient) -> list[object]:
     return [*client.list(), *client.waiters()]
 
 
-async def cancelled(client: AsyncLockdClient, number: int, chance: random.Random) -> bool:
+async def cancelled(client: AsyncLockdClient, number: int, rng: random.Random) -> bool:
     """Cancels an acquisition after a random delay, and returns whether it had already succeeded."""
     lock = client.lock(f"name/{number % NAMES}", ttl=30)
     task = asyncio.create_task(lock.acquire())
-    await asyncio.wait({task}, timeout=chance.uniform(0, LATEST_S))
+    await asyncio.wait({task}, timeout=rng.uniform(0, LATEST_S))
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
@@ -50,10 +50,10 @@ def test_tasks_that_are_cancelled(cluster: Cluster, which: str, seed: int) -> No
     ids = [leader] if which == "leader" else cluster.others(leader)
 
     async def use() -> list[bool]:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         async with AsyncLockdClient(endpoints=cluster.endpoints(*ids)) as client:
-            one_by_one = [await cancelled(client, number, chance) for number in range(ACQUISITIONS // 2)]
-            at_once = await asyncio.gather(*(cancelled(client, number, chance) for number in range(ACQUISITIONS // 2)))
+            one_by_one = [await cancelled(client, number, rng) for number in range(ACQUISITIONS // 2)]
+            at_once = await asyncio.gather(*(cancelled(client, number, rng) for number in range(ACQUISITIONS // 2)))
             return one_by_one + at_once
 
     acquired = asyncio.run(use())

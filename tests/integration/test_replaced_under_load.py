@@ -59,7 +59,7 @@ class Rotation:
         log.info("%s: %d calls in %.1f s; longest: %s", what, calls, took, self.load.take_longest_rounds())
 
     @contextmanager
-    def nodes_say(self, event: str) -> Iterator[None]:
+    def nodes_log(self, event: str) -> Iterator[None]:
         """Waits after the block until every node has logged this event once more."""
         before = {id: len(node.said(event)) for id, node in self.cluster.nodes.items()}
         yield
@@ -82,7 +82,7 @@ class Rotation:
     def renew_client(self) -> None:
         done("certs", "client", "operator", "--ca", str(self.secured.folder), "--renew")
 
-    def believe(self, *authorities: Path) -> None:
+    def trust(self, *authorities: Path) -> None:
         ca = self.secured.authority.ca
         replace(NewFile(ca, b"".join(path.read_bytes() for path in authorities), 0o644))
 
@@ -152,65 +152,65 @@ class LeftBehind:
 @pytest.mark.parametrize("client_certificates", ["none", "required"])
 def test_certificates_and_authorities_are_replaced(tmp_path: Path, client_certificates: str) -> None:
     asks = client_certificates == "required"
-    with rotation(tmp_path, client_certificates) as turn:
-        with turn.step("every node's certificate renewed"), turn.nodes_say("certificates renewed"):
-            turn.renew_nodes()
+    with rotation(tmp_path, client_certificates) as rotating:
+        with rotating.step("every node's certificate renewed"), rotating.nodes_log("certificates renewed"):
+            rotating.renew_nodes()
         if asks:
-            with turn.step("the clients' certificate renewed"), turn.clients_take_it():
-                turn.renew_client()
-        folder = turn.secured.folder
-        left_behind = LeftBehind(turn.cluster) if asks else None
+            with rotating.step("the clients' certificate renewed"), rotating.clients_take_it():
+                rotating.renew_client()
+        folder = rotating.secured.folder
+        left_behind = LeftBehind(rotating.cluster) if asks else None
         done("certs", "init", str(folder / "next"))
         old = folder / "old.crt"
-        old.write_bytes(turn.secured.authority.ca.read_bytes())
-        with turn.step("two CAs trusted"), turn.clients_take_it(), turn.nodes_say("certificates renewed"):
-            turn.believe(old, folder / "next" / "ca.crt")
+        old.write_bytes(rotating.secured.authority.ca.read_bytes())
+        with rotating.step("two CAs trusted"), rotating.clients_take_it(), rotating.nodes_log("certificates renewed"):
+            rotating.trust(old, folder / "next" / "ca.crt")
         (folder / "next" / "ca.key").replace(folder / "ca.key")
-        with turn.step("nodes' certificates of the new CA"), turn.nodes_say("certificates renewed"):
-            turn.renew_nodes()
+        with rotating.step("nodes' certificates of the new CA"), rotating.nodes_log("certificates renewed"):
+            rotating.renew_nodes()
         if asks:
-            with turn.step("the clients' certificate of the new CA"), turn.clients_take_it():
-                turn.renew_client()
+            with rotating.step("the clients' certificate of the new CA"), rotating.clients_take_it():
+                rotating.renew_client()
         with (
-            turn.step("the old CA taken away"),
-            turn.clients_take_it(),
-            turn.nodes_say("certificates renewed"),
+            rotating.step("the old CA taken away"),
+            rotating.clients_take_it(),
+            rotating.nodes_log("certificates renewed"),
         ):
-            turn.believe(folder / "next" / "ca.crt")
+            rotating.trust(folder / "next" / "ca.crt")
         if left_behind:
-            with turn.step("a connection ended that goes on with the old CA's certificate"):
+            with rotating.step("a connection ended that goes on with the old CA's certificate"):
                 eventually(lambda: not left_behind.is_served(), TAKEN_WITHIN_S)
-                turn.cluster.wait_for_log(1, "connections closed: their client certificates are no longer trusted")
+                rotating.cluster.wait_for_log(1, "connections closed: their client certificates are no longer trusted")
             left_behind.close()
 
 
 def test_tokens_are_replaced(tmp_path: Path) -> None:
-    with rotation(tmp_path, "none") as turn, turn.cluster.client() as admin:
-        secured, cluster = turn.secured, turn.cluster
+    with rotation(tmp_path, "none") as rotating, rotating.cluster.client() as admin:
+        secured, cluster = rotating.secured, rotating.cluster
         first = admin.create_token("ci", "lock", ["ci/"])
-        with turn.step("the token of a file replaced by a created one"), turn.clients_take_it():
+        with rotating.step("the token of a file replaced by a created one"), rotating.clients_take_it():
             secured.write("caller.token", first.secret)
         second = admin.create_token("ci", "lock", ["ci/"])
-        with turn.step("a created token replaced, and revoked once it is out of use"):
-            with turn.clients_take_it():
+        with rotating.step("a created token replaced, and revoked once it is out of use"):
+            with rotating.clients_take_it():
                 secured.write("caller.token", second.secret)
             assert admin.revoke_token(first.id)
         third = admin.create_token("ci", "lock", ["ci/"])
-        with turn.step("a created token replaced, and revoked at the same moment"), turn.clients_take_it():
+        with rotating.step("a created token replaced, and revoked at the same moment"), rotating.clients_take_it():
             secured.write("caller.token", third.secret)
             assert admin.revoke_token(second.id)
         secret = new_secret()
         with (
-            turn.step("the file of a declared token replaced that is not in use"),
-            turn.nodes_say("access tokens reloaded"),
+            rotating.step("the file of a declared token replaced that is not in use"),
+            rotating.nodes_log("access tokens reloaded"),
         ):
             secured.write("ci-next.token", secret)
         cluster.settings["auth"]["tokens"][2]["name"] = "ci"  # Two tokens with one name are the same caller.
-        with turn.step("SIGHUP, with another name for a token"), turn.nodes_say("access tokens reloaded"):
+        with rotating.step("SIGHUP, with another name for a token"), rotating.nodes_log("access tokens reloaded"):
             cluster.write_file(cluster.file)
             for node in cluster.nodes.values():
                 node.send(signal.SIGHUP)
-        with turn.step("a created token replaced by a declared one"):
-            with turn.clients_take_it():
+        with rotating.step("a created token replaced by a declared one"):
+            with rotating.clients_take_it():
                 secured.write("caller.token", secret)
             assert admin.revoke_token(third.id)

@@ -28,7 +28,7 @@ CONTROLS = "two\nlines \x1b[2J\x1b]0;title\x07"
 TURNED = '\u202eto the left\u2028 \\n {"level": "error"}'
 
 
-class Told:
+class Transcript:
     """Collects everything that the cluster and the command line have sent to callers."""
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ def content_of(folders: Iterable[Path]) -> Iterator[tuple[Path, bytes]]:
 
 
 def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
-    told = Told()
+    transcript = Transcript()
     options = ("--log-level", "debug")
     with running(tmp_path, tls="required", settings={"compact_entries": 100}, options=options) as cluster:
         secured = cluster.secured
@@ -77,11 +77,11 @@ def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
         env_cert = secured.credentials()
         tokens = {name: secured.secret(name) for name in ("admin", "ci", "dashboard")}
         for name in ("cert", "key"):
-            told.text += f"{name} {env_cert[name].name}"
+            transcript.text += f"{name} {env_cert[name].name}"
         with cluster.client() as admin:
             used, unused = admin.create_token("robot", "lock"), admin.create_token("spare", "read", ["ci/"])
             tokens |= {"used": used.secret, "unused": unused.secret, "guess": new_secret()}
-            told.text += f"{admin!r} {admin.list_tokens()!r} {admin.status()!r}"
+            transcript.text += f"{admin!r} {admin.list_tokens()!r} {admin.status()!r}"
             credentials = {**env_cert, "endpoints": cluster.endpoints()}
             del credentials["token_file"]
             with LockdClient(token=used.secret, **credentials) as robot:
@@ -89,24 +89,24 @@ def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
                 for number in range(MANY):
                     assert robot.unlock(robot.try_lock(f"ci/{number % 7}", ttl=60).token).released
                 held = robot.try_lock("ci/held", ttl=600)
-                told.text += repr(held)
+                transcript.text += repr(held)
                 with pytest.raises(PermissionDenied) as denied:
                     robot.break_hold(held.token, reason="mine")
-                told.error(denied.value)
+                transcript.error(denied.value)
                 assert admin.break_hold(held.token, reason="for the test").released
                 assert admin.revoke_token(used.id)
                 with pytest.raises(Unauthenticated) as refused:
                     robot.is_locked("ci/held")
-                told.error(refused.value)
+                transcript.error(refused.value)
             with (
                 pytest.raises(Unauthenticated) as refused,
                 LockdClient(token=tokens["guess"], **credentials) as stranger,
             ):
                 stranger.is_locked("ci/held")
-            told.error(refused.value)
+            transcript.error(refused.value)
             for headers in ([f"Basic {admin_secret}"], [admin_secret], [f"Bearer {admin_secret}"] * 2):
-                told.error(misused(cluster.secured, cluster.nodes[cluster.wait_for_leader()], headers))
-            told.text += repr(list(islice(admin.watch(from_revision=1), 5)))
+                transcript.error(misused(cluster.secured, cluster.nodes[cluster.wait_for_leader()], headers))
+            transcript.text += repr(list(islice(admin.watch(from_revision=1), 5)))
         cluster.start(late)
         cluster.wait_until_whole()
         cluster.wait_for_log(late, "snapshot installed")
@@ -127,7 +127,7 @@ def test_no_secret_is_found_anywhere(tmp_path: Path) -> None:
             assert found(parts, content) == set(), path
         for log in (node.log for node in cluster.nodes.values()):
             assert found(parts | hashes, log.read_bytes()) == set(), log
-        assert found(parts | hashes, told.text.encode()) == set()
+        assert found(parts | hashes, transcript.text.encode()) == set()
         elsewhere = [
             path
             for path in tmp_path.rglob("*")
@@ -156,23 +156,23 @@ def misused(secured: Secured, node: Node, headers: list[str]) -> grpc.RpcError:
 
 
 def test_the_command_line_prints_a_secret_when_it_is_made_and_never_again(tmp_path: Path) -> None:
-    told = Told()
+    transcript = Transcript()
     with running(tmp_path, 1, tls="none", options=("--log-level", "debug")) as cluster:
         admin = cluster.secured.secret("admin")
-        printed = told.cli(cluster, "token", "create", "robot", "--role", "lock", token=admin).strip()
+        printed = transcript.cli(cluster, "token", "create", "robot", "--role", "lock", token=admin).strip()
         assert len(printed) >= LINE_CHARACTERS_MIN
-        told.text = ""
+        transcript.text = ""
         out = tmp_path / "spare.token"
-        told.cli(cluster, "token", "create", "spare", "--role", "read", "--out", str(out), token=admin)
-        told.cli(cluster, "token", "list", "-o", "json", token=admin)
-        told.cli(cluster, "status", "-o", "json", token=admin)
-        token = told.cli(cluster, "lock", "a", "--ttl", "60", token=printed).strip()
-        told.cli(cluster, "break", "--token", token, "--reason", "mine", "--yes", "a", token=printed, code=77)
-        told.cli(cluster, "token", "revoke", "1", "--yes", token=admin)
-        told.cli(cluster, "unlock", "a", "--token", token, token=printed, code=77)
-        told.cli(cluster, "list", token=f"{admin} with a blank", code=65)
+        transcript.cli(cluster, "token", "create", "spare", "--role", "read", "--out", str(out), token=admin)
+        transcript.cli(cluster, "token", "list", "-o", "json", token=admin)
+        transcript.cli(cluster, "status", "-o", "json", token=admin)
+        token = transcript.cli(cluster, "lock", "a", "--ttl", "60", token=printed).strip()
+        transcript.cli(cluster, "break", "--token", token, "--reason", "mine", "--yes", "a", token=printed, code=77)
+        transcript.cli(cluster, "token", "revoke", "1", "--yes", token=admin)
+        transcript.cli(cluster, "unlock", "a", "--token", token, token=printed, code=77)
+        transcript.cli(cluster, "list", token=f"{admin} with a blank", code=65)
         for secret in (admin, printed, out.read_text()):
-            assert found(parts_of(secret), told.text.encode() + cluster.nodes[1].log.read_bytes()) == set()
+            assert found(parts_of(secret), transcript.text.encode() + cluster.nodes[1].log.read_bytes()) == set()
 
 
 def test_a_secret_in_the_place_of_its_hash_is_not_said(tmp_path: Path) -> None:

@@ -99,12 +99,12 @@ def _a_run(seed: int) -> Sequence[tuple[c.Entry, int]]:
             entries.append((entry, append_term))
             return super().apply(entry, append_term)
 
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with small_bounds():
-        noted = Noted(chance.choice)
+        noted = Noted(rng.choice)
         noted.begin()
         for _ in range(STEPS_EACH):
-            getattr(noted, chance.choice(STEPS))()
+            getattr(noted, rng.choice(STEPS))()
     return entries
 
 
