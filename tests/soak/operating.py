@@ -170,8 +170,8 @@ class Operator:
 
     def _transfer(self, to: int) -> str:
         asked = run(None, "transfer", "--to", str(to), "--cluster", str(self.cluster.file))
-        if f"{to} stands by" in asked.output:
-            return f"{nodes([to])}, which stands by and does not lead"
+        if f"{to} is a learner" in asked.output:
+            return f"{nodes([to])}, which is a learner and cannot lead"
         assert asked.exit_code == 0, asked.output
         return nodes([to])
 
