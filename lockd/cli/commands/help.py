@@ -15,7 +15,7 @@ def _complete_commands(context: click.Context, _param: click.Parameter, incomple
 
 
 @click.command("help", short_help="Show the help of a command.")
-@click.argument("verbs", metavar="[COMMAND]...", nargs=-1, shell_complete=_complete_commands)
+@click.argument("names", metavar="[COMMAND]...", nargs=-1, shell_complete=_complete_commands)
 @click.pass_context
 def help_command(context: click.Context, names: tuple[str, ...]) -> None:
     """Show the help of COMMAND, like `lockd COMMAND --help`. Without COMMAND, list all commands and the connection
