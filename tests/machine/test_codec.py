@@ -403,10 +403,10 @@ def test_what_is_no_message_is_a_codec_error(data):
 @pytest.mark.parametrize(
     ("message", "words"),
     [
-        (pb.Command(acquire={"wants": [{"name": "a", "mode": 2}]}), "2 is no known mode"),
-        (pb.Command(acquire={"wants": [{"name": "a", "mode": -1}]}), "-1 is no known mode"),
-        (pb.Command(list_holds={"mode": 2}), "2 is no known mode"),
-        (pb.Command(register={"kind": 2}), "2 is no known mode, kind or role"),
+        (pb.Command(acquire={"wants": [{"name": "a", "mode": 2}]}), "2 is not a known mode"),
+        (pb.Command(acquire={"wants": [{"name": "a", "mode": -1}]}), "-1 is not a known mode"),
+        (pb.Command(list_holds={"mode": 2}), "2 is not a known mode"),
+        (pb.Command(register={"kind": 2}), "2 is not a known mode, kind or role"),
         (pb.Command(acquire={"request": {"answered": {"ranges": [1, 3, 5]}}}), "argument 2 is shorter"),
     ],
 )
@@ -460,7 +460,7 @@ def test_a_record_that_does_not_decode_is_named():
 
 def test_an_outcome_of_a_later_version_is_a_codec_error():
     value = pb.Record(outcome=len(t.RECORDED)).SerializeToString()
-    with pytest.raises(CodecError, match=f"a record of outcome {len(t.RECORDED)}"):
+    with pytest.raises(CodecError, match=f"a record has the unknown outcome {len(t.RECORDED)}"):
         list(codec.decode_records(iter([(b"s/r", value)])))
 
 

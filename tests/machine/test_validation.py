@@ -69,13 +69,13 @@ def test_what_apply_could_not_answer_is_refused_as_a_proposal(command: c.Command
 
 def test_a_proposal_is_for_a_call_of_the_node_that_proposes_it():
     """Otherwise a node could make another node's callers receive answers to requests that they never sent."""
-    with pytest.raises(CodecError, match="node 2's call"):
+    with pytest.raises(CodecError, match="a call of node 2"):
         codec.decode_proposal(codec.encode_command(acquire("a")), 3)
 
 
 def test_a_proposal_fits_into_an_entry():
     large = acquire("a", owner="o" * codec.COMMAND_BYTES_MAX)
-    with pytest.raises(CodecError, match="a command of 20962.. bytes; the bound is 2096128"):
+    with pytest.raises(CodecError, match="a command has 20962.. bytes; the limit is 2096128"):
         codec.decode_proposal(codec.encode_command(large), NODE)
 
 

@@ -118,10 +118,10 @@ def test_a_file_that_was_cut_or_changed_is_refused():
 
     whole = asyncio.run(run())
     for end in (0, 5, 14, 15, 16, 100, 1000, len(whole) - 90, len(whole) - 70, len(whole) - 1):
-        with pytest.raises(BadBackup, match="no backup|cut short|damaged"):
+        with pytest.raises(BadBackup, match="not a lockd backup|cut short|damaged"):
             read(whole[:end])
     for place in range(0, len(whole), 37):
         with pytest.raises(BadBackup):
             read(whole[:place] + bytes([whole[place] ^ 1]) + whole[place + 1 :])
-    with pytest.raises(BadBackup, match="use a later lockd"):
+    with pytest.raises(BadBackup, match="use a newer lockd"):
         read(whole.replace(b"backup 1\n", b"backup 2\n", 1))
