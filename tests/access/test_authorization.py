@@ -24,7 +24,7 @@ def declared(name="ann", role="admin", *, secret=SECRET, prefixes=()):
     return DeclaredToken(name=name, role=role, prefixes=prefixes, sha256=hashed(secret))
 
 
-def authority_of(*tokens, certificates=(), machine=None):
+def authority_of(*tokens, certificates=(), machine=None) -> Authority:
     state = (machine or Machine()).state
     return Authority(Auth(tokens=tokens, certificates=certificates), lambda: state)
 
@@ -152,7 +152,7 @@ OUTSIDE = [
 ]
 
 
-def denied(authority, command):
+def denied(authority: Authority, command):
     credential = authority.of_secret(SECRET).credential
     try:
         authority.check(credential, command)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lockd.machine.outcomes import Event, What
+from lockd.machine.outcomes import Applied, Event, What
 from tests.machine.driver import (
     Machine,
     again,
@@ -21,7 +21,7 @@ from tests.machine.driver import (
 )
 
 
-def told(applied):
+def told(applied: Applied):
     """Returns each event as a (kind, lock names) pair."""
     return [(event.what.name, "".join(want.name for want in event.wants)) for event in applied.events]
 
@@ -59,7 +59,7 @@ def test_the_life_of_a_wait(machine):
         (lambda machine, ask: [open_node(4, 41)], "node gone"),
     ],
 )
-def test_a_waiter_that_leaves_says_why(machine, leave, why):
+def test_a_waiter_that_leaves_says_why(machine: Machine, leave, why):
     session = machine.session()
     machine.hold("a")
     machine.run(open_node(4, 40))
@@ -70,7 +70,7 @@ def test_a_waiter_that_leaves_says_why(machine, leave, why):
     assert (event.what, event.reason) == (What.LEFT, why)
 
 
-def test_one_that_timed_out_says_so_too(machine):
+def test_one_that_timed_out_says_so_too(machine: Machine):
     machine.hold("a")
     machine.wait("a", wait_ms=10)
     (event,) = machine.entry(at=11).events
@@ -87,7 +87,7 @@ def test_one_that_timed_out_says_so_too(machine):
         (lambda ask: [], What.EXPIRED),
     ],
 )
-def test_a_hold_that_ends_says_how(machine, end, what):
+def test_a_hold_that_ends_says_how(machine: Machine, end, what):
     ask = lock("a", ttl_ms=1_000, owner="ann")
     machine.run(ask)
     commands = end(ask)

@@ -12,7 +12,7 @@ FOUNDERS = (Founder(1, 1), Founder(2, 2), Founder(3, 3))
 NEW, OTHER = DRAWN + 4, DRAWN + 5
 
 
-def changed(machine, part, node, disk, *, after, founders=()):
+def changed(machine, part, node, disk, *, after, founders=()) -> Roster:
     asked = ChangeMember(call=call(), part=part, node=node, disk=disk, after=after, founders=founders)
     assert machine.run(asked) == MemberChanged()
     return Roster.of(machine.state, frozenset({9}))
@@ -48,7 +48,7 @@ def test_a_learner_votes_and_goes(listed):
 
 def test_a_new_disk_takes_over_and_learns(listed):
     roster = changed(listed, LEARNS, 2, OTHER, after=1)
-    assert (roster.voters, roster.learners, roster.gone) == ({1: 1, 3: 3}, {2: OTHER, 4: NEW}, {2})
+    assert (roster.voters, roster.learners, roster.gone) == ({1: 1, 3: 3}, {2: OTHER, 4: NEW}, frozenset({2}))
 
 
 @pytest.mark.parametrize(

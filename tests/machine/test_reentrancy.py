@@ -8,6 +8,7 @@ from lockd.machine.outcomes import Granted, HeldByOther, Lost, Released, Upgrade
 from tests.machine.driver import (
     EXCLUSIVE,
     SHARED,
+    Machine,
     again,
     break_lock,
     free_key,
@@ -134,13 +135,13 @@ def test_a_name_of_a_set_is_counted_on_the_set(machine, worker):
     assert count(machine, "jobs") == 1
 
 
-def test_a_forced_release_frees_it_whatever_its_count(machine, worker):
+def test_a_forced_release_frees_it_whatever_its_count(machine: Machine, worker):
     machine.entry(*(lock("jobs", **worker) for _ in range(3)))
     assert machine.run(break_lock(1)) == Released(1, count=0)
     assert list(machine.names()) == []
 
 
-def test_the_end_of_the_session_frees_it_whatever_its_count(machine, worker):
+def test_the_end_of_the_session_frees_it_whatever_its_count(machine: Machine, worker):
     asks = [lock("jobs", **worker) for _ in range(3)]
     machine.entry(*asks)
     applied = machine.entry(at=10_001)

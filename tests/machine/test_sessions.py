@@ -19,6 +19,7 @@ from lockd.machine.outcomes import (
     What,
 )
 from tests.machine.driver import (
+    Machine,
     again,
     cancel,
     close,
@@ -95,7 +96,7 @@ def test_all_of_a_session_ends_with_it(machine):
     assert machine.state.leases == {}
 
 
-def test_its_waiters_leave_before_its_holds_are_freed(machine):
+def test_its_waiters_leave_before_its_holds_are_freed(machine: Machine):
     """Otherwise the ending session's own waiters would be granted the locks that it releases."""
     session = machine.session(1_000)
     machine.hold("jobs", session=session)
