@@ -255,7 +255,7 @@ def _report_line(report: Any) -> str:
 
 
 @handover_command.command("get", short_help="Show one handover and its reports.")
-@click.argument("what", metavar="ID|DATABASE", type=TEXT)
+@click.argument("id_or_database", metavar="ID|DATABASE", type=TEXT)
 @follow_option
 @output_option
 @service_options(HANDOVER)
@@ -416,7 +416,7 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
 
 
 @handover_command.command("retry", short_help="Resume a failed or cancelled handover.")
-@click.argument("what", metavar="ID|DATABASE", type=TEXT)
+@click.argument("id_or_database", metavar="ID|DATABASE", type=TEXT)
 @click.option("--recheck", is_flag=True, help="Run the datachecks again, even if they have passed.")
 @follow_option
 @output_option
@@ -444,7 +444,7 @@ def retry_command(id_or_database: str, recheck: bool, follow: bool, output: str,
 
 
 @handover_command.command("cancel", short_help="Cancel a handover and keep its record.")
-@click.argument("what", metavar="ID|DATABASE", type=TEXT)
+@click.argument("id_or_database", metavar="ID|DATABASE", type=TEXT)
 @click.option("-f", "--follow", is_flag=True, help="Wait until the rollback has finished.")
 @output_option
 @service_options(HANDOVER)
@@ -477,7 +477,7 @@ def _last_report(service: Connection, token: str) -> int:
 
 
 @handover_command.command("delete", short_help="Delete a handover, and stop it if it is running.")
-@click.argument("what", metavar="ID|DATABASE", type=TEXT)
+@click.argument("id_or_database", metavar="ID|DATABASE", type=TEXT)
 @yes_option
 @service_options(HANDOVER)
 def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
