@@ -25,7 +25,8 @@ from lockd.config import Limits
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
-from lockd.raft.pending_calls import Patience, Told, weight
+from lockd.raft.pending_calls import Patience, Told
+from lockd.raft.proposals import weight
 from lockd.raft.replica import Replica
 
 REFUSALS = {

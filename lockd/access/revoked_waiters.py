@@ -6,7 +6,7 @@ from lockd.access.authorization import Authority
 from lockd.machine.commands import Cancel, Key
 from lockd.machine.outcomes import Outcome
 from lockd.raft.errors import RaftError
-from lockd.raft.pending_calls import NODES
+from lockd.raft.proposals import NODES
 from lockd.raft.replica import Replica
 
 SCANS, SCAN_INTERVAL_S = 20, 0.5

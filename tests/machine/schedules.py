@@ -19,7 +19,7 @@ from lockd.machine.commands import Batch, BeginEpoch, Command, Entry, KeepAlive,
 from lockd.machine.outcomes import Applied, Granted, Kept, Opened, Renewed, What
 from lockd.machine.state import State
 from lockd.machine.tables import NodeLease
-from lockd.raft.leader import Reign
+from lockd.raft.leader_term import Reign
 from tests.machine.driver import FOREVER, LIFE, keep_alive, lock, open_session, renew
 
 STEPS = 150

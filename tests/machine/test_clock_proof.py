@@ -9,7 +9,7 @@ from lockd.machine.commands import Batch, BeginEpoch, Entry
 from lockd.machine.index.deadlines import DeadlineIndex
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
-from lockd.raft.leader import Reign
+from lockd.raft.leader_term import Reign
 from tests.machine.driver import Machine, ended, lock
 from tests.machine.schedules import Schedule
 

@@ -11,7 +11,7 @@ from lockd.machine.versions import PACKED
 from lockd.raft import codec
 from lockd.raft.errors import CodecError
 from lockd.raft.leader import entry_of
-from lockd.raft.pending_calls import Proposal
+from lockd.raft.proposals import Proposal
 from tests.machine.test_codec import COMMANDS, commands, damaged, filled, read
 
 SAVED = Path(__file__).with_name("packed.txt")

@@ -20,7 +20,7 @@ from lockd.access.limits.shared import Room
 from lockd.access.limits.slots import Places, check_limit
 from lockd.machine.outcomes import Queued
 from lockd.metrics.calls import LEFT, OK, Answered, Calls
-from lockd.raft.pending_calls import weight
+from lockd.raft.proposals import weight
 from lockd.server.rpc import Receive, Send
 from lockd.server.services import locks, translate
 from lockd.server.services.dispatch import BY_FIELD, METHODS, NAMES, Method
