@@ -24,7 +24,7 @@ def test_options_win_over_the_environment_and_that_over_the_file(tmp_path: Path)
         ("stagin_uri: x", "unknown setting stagin_uri; did you mean staging_uri"),
         ("- x", "must contain settings such as"),
         ("staging_uri: [", "is not YAML: line 1"),
-        ("staging_uri: a\nstaging_uri: b", "line 2: staging_uri stands there twice"),
+        ("staging_uri: a\nstaging_uri: b", "line 2: staging_uri appears twice"),
     ],
 )
 def test_an_invalid_file_is_explained(tmp_path: Path, content: str, message: str) -> None:
@@ -40,7 +40,7 @@ def test_a_file_with_a_password_is_private(tmp_path: Path) -> None:
     file = tmp_path / "handover.yml"
     file.write_text("staging_uri: mysql://ada:s3cret@db/")
     file.chmod(0o644)
-    with pytest.raises(BadSetting, match="contains a password and is accessible to every user") as caught:
+    with pytest.raises(BadSetting, match="contains a password and is accessible to all users") as caught:
         gather(NAMES, options={}, environ={}, file=file)
     assert "s3cret" not in str(caught.value)
     file.chmod(0o640)

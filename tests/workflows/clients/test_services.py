@@ -178,7 +178,7 @@ def test_a_service_with_tls_is_checked_by_its_certificate(server: Server, tmp_pa
 
 def test_an_answer_of_something_else_is_named(server: Server) -> None:
     server.answers = [(200, b"<html>")]
-    with pytest.raises(ServiceError, match="something else than JSON"):
+    with pytest.raises(ServiceError, match="did not respond with JSON"):
         HandoverClient(server.uri).list_handovers()
 
 
@@ -205,7 +205,7 @@ def test_a_uri_that_names_no_service_is_refused(make: Callable[[], object]) -> N
         ({"src_uri": ""}, "src_uri is missing"),
         ({"contact": None}, "contact is missing"),
         ({"comment": " "}, "comment is missing"),
-        ({"contact": "ada"}, "contact is 'ada'; it is a mail address"),
+        ({"contact": "ada"}, "contact is 'ada'; it must be an email address"),
         ({"src_uri": "mysql://ada:S3cret@db1:3306/"}, "src_uri names no database"),
         ({"tgt_uri": "S3cret"}, "tgt_uri names no database"),
     ],

@@ -73,7 +73,7 @@ def test_files_are_read_as_editors_save_them(load, saved_as):
         ('{"a": ["b",]}', {}, "there is a comma too many"),
         ("// types\n{}", {}, "JSON has no comments"),
         ("\n", {}, "event_lookup.json: the file: is empty"),
-        ('{"a": [],\n "a": []}', {}, "a stands there twice"),
+        ('{"a": [],\n "a": []}', {}, "a appears twice"),
         (b'{"gr\xf6\xdfer": []}', {}, "is not UTF-8 (line 1): save it as UTF-8"),
         ("[]", {}, "event_lookup.json: the file: must be a JSON object with the event types"),
         ({"a": "dump"}, {}, "event_lookup.json: a: must be a list of processes"),

@@ -42,7 +42,7 @@ def test_files_that_do_not_fit_are_named(tmp_path: Path) -> None:
     with pytest.raises(BadSetting, match=f"{other} is not the key of the certificate in {cert}"):
         ListenSettings.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
     other.chmod(0o644)
-    with pytest.raises(BadSetting, match="open to every user"):
+    with pytest.raises(BadSetting, match="accessible to all users"):
         ListenSettings.of({"tls_cert": str(cert), "tls_key": str(other)}, 2180)
     with pytest.raises(BadSetting, match="must be set together"):
         ListenSettings.of({"tls_cert": str(cert)}, 2180)
