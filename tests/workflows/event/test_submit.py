@@ -232,5 +232,5 @@ def test_an_event_that_mariadb_cannot_store_is_refused(settings, lockd_client, m
         events = event.Events(settings, Jobs(database), lockd_client)
         deepest = json.loads("[" * events.depth_max + "]" * events.depth_max)
         assert events.submit(EVENT | {"x": deepest})
-        with pytest.raises(event.Rejected, match="event.x: is nested more than 29 times"):
+        with pytest.raises(event.Rejected, match="event.x: is nested more than 29 levels deep"):
             events.submit(EVENT | {"x": [deepest]})

@@ -43,7 +43,7 @@ def lockd_client(cluster: Cluster) -> Iterator[LockdClient]:
 @pytest.fixture(autouse=True)
 def quick(monkeypatch) -> None:
     """Shortens the intervals at which eHive is polled."""
-    for name in ("LOOK_S", "TURN_S", "REST_S"):
+    for name in ("POLL_MAX_S", "RECHECK_S", "GIVE_UP_S"):
         monkeypatch.setattr(workflow, name, 0.1)
 
 

@@ -73,7 +73,7 @@ def test_a_bad_event_is_refused_by_field_and_reported(service, http):
         '"at": {"ns": 1769795531000000001}': "event.at.ns: is an integer beyond 2^53",
         f'"at": {10**400}': "event.at: is an integer beyond 2^53",
         '"\\ud800": 1': "lone surrogate",
-        f'"deep": {nested(600)}': "event.deep: is nested more than 50 times",
+        f'"deep": {nested(600)}': "event.deep: is nested more than 50 levels deep",
         f'"{"k" * 500_000}": [{"0," * 200_000}0]': "the limit is 100000",
         '"genome": 9606': "genome: must be a JSON string",
         '"type": ["listed"]': "type: must be a JSON string",

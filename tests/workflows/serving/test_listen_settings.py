@@ -73,7 +73,7 @@ def test_a_certificate_is_replaced_while_the_service_runs(tmp_path: Path) -> Non
             await async_eventually(is_new, WITHIN_S)
             arguments = ["handover", "list", "--service", f"127.0.0.1:{service.server.grpc_port}", "--timeout", "5"]
             found = await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--cacert", str(new.ca)])
-            assert (found.exit_code, found.stderr) == (0, "no such handovers\n")
+            assert (found.exit_code, found.stderr) == (0, "no matching handovers\n")
             wrong = await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--cacert", str(old.ca)])
             assert (wrong.exit_code, "check cacert" in wrong.stderr) == (69, True)
 

@@ -72,7 +72,7 @@ def test_a_database_is_handed_over_and_the_service_ends_at_a_signal(lockd: str, 
     [
         (("--set", "ens_relase=1"), 78, "did you mean ens_release?"),
         (("--listen", "0.0.0.0:2180"), 78, "set tls_cert and tls_key"),
-        (("--set", "staging_uri=mysql://u:s3cret@h/"), 78, "has a password"),
+        (("--set", "staging_uri=mysql://u:s3cret@h/"), 78, "contains a password"),
     ],
 )
 def test_a_setting_that_is_wrong_ends_the_service_with_the_reason(
