@@ -130,35 +130,6 @@ __all__ = [
     "now",
 ]
 
-_VALUES = (
-    "AccessToken",
-    "CycleLink",
-    "Event",
-    "EventKind",
-    "Explanation",
-    "Holder",
-    "Leader",
-    "LockAnswer",
-    "LockInfo",
-    "Member",
-    "MemberChange",
-    "Mode",
-    "NewToken",
-    "Outcome",
-    "Peer",
-    "Problem",
-    "Quota",
-    "QuotaBound",
-    "RenewAnswer",
-    "RequestId",
-    "Role",
-    "State",
-    "Status",
-    "TokenCheck",
-    "UnlockAnswer",
-    "Waiter",
-    "WaitingHolder",
-)
 _ELSEWHERE = {
     "AsyncLock": "aio_locks",
     "AsyncLockdClient": "aio_client",
@@ -169,13 +140,14 @@ _ELSEWHERE = {
     "LockdClient": "client",
     "Session": "locks",
     "now": "clock",
-} | dict.fromkeys(_VALUES, "values")
+}
 
 
 def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"lockd_client.{_ELSEWHERE.get(name, 'errors')}"), name)
+    module = import_module(f"lockd_client.{_ELSEWHERE.get(name, 'values')}")
+    return getattr(module, name, None) or getattr(import_module("lockd_client.errors"), name)
 
 
 def __dir__() -> list[str]:

@@ -33,9 +33,7 @@ BACKGROUND_S = 300.0  # how long a call goes on for which nobody waits
 OPERATIONS_MAX = 128  # in one message to a stream
 MESSAGE_BYTES = 256 * 1024  # above which no operation is added to it
 
-_OPEN, _DRAINING = LinkState.OPEN, LinkState.DRAINING  # Python 3.11 is slow to find a member in its Enum
 _TAKING = (methods.LOCK, methods.LOCK_BY_NAME)
-_QUEUED = lockd_pb2.QUEUED
 
 
 class Engine(Surveying):
@@ -180,7 +178,7 @@ class Engine(Surveying):
                 self._other_result(link, result, time)
                 continue
             message = getattr(result, what)
-            if what == "lock" and message.outcome == _QUEUED:
+            if what == "lock" and message.outcome == lockd_pb2.QUEUED:
                 self._clock = (message.clock_ms, time)
                 operation.park()
                 self._alarm = min(self._alarm, time + PING_S)
@@ -192,7 +190,7 @@ class Engine(Surveying):
         leader = response.leader_address
         if leader and leader != link.endpoint:
             self.links.prefer(link, leader, time)
-        if link.state is _DRAINING:
+        if link.state is LinkState.DRAINING:
             self.links.tidy(link)
 
     def returned(self, key: int, result: Any, time: float) -> None:
@@ -280,7 +278,12 @@ class Engine(Surveying):
     def _send(self, operation: Operation, time: float) -> bool:
         """Sends a call. False if it has to wait, since there is no link or its pause is not over."""
         link, call = self.links.current, operation.call
-        if link is None or link.state is not _OPEN or operation.not_before > time or self.clusters.is_provisional:
+        if (
+            link is None
+            or link.state is not LinkState.OPEN
+            or operation.not_before > time
+            or self.clusters.is_provisional
+        ):
             return False
         if self.clusters.is_outvoted and call.method in _TAKING:
             return self._refuse_outvoted(operation, time)
@@ -364,7 +367,7 @@ class Engine(Surveying):
                 link.flying.pop(key, None)
             else:
                 link.outbox.remove(operation)
-            if link.state is _DRAINING:
+            if link.state is LinkState.DRAINING:
                 self.links.tidy(link)
         is_unknown = False
         if not isinstance(result, Answer):

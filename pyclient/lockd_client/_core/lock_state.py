@@ -38,8 +38,6 @@ TRIES_MAX = 3  # of an acquisition whose time is over and that was lost, or with
 FOREVER_MS = -1  # of a wait
 WAIT_MS_MAX = 2**63 - 1
 
-_SAFE, _CANCEL = Repeat.SAFE, Gone.CANCEL  # Python 3.11 is slow to find a member in its Enum
-
 
 class Wants:
     """What a Lock asks for. names: with `shared` each. ttl: seconds; not used where a session carries the hold."""
@@ -153,7 +151,8 @@ class Grant:
 
 def take(wants: Wants, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
     """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
-    return Call(methods.LOCK, wants.message(session_id, agent, wait), _grant, _SAFE, True, None, wait, None, _CANCEL)
+    message = wants.message(session_id, agent, wait)
+    return Call(methods.LOCK, message, _grant, Repeat.SAFE, identified=True, wait=wait, gone=Gone.CANCEL)
 
 
 def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
@@ -295,7 +294,7 @@ class Holding(Watched):
         if was_lost:
             raise LockLost(self._names())
         try:
-            answer = yield calls.give(token).issued_at(lease.opened)
+            answer = yield calls.unlock(token, gone=Gone.FINISH).issued_at(lease.opened)
         except LockdError as error:
             # Under the same id where it may have been done: a new one would take a second count off.
             request = error.request if isinstance(error, OutcomeUnknown) else None

@@ -28,18 +28,8 @@ NOT_AFTER_MS = 240_000  # from the last clock_ms seen to the last moment at whic
 GIVE_UP_S = 900.0  # an answer that nobody got for so long is not asked for any more
 
 
-@dataclass(slots=True)
-class OwnId:
-    """A RequestId that this client has made, while no caller sees it. It takes a fifth of the time to make."""
-
-    not_after_ms: int
-    client: bytes
-    sequence: int
-    id: bytes = b""
-
-
 def write_id(
-    message: Any, request: RequestId | OwnId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
+    message: Any, request: RequestId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
 ) -> None:
     """Into the message's empty field `request`. answered_below, answered: only where the request has a client."""
     wire = message.request
@@ -54,7 +44,7 @@ def write_id(
             wire.answered.add(first=first, last=last)
 
 
-def cancel(request: RequestId | OwnId, timeout: float | None = None) -> Call[None]:
+def cancel(request: RequestId, timeout: float | None = None) -> Call[None]:
     """The call that undoes the request of this id."""
     message = lockd_pb2.CancelRequest()
     try:
@@ -86,10 +76,10 @@ class Requests:
         self._lasts: list[int] = []
         self._doubtful: deque[tuple[float, int]] = deque()
 
-    def new(self, clock_ms: int) -> OwnId:
+    def new(self, clock_ms: int) -> RequestId:
         """Sequences begin with 1. clock_ms: the last that the client saw."""
         self._last += 1
-        return OwnId(clock_ms + NOT_AFTER_MS, self.client, self._last)
+        return RequestId(b"", clock_ms + NOT_AFTER_MS, self.client, self._last)
 
     def answered(self, sequence: int) -> None:
         """Its answer has arrived, or nobody will ask for it again."""
@@ -189,7 +179,7 @@ class Operation:
         self.attempt_s = ATTEMPT_S  # how long an attempt on a stream may go unanswered
         if call.method in KEEPING:  # there is to be time for another one
             self.attempt_s = min(ATTEMPT_S, max(KEEPING_S, timeout / 2))
-        self.request: RequestId | OwnId | None = call.request
+        self.request: RequestId | None = call.request
         self.attempts = call.request.attempts if call.request else 0  # under this id
         self.identified = time  # when its id was made
         self.ids = 0  # that were used up

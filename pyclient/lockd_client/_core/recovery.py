@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from lockd_client._core.links import Link, Links
-from lockd_client._core.operation import Answer, Operation, OwnId, Requests, cancel
+from lockd_client._core.operation import Answer, Operation, Requests, cancel
 from lockd_client._core.renewals import Renewals
 from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
 from lockd_client._rpc.calls import Call
@@ -173,7 +173,7 @@ class Recovery(ABC):
         else:
             self._finish(operation, operation.doubt.exhausted(), time)
 
-    def _undo(self, request: RequestId | OwnId, time: float) -> None:
+    def _undo(self, request: RequestId, time: float) -> None:
         """Cancels a request, and goes on trying until a node has answered that."""
 
         def done(cancel: Operation) -> None:

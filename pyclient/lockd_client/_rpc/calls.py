@@ -74,8 +74,6 @@ class Call(Generic[T]):
         return self
 
 
-_SAFE, _FINISH = Repeat.SAFE, Gone.FINISH  # Python 3.11 is slow to find a member in its Enum
-
 Flow = Generator[Call[Any], Any, T]
 """Calls that depend on each other. It yields each, is sent what it answers, and returns the outcome."""
 
@@ -98,11 +96,6 @@ def default_owner() -> str:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=default_owner.cache_clear)
-
-
-def give(token: int) -> Call[UnlockAnswer]:
-    """The Unlock of a lock object."""
-    return Call(methods.UNLOCK, lockd_pb2.UnlockRequest(token=token), _unlock_answer, _SAFE, True, gone=_FINISH)
 
 
 def unlock(
@@ -128,12 +121,7 @@ def unlock(
     )
 
 
-_FREED = UnlockAnswer(released=True, outcome=Outcome.RELEASED, holders=())
-
-
 def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAnswer:
-    if message.released and not message.count and message.outcome == lockd_pb2.RELEASED:
-        return _FREED
     return UnlockAnswer(
         released=message.released,
         outcome=translate.OUTCOMES.get(message.outcome, Outcome.UNSPECIFIED),

@@ -99,7 +99,7 @@ def renew_answer(message: lockd_pb2.RenewResponse, sent: float) -> RenewAnswer:
     return RenewAnswer(renewed=renewed, lease_remaining=remaining, deadline=deadline, sent=sent)
 
 
-def kept_answer(message: lockd_pb2.KeepAliveResponse, sent: float) -> RenewAnswer:
+def kept_answer(message: lockd_pb2.KeepAliveResponse | lockd_pb2.OpenSessionResponse, sent: float) -> RenewAnswer:
     remaining = message.lease_remaining_ms / 1000
     return RenewAnswer(renewed=True, lease_remaining=remaining, deadline=deadline_of(sent, remaining), sent=sent)
 
@@ -112,9 +112,7 @@ class Opened:
 
 
 def opened(message: lockd_pb2.OpenSessionResponse, sent: float) -> Opened:
-    remaining = message.lease_remaining_ms / 1000
-    renewal = RenewAnswer(renewed=True, lease_remaining=remaining, deadline=deadline_of(sent, remaining), sent=sent)
-    return Opened(message.session_id, message.ttl_ms / 1000, renewal)
+    return Opened(message.session_id, message.ttl_ms / 1000, kept_answer(message, sent))
 
 
 @dataclass(frozen=True, slots=True)

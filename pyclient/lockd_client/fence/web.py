@@ -61,7 +61,7 @@ def headers(lock: "Lock | AsyncLock") -> dict[str, str]:
     Raises LockLost, NotOwned.
     """
     lock.check()
-    return header(*(Fence(name, lock.token, shared) for name, shared in lock._holding.wants.names))
+    return header(*(Fence(name, lock.token, shared) for name, shared in lock.names))
 
 
 def parse(text: str) -> tuple[Fence, ...]:
