@@ -11,23 +11,23 @@ from types import TracebackType
 from typing import ParamSpec, Self, TypeVar, Unpack
 
 from lockd_client import aio_locks, history
-from lockd_client._async import watch as aio_feeds
 from lockd_client._async.admin import _Administration
 from lockd_client._async.transport import AioTransport
+from lockd_client._async.watch import stream_events
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._config.settings import Given, resolve
-from lockd_client._core.elections import VALUE, leader_in
+from lockd_client._core.elections import VALUE, concerns, leader_in
+from lockd_client._core.endpoint_picker import Route
 from lockd_client._core.lock_state import Wants, checked_progress, taken_at_once
-from lockd_client._core.operation import cancel
 from lockd_client._core.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
-from lockd_client._core.retry import Route
+from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import OwnSessions
 from lockd_client._core.watch_cursor import Watching
-from lockd_client._rpc import calls, methods
-from lockd_client._rpc import explain as explaining
+from lockd_client._rpc import calls, explain, methods
 from lockd_client._rpc.arguments import check_type, lock_names, seconds
 from lockd_client.clock import now
+from lockd_client.errors import Compacted
 from lockd_client.values import (
     Event,
     Explanation,
@@ -321,7 +321,7 @@ class AsyncLockdClient(_Administration):
         """
         return leader_in(await self._transport.ask(calls.get(name, 1)))
 
-    def observe(self, name: str) -> AsyncIterator[Leader | None]:
+    async def observe(self, name: str) -> AsyncIterator[Leader | None]:
         """Yield the current leader, and then each new one, indefinitely.
 
         It yields None when there is no leader, and may skip a leader that led only briefly.
@@ -329,7 +329,17 @@ class AsyncLockdClient(_Administration):
         Args:
             name: The name of the election.
         """
-        return aio_feeds.observe(self, name)
+        while True:
+            status = await self.status()  # what is told after its revision, or was so before the leader is asked for
+            leader = await self.leader(name)
+            yield leader
+            try:
+                async for event in self.watch(name, status.revision + 1):
+                    if concerns(event, name) and (news := await self.leader(name)) != leader:
+                        leader = news
+                        yield leader
+            except Compacted:
+                continue
 
     async def open_session(self, ttl: float | timedelta = 30, owner: str | None = None) -> aio_locks.AsyncSession:
         """Open a session, which is a lease that many locks can share.
@@ -464,7 +474,7 @@ class AsyncLockdClient(_Administration):
         Args:
             name: The name of the lock.
         """
-        return await self._transport.run(explaining.explain(name))
+        return await self._transport.run(explain.explain(name))
 
     async def history(
         self, name: str = "", *, prefix: str = "", limit: int = 100, since: float = 0, until: float = math.inf
@@ -551,7 +561,7 @@ class AsyncLockdClient(_Administration):
         """
         watching = Watching(prefix, from_revision, Route(self._endpoints, random.random), self._timeout, now())
         watching.request()
-        return aio_feeds.watch(self._transport, watching)
+        return stream_events(self._transport, watching)
 
     # ---- the end
 

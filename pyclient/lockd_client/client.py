@@ -16,20 +16,20 @@ from lockd_client import history, locks
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._config.settings import Given, resolve
-from lockd_client._core.elections import VALUE, leader_in
+from lockd_client._core.elections import VALUE, concerns, leader_in
+from lockd_client._core.endpoint_picker import Route
 from lockd_client._core.lock_state import Wants, checked_progress, taken_at_once
-from lockd_client._core.operation import cancel
 from lockd_client._core.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
-from lockd_client._core.retry import Route
+from lockd_client._core.request_ids import cancel
 from lockd_client._core.session_state import OwnSessions
 from lockd_client._core.watch_cursor import Watching
-from lockd_client._rpc import calls, methods
-from lockd_client._rpc import explain as explaining
+from lockd_client._rpc import calls, explain, methods
 from lockd_client._rpc.arguments import check_type, lock_names, seconds
-from lockd_client._sync import watch as feeds
 from lockd_client._sync.admin import _Administration
 from lockd_client._sync.transport import Transport
+from lockd_client._sync.watch import stream_events
 from lockd_client.clock import now
+from lockd_client.errors import Compacted
 from lockd_client.values import (
     Event,
     Explanation,
@@ -331,7 +331,17 @@ class LockdClient(_Administration):
         Args:
             name: The name of the election.
         """
-        return feeds.observe(self, name)
+        while True:
+            status = self.status()  # what is told after its revision, or was so before the leader is asked for
+            leader = self.leader(name)
+            yield leader
+            try:
+                for event in self.watch(name, status.revision + 1):
+                    if concerns(event, name) and (news := self.leader(name)) != leader:
+                        leader = news
+                        yield leader
+            except Compacted:
+                continue
 
     def open_session(self, ttl: float | timedelta = 30, owner: str | None = None) -> locks.Session:
         """Open a session, which is a lease that many locks can share.
@@ -466,7 +476,7 @@ class LockdClient(_Administration):
         Args:
             name: The name of the lock.
         """
-        return self._transport.run(explaining.explain(name))
+        return self._transport.run(explain.explain(name))
 
     def history(
         self, name: str = "", *, prefix: str = "", limit: int = 100, since: float = 0, until: float = math.inf
@@ -551,7 +561,7 @@ class LockdClient(_Administration):
         """
         watching = Watching(prefix, from_revision, Route(self._endpoints, random.random), self._timeout, now())
         watching.request()
-        return feeds.watch(self._transport, watching)
+        return stream_events(self._transport, watching)
 
     # ---- the end
 

@@ -10,7 +10,7 @@ import pytest
 import uvloop
 
 from lockd_client import AsyncLockdClient, ClientClosed
-from lockd_client._core import links
+from lockd_client._core import links, operation
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import async_eventually
@@ -235,7 +235,8 @@ def test_a_client_ends_that_has_given_a_node_up_before_it_was_connected(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that takes connections and says nothing, as a host that hangs does."""
-    monkeypatch.setattr(links, "CONNECT_S", 0.3)
+    for module in (links, operation):
+        monkeypatch.setattr(module, "CONNECT_S", 0.3)
 
     async def main(silent: str) -> None:
         async with asyncio.timeout(WITHIN_S):

@@ -3,7 +3,8 @@
 import pytest
 
 from lockd_client import CallFailed, LockdError, OutcomeUnknown, RequestTooOld, SessionLost, Unavailable
-from lockd_client._core.retry import BACKOFF_MAX_S, MOVE_PAUSE_S, UNFIT_S, Doubt, Failure, Repeat, Route
+from lockd_client._core.endpoint_picker import BACKOFF_MAX_S, MOVE_PAUSE_S, UNFIT_S, Route
+from lockd_client._core.retry import Doubt, Failure, Repeat
 
 NODES = ("a:1", "b:1", "c:1")
 

@@ -11,9 +11,9 @@ from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
-from lockd_client._core.links import PING_S, Ask, Close, HangUp, Link, Open, Replace
+from lockd_client._core.links import Ask, Close, HangUp, Open, Replace
 from lockd_client._core.lock_state import Wants, lock
-from lockd_client._core.operation import Answer, Operation
+from lockd_client._core.operation import PING_S, Answer, Link, Operation
 from lockd_client._core.retry import ATTEMPT_S, Failure
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call, Gone

@@ -8,8 +8,8 @@ from lockd_client import Unauthenticated, Unavailable
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Given, resolve
 from lockd_client._core.engine import Engine
-from lockd_client._core.links import REFRESH_PAUSE_S, LinkState, Open
-from lockd_client._core.operation import Answer
+from lockd_client._core.links import REFRESH_PAUSE_S, Open
+from lockd_client._core.operation import Answer, LinkState
 from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client._rpc import calls, channels
 from lockd_client.proto import lockd_pb2

@@ -90,4 +90,4 @@ def test_everything_works_and_other_greenlets_run_meanwhile(patch: str, first: s
 def test_the_asyncio_client_says_that_it_cannot(patch: str) -> None:
     with FakeNode() as node:
         said = run(f"{patch}\nfrom lockd_client import AsyncLockdClient\nAsyncLockdClient()", node)
-    assert "AsyncLockdClient does not work where gevent or eventlet has patched threads: use LockdClient" in said
+    assert "AsyncLockdClient does not work if gevent or eventlet has patched threads: use LockdClient" in said

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lockd_client._core.operation import GIVE_UP_S, NOT_AFTER_MS, RANGES_MAX, Requests
+from lockd_client._core.request_ids import GIVE_UP_S, NOT_AFTER_MS, RANGES_MAX, Requests
 
 
 def covered(requests: Requests) -> set[int]:

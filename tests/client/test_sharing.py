@@ -22,10 +22,10 @@ from lockd_client import (
     Unavailable,
 )
 from lockd_client._core.engine import Engine
-from lockd_client._core.links import Link
+from lockd_client._core.operation import Link
 from lockd_client._runtime.signals import put_off
 from lockd_client._sync import transport
-from lockd_client.locks import Turns
+from lockd_client._sync.fifo_mutex import Turns
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import eventually, stretched

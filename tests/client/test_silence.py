@@ -19,9 +19,10 @@ WITHIN_S = 30.0
 
 @pytest.fixture(autouse=True)
 def shorter(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (links, operation):
+    for module in operation:
         monkeypatch.setattr(module, "ATTEMPT_S", 0.5)
-    monkeypatch.setattr(links, "CONNECT_S", 0.5)
+    for module in (links, operation):
+        monkeypatch.setattr(module, "CONNECT_S", 0.5)
     quick = {"grpc.keepalive_time_ms": 300, "grpc.http2.ping_timeout_ms": 500, "grpc.keepalive_timeout_ms": 500}
     options = tuple((name, quick.get(name, value)) for name, value in channels.OPTIONS)
     assert set(quick) < {name for name, _ in options}

@@ -1,6 +1,7 @@
 """A client whose first connection times out resolves the names of the other endpoints in parallel."""
 
-from lockd_client._core.links import CONNECT_S, Ask
+from lockd_client._core.links import Ask
+from lockd_client._core.operation import CONNECT_S
 from lockd_client._core.retry import Failure
 from tests.client.test_engine import Bench
 

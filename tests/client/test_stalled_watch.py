@@ -11,7 +11,8 @@ import pytest
 
 from lockd_client import AsyncLockdClient, CallFailed, LockdClient
 from lockd_client._core import watch_cursor
-from lockd_client._core.retry import Failure, Route
+from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.retry import Failure
 from lockd_client._rpc import stream_timeout
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode

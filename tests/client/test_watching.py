@@ -1,6 +1,7 @@
 """How long a watch goes on without a node."""
 
-from lockd_client._core.retry import Failure, Route
+from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.retry import Failure
 from lockd_client._core.watch_cursor import Watching
 from lockd_client.errors import Unavailable
 from lockd_client.proto import lockd_pb2

@@ -65,9 +65,11 @@ def test_a_lock_in_redis_is_released_though_its_answer_was_lost(to_redis: Proxy,
     for scripts_before in (0, 1):  # release() looks whether it is still held, and deletes the key
         assert lock.acquire(blocking=False) is True
         left = iter(range(scripts_before + 1))
-        to_redis.lose_reply(
-            lambda request, left=left, last=scripts_before: runs_a_script(request) and next(left) == last
-        )
+
+        def is_last(request: bytes, left: Iterator[int] = left, last: int = scripts_before) -> bool:
+            return runs_a_script(request) and next(left) == last
+
+        to_redis.lose_reply(is_last)
         lock.release()
         assert to_redis.lost_replies == scripts_before + 1
         assert get_locking_client().get(lock.name) is None

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from lockd_client._async.transport import AioTransport
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
-from lockd_client._rpc import members, quotas, tokens
+from lockd_client._rpc import admin
 from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role
 
 
@@ -39,14 +39,14 @@ class _Administration:
             request: The `request` of an `OutcomeUnknown` error, to find out what happened to that call. The secret must
                 be the same as it was.
         """
-        return await self._transport.ask(tokens.create(name, role, prefixes, secret, request))
+        return await self._transport.ask(admin.create_token(name, role, prefixes, secret, request))
 
     async def list_tokens(self) -> tuple[AccessToken, ...]:
         """Return the tokens that `create_token()` created, by id. Tokens in `cluster.yml` are not included."""
         found: tuple[AccessToken, ...] = ()
         after = 0
         while True:
-            those, after = await self._transport.ask(tokens.page(after))
+            those, after = await self._transport.ask(admin.list_tokens(after))
             found += tuple(those)
             if not after:
                 return found
@@ -60,7 +60,7 @@ class _Administration:
         Args:
             id: The id of the token.
         """
-        return await self._transport.ask(tokens.revoke(id))
+        return await self._transport.ask(admin.revoke_token(id))
 
     async def change_member(self, node_id: int, *, lets_in: bool, endpoint: str | None = None) -> MemberChange:
         """Add a node that is waiting to join, or remove a member. `status()` shows the result.
@@ -74,7 +74,7 @@ class _Administration:
         if endpoint is not None:
             endpoint = parse_endpoint(endpoint)
             self._credentials.check(endpoint)
-        return await self._transport.ask(members.change(node_id, lets_in=lets_in, endpoint=endpoint or ""))
+        return await self._transport.ask(admin.change_member(node_id, lets_in=lets_in, endpoint=endpoint or ""))
 
     async def set_quota(
         self,
@@ -97,11 +97,11 @@ class _Administration:
             waiters: The maximum number of waiters.
             sessions: The maximum number of sessions, for an identity only.
         """
-        return await self._transport.ask(quotas.set_bounds(prefix, identity, holds, waiters, sessions))
+        return await self._transport.ask(admin.set_quota(prefix, identity, holds, waiters, sessions))
 
     async def list_quotas(self) -> tuple[Quota, ...]:
         """Return the quotas that this caller may see, with their current use. Any role may call this."""
-        return await self._transport.ask(quotas.all_quotas())
+        return await self._transport.ask(admin.list_quotas())
 
     async def remove_quota(self, *, prefix: str = "", identity: str = "") -> bool:
         """Remove all limits of a prefix or an identity, and return whether there were any.
@@ -110,4 +110,4 @@ class _Administration:
             prefix: The prefix of lock names that the quota applies to.
             identity: The caller that the quota applies to, instead of a prefix.
         """
-        return await self._transport.ask(quotas.remove(prefix, identity))
+        return await self._transport.ask(admin.remove_quota(prefix, identity))

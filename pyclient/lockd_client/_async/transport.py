@@ -19,8 +19,8 @@ from typing import Any, TypeVar
 
 from lockd_client._config.credentials import Credentials
 from lockd_client._core.engine import Engine
-from lockd_client._core.links import Action, Ask, Close, HangUp, Link, Open, Replace, Warn
-from lockd_client._core.operation import Answer, Operation
+from lockd_client._core.links import Action, Ask, Close, HangUp, Open, Replace, Warn
+from lockd_client._core.operation import Answer, Link, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call, alone

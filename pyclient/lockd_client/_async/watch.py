@@ -2,10 +2,8 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING
 
 from lockd_client._async.transport import AioTransport
-from lockd_client._core.elections import concerns
 from lockd_client._core.retry import MISMATCH, Failure
 from lockd_client._core.watch_cursor import Watching
 from lockd_client._rpc import calls, channels, methods
@@ -13,13 +11,10 @@ from lockd_client._rpc.channels import grpc
 from lockd_client._rpc.stream_timeout import aio_until_silent
 from lockd_client.clock import now
 from lockd_client.errors import Compacted
-from lockd_client.values import Event, Leader
-
-if TYPE_CHECKING:
-    from lockd_client.aio_client import AsyncLockdClient
+from lockd_client.values import Event
 
 
-async def watch(transport: AioTransport, watching: Watching) -> AsyncIterator[Event]:
+async def stream_events(transport: AioTransport, watching: Watching) -> AsyncIterator[Event]:
     route = watching.route
     cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1)
     while True:
@@ -62,17 +57,3 @@ async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:
         await transport.ask(calls.status())
     with transport.inside() as engine:
         return engine.clusters.id
-
-
-async def observe(client: "AsyncLockdClient", name: str) -> AsyncIterator[Leader | None]:
-    while True:
-        status = await client.status()  # what is told after its revision, or was so before the leader is asked for
-        leader = await client.leader(name)
-        yield leader
-        try:
-            async for event in client.watch(name, status.revision + 1):
-                if concerns(event, name) and (news := await client.leader(name)) != leader:
-                    leader = news
-                    yield leader
-        except Compacted:
-            continue

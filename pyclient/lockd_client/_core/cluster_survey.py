@@ -4,8 +4,8 @@ from abc import abstractmethod
 from typing import Any
 
 from lockd_client._core.clusters import Clusters, Decision, Fit, Report
-from lockd_client._core.links import CONNECT_S, Link, LinkState, Warn
-from lockd_client._core.operation import Answer, Operation
+from lockd_client._core.links import Warn
+from lockd_client._core.operation import CONNECT_S, Answer, Link, LinkState, Operation
 from lockd_client._core.recovery import Recovery
 from lockd_client._core.retry import MISMATCH, NO_LEADER, Failure
 from lockd_client._rpc import calls, methods

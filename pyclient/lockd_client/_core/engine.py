@@ -18,11 +18,13 @@ from typing import Any
 from lockd_client._config.credentials import Credentials
 from lockd_client._core.cluster_survey import Surveying
 from lockd_client._core.clusters import Clusters
-from lockd_client._core.links import CONNECT_S, PING_S, Action, Ask, HangUp, Link, Links, LinkState
-from lockd_client._core.operation import CLIENT_BYTES, KEEPING_S, Answer, Operation, Requests, nobody
+from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.links import Action, Ask, HangUp, Links
+from lockd_client._core.operation import CONNECT_S, KEEPING_S, PING_S, Answer, Link, LinkState, Operation, nobody
 from lockd_client._core.recovery import Done
 from lockd_client._core.renewals import Renewals
-from lockd_client._core.retry import ATTEMPT_S, NO_LEADER, Failure, Repeat, Route
+from lockd_client._core.request_ids import CLIENT_BYTES, Requests
+from lockd_client._core.retry import ATTEMPT_S, NO_LEADER, Failure, Repeat
 from lockd_client._rpc import calls, methods
 from lockd_client._rpc.calls import Call, Gone
 from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown

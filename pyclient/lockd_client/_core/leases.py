@@ -9,7 +9,6 @@ SUSPENDED.
 import math
 from collections import deque
 from collections.abc import Callable
-from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any
 
@@ -159,55 +158,3 @@ class Lease:
         self._told = state
         for listener in list(self._listeners.values()):
             listener(state)
-
-
-class Upkeep:
-    """The leases that a client looks after, by when they are due. alarm: when the first is, or somewhat earlier."""
-
-    def __init__(self) -> None:
-        self.alarm = math.inf
-        self._leases: dict[Lease, float] = {}
-        self._heap: list[tuple[float, int, Lease]] = []
-        self._order = count()
-
-    def __contains__(self, lease: Lease) -> bool:
-        return lease in self._leases
-
-    def __len__(self) -> int:
-        return len(self._leases)
-
-    def keep(self, lease: Lease) -> None:
-        """Watches the lease, until it is forgotten. Call this again after the moment at which it is due has changed."""
-        due = lease.due()
-        if self._leases.get(lease) == due:
-            return
-        self._leases[lease] = due
-        if due < math.inf:
-            heappush(self._heap, (due, next(self._order), lease))
-            self.alarm = min(self.alarm, due)
-        if len(self._heap) > 64 + 4 * len(self._leases):
-            self._heap = [entry for entry in self._heap if self._leases.get(entry[2]) == entry[0]]
-            heapify(self._heap)
-
-    def forget(self, lease: Lease) -> None:
-        self._leases.pop(lease, None)
-
-    def next_due(self) -> float:
-        while self._heap and self._leases.get(self._heap[0][2]) != self._heap[0][0]:
-            heappop(self._heap)
-        self.alarm = self._heap[0][0] if self._heap else math.inf
-        return self.alarm
-
-    def take_due(self, time: float) -> list[Lease]:
-        """The leases that are due. They are not watched any more, until keep() is called for them again."""
-        found = []
-        while self.next_due() <= time:
-            lease = heappop(self._heap)[2]
-            del self._leases[lease]
-            found.append(lease)
-        return found
-
-    def take_all(self) -> list[Lease]:
-        """They are not renewed or watched any more."""
-        leases, self._leases, self._heap = list(self._leases), {}, []
-        return leases

@@ -7,79 +7,25 @@ present one, which then drains: what is in flight on it ends there, and waiting 
 a link takes over that was opened with newer credentials, to the same node.
 """
 
-from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
-from enum import Enum, auto
 from itertools import count
 from typing import Any
 
 from lockd_client._config.credentials import LOOK_S, Credentials
 from lockd_client._config.endpoints import has_name
-from lockd_client._core.operation import Operation
+from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.operation import CONNECT_S, LinkState, Operation
+from lockd_client._core.operation import Link as Link  # reexport
 from lockd_client._core.quorum_hint import Outlook
-from lockd_client._core.retry import ATTEMPT_S, CODES, RECONNECT, Failure, Route
+from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client._rpc import methods
 from lockd_client._rpc.methods import Method
 from lockd_client.proto import lockd_pb2
 
-CONNECT_S = 2.0  # what a host that is off costs of the timeout
-PING_S = 1.0  # a link on which calls wait in a queue, silent for so long, is asked whether it lives
 REFRESH_PAUSE_S = 5.0  # after a link with newer credentials failed, while the one with older ones goes on
 WARM_UP_PAUSE_S = 30.0  # at least this long passes before all endpoints are warmed up again
 LEADERLESS_MAX = 2  # answers in a row that name no leader, after which another node is asked
-
-
-class LinkState(Enum):
-    OPENING = auto()  # its question was not answered yet
-    OPEN = auto()
-    DRAINING = auto()  # carries to its end what is in flight on it
-    BROKEN = auto()
-
-
-class Link:
-    """outbox: to be written to the stream. flying: what is on the stream, by the key of its attempt. Unary calls are
-    on their own: they end by themselves, whatever becomes of the link. edition: of the credentials; it was opened with
-    these or newer ones.
-    """
-
-    def __init__(self, endpoint: str, *, is_stream: bool, time: float, edition: int = 0) -> None:
-        self.endpoint = endpoint
-        self.edition = edition
-        self.is_stream = is_stream
-        self.state = LinkState.OPENING
-        self.outbox: deque[Operation] = deque()
-        self.flying: dict[int, Operation] = {}
-        self.opened = time
-        self.heard = time
-        self.ping_key = 0  # of the question that is in flight
-        self.ping_sent = 0.0
-        self.wants_ping = False
-        self.leaderless = 0
-        self.leads_as = ""  # the leader's address, where this node said that it leads
-
-    @property
-    def is_idle(self) -> bool:
-        return not self.flying and not self.outbox
-
-    def failure(self, error: lockd_pb2.Error) -> Failure:
-        """The failure by which the node answered one call."""
-        code = CODES.get(error.code, "UNKNOWN")
-        return Failure(endpoint=self.endpoint, code=code, reason=error.reason, details=error.message)
-
-    def silence(self, since: float, time: float) -> Failure:
-        """The failure that nothing has come back since something was sent."""
-        details = f"no answer within {time - since:.1f} s"
-        return Failure(endpoint=self.endpoint, code="DEADLINE_EXCEEDED", details=details, is_silence=True)
-
-    def due(self) -> float:
-        if self.state is LinkState.OPENING:
-            return self.opened + CONNECT_S
-        if self.ping_key or self.wants_ping:
-            return self.ping_sent + ATTEMPT_S
-        if self.is_stream and any(operation.is_parked for operation in self.flying.values()):
-            return self.heard + PING_S
-        return float("inf")
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,129 +1,26 @@
 """One call on its way: its request id, its attempts, its deadline. Pure."""
 
 import math
-from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from enum import Enum, auto
+from typing import Any
 
-from lockd_client._core.retry import ATTEMPT_MIN_S, ATTEMPT_S, Doubt, Failure, Repeat
+from lockd_client._core.request_ids import NOT_AFTER_MS, Requests, write_id
+from lockd_client._core.retry import ATTEMPT_MIN_S, ATTEMPT_S, CODES, Doubt, Failure, Repeat
 from lockd_client._rpc.calls import Call, Gone
-from lockd_client._rpc.methods import CANCEL, KEEPING, LOCK
-from lockd_client.errors import InvalidArgument, LockdError
+from lockd_client._rpc.methods import KEEPING, LOCK
+from lockd_client.errors import LockdError
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
-if TYPE_CHECKING:
-    from lockd_client._core.links import Link
-
+CONNECT_S = 2.0  # what a host that is off costs of the timeout
+PING_S = 1.0  # a link on which calls wait in a queue, silent for so long, is asked whether it lives
 NODE_SHARE = 0.8
 KEEPING_S = 1.0  # the least that an attempt at a renewal is given
 REQUESTS_PER_CALL_MAX = 3  # ids that one call uses up where nodes answer that they are too old
 RETURNS_MAX = 3  # of one call, to a node that refused it for the connection by which it came
-
-CLIENT_BYTES = 16
-RANGES_MAX = 64
-NOT_AFTER_MS = 240_000  # from the last clock_ms seen to the last moment at which a new id is accepted
-GIVE_UP_S = 900.0  # an answer that nobody got for so long is not asked for any more
-
-
-def write_id(
-    message: Any, request: RequestId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
-) -> None:
-    """Into the message's empty field `request`. answered_below, answered: only where the request has a client."""
-    wire = message.request
-    wire.not_after_ms = request.not_after_ms
-    if request.id:
-        wire.id = request.id
-    else:
-        wire.client, wire.sequence = request.client, request.sequence
-        if answered_below:
-            wire.answered_below = answered_below
-        for first, last in answered:
-            wire.answered.add(first=first, last=last)
-
-
-def cancel(request: RequestId, timeout: float | None = None) -> Call[None]:
-    """The call that undoes the request of this id."""
-    message = lockd_pb2.CancelRequest()
-    try:
-        write_id(message, request)
-    except (AttributeError, TypeError, ValueError) as error:
-        raise InvalidArgument(f"request must be a valid RequestId, not {request!r}") from error
-    return Call(
-        method=CANCEL,
-        message=message,
-        decode=lambda _answer, _sent: None,
-        repeat=Repeat.SAFE,
-        timeout=timeout,
-        gone=Gone.FINISH,
-    )
-
-
-class Requests:
-    """The ids of one client's requests, and which of them have been answered.
-
-    The cluster keeps a record of each request so that a repeated one acts once. What the client says here as answered
-    is what lets those records go; a sequence that it names so is refused from then on.
-    """
-
-    def __init__(self, client: bytes) -> None:
-        self.client = client
-        self._last = 0
-        self._below = 1
-        self._firsts: list[int] = []  # ranges above _below, ascending, with a gap before each
-        self._lasts: list[int] = []
-        self._doubtful: deque[tuple[float, int]] = deque()
-
-    def new(self, clock_ms: int) -> RequestId:
-        """Sequences begin with 1. clock_ms: the last that the client saw."""
-        self._last += 1
-        return RequestId(b"", clock_ms + NOT_AFTER_MS, self.client, self._last)
-
-    def answered(self, sequence: int) -> None:
-        """Its answer has arrived, or nobody will ask for it again."""
-        if sequence == self._below and not self._firsts:
-            self._below += 1
-        elif sequence >= self._below:
-            self._add(sequence)
-
-    def _add(self, sequence: int) -> None:
-        at = bisect_left(self._firsts, sequence)
-        before = at - 1
-        if before >= 0 and sequence <= self._lasts[before]:
-            return
-        if at < len(self._firsts) and self._firsts[at] == sequence:
-            return
-        joins_before = before >= 0 and self._lasts[before] == sequence - 1
-        joins_after = at < len(self._firsts) and self._firsts[at] == sequence + 1
-        if joins_before and joins_after:
-            self._lasts[before] = self._lasts[at]
-            del self._firsts[at], self._lasts[at]
-        elif joins_before:
-            self._lasts[before] = sequence
-        elif joins_after:
-            self._firsts[at] = sequence
-        else:
-            self._firsts.insert(at, sequence)
-            self._lasts.insert(at, sequence)
-        if self._firsts[0] == self._below:
-            self._below = self._lasts[0] + 1
-            del self._firsts[0], self._lasts[0]
-
-    def doubtful(self, sequence: int, time: float) -> None:
-        """Whoever asked may ask again for GIVE_UP_S; then it counts as answered."""
-        self._doubtful.append((time + GIVE_UP_S, sequence))
-
-    def give_up(self, time: float) -> None:
-        while self._doubtful and self._doubtful[0][0] <= time:
-            self.answered(self._doubtful.popleft()[1])
-
-    def mark(self) -> tuple[int, tuple[tuple[int, int], ...]]:
-        """Below which sequence all are answered, and the lowest ranges above, both ends inclusive."""
-        if not self._firsts:
-            return self._below, ()
-        return self._below, tuple(zip(self._firsts[:RANGES_MAX], self._lasts[:RANGES_MAX], strict=True))
 
 
 @dataclass(slots=True)
@@ -297,6 +194,58 @@ class Operation:
         if self.call.repeat is not Repeat.ONCE:
             return min(left, ATTEMPT_S)
         return left if endpoints == 1 else min(left, max(ATTEMPT_S, left / 2))
+
+
+class LinkState(Enum):
+    OPENING = auto()  # its question was not answered yet
+    OPEN = auto()
+    DRAINING = auto()  # carries to its end what is in flight on it
+    BROKEN = auto()
+
+
+class Link:
+    """outbox: to be written to the stream. flying: what is on the stream, by the key of its attempt. Unary calls are
+    on their own: they end by themselves, whatever becomes of the link. edition: of the credentials; it was opened with
+    these or newer ones.
+    """
+
+    def __init__(self, endpoint: str, *, is_stream: bool, time: float, edition: int = 0) -> None:
+        self.endpoint = endpoint
+        self.edition = edition
+        self.is_stream = is_stream
+        self.state = LinkState.OPENING
+        self.outbox: deque[Operation] = deque()
+        self.flying: dict[int, Operation] = {}
+        self.opened = time
+        self.heard = time
+        self.ping_key = 0  # of the question that is in flight
+        self.ping_sent = 0.0
+        self.wants_ping = False
+        self.leaderless = 0
+        self.leads_as = ""  # the leader's address, where this node said that it leads
+
+    @property
+    def is_idle(self) -> bool:
+        return not self.flying and not self.outbox
+
+    def failure(self, error: lockd_pb2.Error) -> Failure:
+        """The failure by which the node answered one call."""
+        code = CODES.get(error.code, "UNKNOWN")
+        return Failure(endpoint=self.endpoint, code=code, reason=error.reason, details=error.message)
+
+    def silence(self, since: float, time: float) -> Failure:
+        """The failure that nothing has come back since something was sent."""
+        details = f"no answer within {time - since:.1f} s"
+        return Failure(endpoint=self.endpoint, code="DEADLINE_EXCEEDED", details=details, is_silence=True)
+
+    def due(self) -> float:
+        if self.state is LinkState.OPENING:
+            return self.opened + CONNECT_S
+        if self.ping_key or self.wants_ping:
+            return self.ping_sent + ATTEMPT_S
+        if self.is_stream and any(operation.is_parked for operation in self.flying.values()):
+            return self.heard + PING_S
+        return float("inf")
 
 
 def nobody(_operation: Operation) -> None:

@@ -10,9 +10,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from lockd_client._core.links import Link, Links
-from lockd_client._core.operation import Answer, Operation, Requests, cancel
+from lockd_client._core.links import Links
+from lockd_client._core.operation import Answer, Link, Operation
 from lockd_client._core.renewals import Renewals
+from lockd_client._core.request_ids import Requests, cancel
 from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
 from lockd_client._rpc.calls import Call
 from lockd_client.errors import ClientClosed, LockdError, RequestTooOld

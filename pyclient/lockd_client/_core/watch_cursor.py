@@ -3,7 +3,8 @@
 import math
 from dataclasses import replace
 
-from lockd_client._core.retry import RECONNECT, Doubt, Failure, Repeat, Route
+from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.retry import RECONNECT, Doubt, Failure, Repeat
 from lockd_client._rpc.arguments import build
 from lockd_client._rpc.translate import event_of
 from lockd_client.errors import Compacted, LockdError

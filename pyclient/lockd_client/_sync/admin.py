@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
-from lockd_client._rpc import members, quotas, tokens
+from lockd_client._rpc import admin
 from lockd_client._sync.transport import Transport
 from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role
 
@@ -41,14 +41,14 @@ class _Administration:
             request: The `request` of an `OutcomeUnknown` error, to find out what happened to that call. The secret must
                 be the same as it was.
         """
-        return self._transport.ask(tokens.create(name, role, prefixes, secret, request))
+        return self._transport.ask(admin.create_token(name, role, prefixes, secret, request))
 
     def list_tokens(self) -> tuple[AccessToken, ...]:
         """Return the tokens that `create_token()` created, by id. Tokens in `cluster.yml` are not included."""
         found: tuple[AccessToken, ...] = ()
         after = 0
         while True:
-            those, after = self._transport.ask(tokens.page(after))
+            those, after = self._transport.ask(admin.list_tokens(after))
             found += tuple(those)
             if not after:
                 return found
@@ -62,7 +62,7 @@ class _Administration:
         Args:
             id: The id of the token.
         """
-        return self._transport.ask(tokens.revoke(id))
+        return self._transport.ask(admin.revoke_token(id))
 
     def change_member(self, node_id: int, *, lets_in: bool, endpoint: str | None = None) -> MemberChange:
         """Add a node that is waiting to join, or remove a member. `status()` shows the result.
@@ -76,7 +76,7 @@ class _Administration:
         if endpoint is not None:
             endpoint = parse_endpoint(endpoint)
             self._credentials.check(endpoint)
-        return self._transport.ask(members.change(node_id, lets_in=lets_in, endpoint=endpoint or ""))
+        return self._transport.ask(admin.change_member(node_id, lets_in=lets_in, endpoint=endpoint or ""))
 
     def set_quota(
         self,
@@ -99,11 +99,11 @@ class _Administration:
             waiters: The maximum number of waiters.
             sessions: The maximum number of sessions, for an identity only.
         """
-        return self._transport.ask(quotas.set_bounds(prefix, identity, holds, waiters, sessions))
+        return self._transport.ask(admin.set_quota(prefix, identity, holds, waiters, sessions))
 
     def list_quotas(self) -> tuple[Quota, ...]:
         """Return the quotas that this caller may see, with their current use. Any role may call this."""
-        return self._transport.ask(quotas.all_quotas())
+        return self._transport.ask(admin.list_quotas())
 
     def remove_quota(self, *, prefix: str = "", identity: str = "") -> bool:
         """Remove all limits of a prefix or an identity, and return whether there were any.
@@ -112,4 +112,4 @@ class _Administration:
             prefix: The prefix of lock names that the quota applies to.
             identity: The caller that the quota applies to, instead of a prefix.
         """
-        return self._transport.ask(quotas.remove(prefix, identity))
+        return self._transport.ask(admin.remove_quota(prefix, identity))

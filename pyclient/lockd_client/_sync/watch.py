@@ -4,9 +4,7 @@
 
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-from lockd_client._core.elections import concerns
 from lockd_client._core.retry import MISMATCH, Failure
 from lockd_client._core.watch_cursor import Watching
 from lockd_client._rpc import calls, channels, methods
@@ -15,13 +13,10 @@ from lockd_client._rpc.stream_timeout import until_silent
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import Compacted
-from lockd_client.values import Event, Leader
-
-if TYPE_CHECKING:
-    from lockd_client.client import LockdClient
+from lockd_client.values import Event
 
 
-def watch(transport: Transport, watching: Watching) -> Iterator[Event]:
+def stream_events(transport: Transport, watching: Watching) -> Iterator[Event]:
     route = watching.route
     cluster_id = _cluster_id(transport, asks=len(route.endpoints) > 1)
     while True:
@@ -63,17 +58,3 @@ def _cluster_id(transport: Transport, *, asks: bool) -> str:
         transport.ask(calls.status())
     with transport.inside() as engine:
         return engine.clusters.id
-
-
-def observe(client: "LockdClient", name: str) -> Iterator[Leader | None]:
-    while True:
-        status = client.status()  # what is told after its revision, or was so before the leader is asked for
-        leader = client.leader(name)
-        yield leader
-        try:
-            for event in client.watch(name, status.revision + 1):
-                if concerns(event, name) and (news := client.leader(name)) != leader:
-                    leader = news
-                    yield leader
-        except Compacted:
-            continue

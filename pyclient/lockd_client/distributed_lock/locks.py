@@ -11,10 +11,10 @@ from typing import Self
 
 from lockd_client._rpc.arguments import acquire_timeout
 from lockd_client._runtime.signals import put_off
+from lockd_client._sync.fifo_mutex import Turns
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import Hold
 from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwned
-from lockd_client.locks import Turns
 from lockd_client.values import CycleLink
 
 _held: set[Hold] = set()  # a lock whose object is forgotten stays held as long as the process lives

@@ -1,4 +1,4 @@
-"""The calls that manage tokens, as values. Secrets are made here; the cluster gets their hashes."""
+"""Builds the calls that manage access tokens, members and quotas."""
 
 import hashlib
 import secrets
@@ -11,14 +11,14 @@ from lockd_client._rpc.arguments import build, check_type, wrong_type
 from lockd_client._rpc.calls import Call
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
-from lockd_client.values import AccessToken, NewToken, RequestId, Role
+from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role
 
 SECRET_PREFIX = "lockd_"  # noqa: S105  # so that programs that look for lost secrets can know them
 SECRET_BYTES = 32
 PAGE = 100
 
 
-def create(
+def create_token(
     name: str,
     role: Role | str,
     prefixes: Iterable[str],
@@ -52,7 +52,7 @@ def create(
     )
 
 
-def page(after: int) -> Call[tuple[list[AccessToken], int]]:
+def list_tokens(after: int) -> Call[tuple[list[AccessToken], int]]:
     """Tokens, and what the next page is after; 0: these were the last."""
     return Call(
         method=methods.LIST_TOKENS,
@@ -62,7 +62,7 @@ def page(after: int) -> Call[tuple[list[AccessToken], int]]:
     )
 
 
-def revoke(id: int) -> Call[bool]:
+def revoke_token(id: int) -> Call[bool]:
     """Raises InvalidArgument."""
     message = build(lockd_pb2.RevokeTokenRequest, token_id=id)
     return Call(
@@ -70,4 +70,52 @@ def revoke(id: int) -> Call[bool]:
         message=message,
         decode=lambda answer, _: bool(answer.revoked),
         repeat=Repeat.SAFE,
+    )
+
+
+def change_member(node_id: int, *, lets_in: bool, endpoint: str = "") -> Call[MemberChange]:
+    message = build(
+        lockd_pb2.ChangeMemberRequest, node_id=node_id, change=lockd_pb2.LET_IN if lets_in else lockd_pb2.REMOVE
+    )
+    return Call(
+        method=methods.CHANGE_MEMBER,
+        message=message,
+        decode=lambda answer, _: MemberChange(refused=answer.refused, is_passing=answer.passing),
+        repeat=Repeat.SAFE,
+        endpoint=endpoint,
+    )
+
+
+def set_quota(prefix: str, identity: str, holds: int | None, waiters: int | None, sessions: int | None) -> Call[Quota]:
+    """Raises InvalidArgument."""
+    message = build(
+        lockd_pb2.SetQuotaRequest, prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions
+    )
+    return Call(
+        method=methods.SET_QUOTA,
+        message=message,
+        decode=lambda answer, _: translate.quota(answer.quota),
+        repeat=Repeat.SAFE,
+        identified=True,
+    )
+
+
+def list_quotas() -> Call[tuple[Quota, ...]]:
+    return Call(
+        method=methods.LIST_QUOTAS,
+        message=lockd_pb2.ListQuotasRequest(),
+        decode=lambda answer, _: tuple(map(translate.quota, answer.quotas)),
+        repeat=Repeat.READ,
+    )
+
+
+def remove_quota(prefix: str, identity: str) -> Call[bool]:
+    """Raises InvalidArgument."""
+    message = build(lockd_pb2.RemoveQuotaRequest, prefix=prefix, identity=identity)
+    return Call(
+        method=methods.REMOVE_QUOTA,
+        message=message,
+        decode=lambda answer, _: bool(answer.removed),
+        repeat=Repeat.SAFE,
+        identified=True,
     )
