@@ -18,12 +18,12 @@ from lockd_client._config.credentials import Credentials
 from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._config.settings import Given, resolve
 from lockd_client._core.elections import VALUE, concerns, leader_in
-from lockd_client._core.endpoint_picker import Route
-from lockd_client._core.lock_state import Wants, checked_progress, taken_at_once
+from lockd_client._core.endpoint_picker import EndpointPicker
+from lockd_client._core.lock_state import LockSpec, checked_progress, try_lock_flow
 from lockd_client._core.options import ElectionOptions, LockOptions, check_decorated, checked_result, name_of
 from lockd_client._core.request_ids import cancel
-from lockd_client._core.session_state import OwnSessions
-from lockd_client._core.watch_cursor import Watching
+from lockd_client._core.session_state import ManagedSessions
+from lockd_client._core.watch_cursor import WatchCursor
 from lockd_client._rpc import calls, explain, methods
 from lockd_client._rpc.arguments import check_type, lock_names, seconds
 from lockd_client.clock import now
@@ -122,7 +122,7 @@ class AsyncLockdClient(_Administration):
         self._credentials = Credentials(settings)
         self._transport = AioTransport(self._endpoints, self._credentials, self._timeout)
         self._agents = aio_locks.TaskAgents()
-        self._sessions = OwnSessions(self._transport)
+        self._sessions = ManagedSessions(self._transport)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -207,7 +207,7 @@ class AsyncLockdClient(_Administration):
         Raises:
             InvalidArgument: An argument is invalid.
         """
-        wants = Wants(
+        wants = LockSpec(
             names=((name, shared),),
             ttl=ttl,
             owner=owner,
@@ -251,7 +251,7 @@ class AsyncLockdClient(_Administration):
         Raises:
             InvalidArgument: An argument is invalid. The limits are the same as for `lock()`.
         """
-        wants = Wants(
+        wants = LockSpec(
             names=lock_names(names),
             ttl=ttl,
             owner=owner,
@@ -386,10 +386,10 @@ class AsyncLockdClient(_Administration):
         Raises:
             RequestTooOld: The cluster no longer remembers `request`.
         """
-        wants = Wants(
+        wants = LockSpec(
             names=((name, shared),), ttl=ttl, owner=owner, reason=reason, metadata=metadata, lock_delay=lock_delay
         )
-        return await self._transport.run(taken_at_once(wants, self._agents.label(), request))
+        return await self._transport.run(try_lock_flow(wants, self._agents.label(), request))
 
     async def unlock(self, token: int, *, name: str = "", request: RequestId | None = None) -> UnlockAnswer:
         """Release a hold, and return an answer that is true if it was released.
@@ -559,9 +559,11 @@ class AsyncLockdClient(_Administration):
         Raises:
             Compacted: The node no longer has the events from that revision.
         """
-        watching = Watching(prefix, from_revision, Route(self._endpoints, random.random), self._timeout, now())
-        watching.request()
-        return stream_events(self._transport, watching)
+        cursor = WatchCursor(
+            prefix, from_revision, EndpointPicker(self._endpoints, random.random), self._timeout, now()
+        )
+        cursor.request()
+        return stream_events(self._transport, cursor)
 
     # ---- the end
 
@@ -589,7 +591,7 @@ class AsyncLockdClient(_Administration):
 
     def _lock(
         self,
-        wants: Wants,
+        wants: LockSpec,
         wait: float | timedelta | None,
         auto_renew: bool,
         progress_within: float | timedelta | None,

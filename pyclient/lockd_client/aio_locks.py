@@ -13,9 +13,9 @@ from typing import Self
 
 from lockd_client._async.transport import AioTransport
 from lockd_client._core.lock_base import _Lock, _Session
-from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._core.lock_state import LockSpec, LockState
 from lockd_client._core.lock_timeout import lock_timeout
-from lockd_client._core.session_state import SessionHold
+from lockd_client._core.session_state import SessionState
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import AGENT_BYTES, Flow
 from lockd_client.clock import now
@@ -57,7 +57,7 @@ class _Loss:
                 self._event.set()
         return self._event
 
-    def set(self, _is_foreign: bool) -> None:
+    def set(self, _is_inherited: bool) -> None:
         self.is_set = True
         if self._event is not None:
             self._event.set()
@@ -87,12 +87,12 @@ class AsyncLock(_Lock):
     def __init__(
         self,
         transport: AioTransport,
-        wants: Wants,
+        wants: LockSpec,
         *,
         agent: Callable[[], str],
         wait: float | timedelta | None,
         auto_renew: bool,
-        session: Callable[[], Flow[SessionHold]] | None,
+        session: Callable[[], Flow[SessionState]] | None,
         progress_within: float = math.inf,
     ) -> None:
         self._loss = _Loss()
@@ -100,7 +100,7 @@ class AsyncLock(_Lock):
         self._transport = transport
         self._agent = agent
         self._reentrant = wants.reentrant
-        self._holding = Holding(
+        self._holding = LockState(
             transport,
             wants,
             auto_renew=auto_renew,
@@ -109,13 +109,13 @@ class AsyncLock(_Lock):
             progress_within=progress_within,
         )
         self._taken_by = ""  # who holds the lock, or is about to
-        self._turn: asyncio.Lock | None = None  # held by that one; made when a second task comes
+        self._mutex: asyncio.Lock | None = None  # held by that one; made when a second task comes
         self.in_session: AsyncSession | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
 
     def __del__(self) -> None:
         if hasattr(self, "_holding"):  # else its arguments were refused
-            self._holding.forsake()
+            self._holding.abandon()
 
     @cached_property
     def lost(self) -> asyncio.Event:
@@ -144,9 +144,9 @@ class AsyncLock(_Lock):
     async def _acquire(self, wait: float, *, must_succeed: bool = False) -> bool:
         agent = self._agent()
         end = math.inf if wait == math.inf else now() + wait
-        if self._turn is None and not self._taken_by:
+        if self._mutex is None and not self._taken_by:
             self._taken_by = agent
-        elif not await self._take_turn(agent, wait):
+        elif not await self._lock_mutex(agent, wait):
             return False
         again = self._holding.count > 0
         try:
@@ -154,10 +154,10 @@ class AsyncLock(_Lock):
                 self._loss.clear()
             acquired = await self._transport.run(self._holding.acquire(agent, end, must_succeed=must_succeed))
         except BaseException:
-            self._end_turn(again)
+            self._unlock_mutex(again)
             raise
         if not acquired:
-            self._end_turn(again)
+            self._unlock_mutex(again)
         return acquired
 
     async def release(self) -> None:
@@ -175,7 +175,7 @@ class AsyncLock(_Lock):
         try:
             await self._transport.run(self._holding.release())
         finally:
-            self._end_turn(self._holding.count > 0)
+            self._unlock_mutex(self._holding.count > 0)
 
     async def __aenter__(self) -> Self:
         """Raises LockTimeout if the lock was not acquired within `wait`, and what acquire() raises."""
@@ -199,34 +199,34 @@ class AsyncLock(_Lock):
 
     # ---- turns
 
-    async def _take_turn(self, agent: str, wait: float) -> bool:
+    async def _lock_mutex(self, agent: str, wait: float) -> bool:
         if self._taken_by == agent:
             if self._reentrant:
                 return True
             if wait:
                 own = CycleLink(owner="", session_id=0, agent=agent, name=self._holding.wants.names[0][0])
                 raise DeadlockError("This task already holds the lock through the same object.", cycle=[own])
-        if self._turn is None:
-            self._turn = asyncio.Lock()
-            await self._turn.acquire()  # at once, for the task whose turn it is
-        if not self._turn.locked():
-            await self._turn.acquire()
+        if self._mutex is None:
+            self._mutex = asyncio.Lock()
+            await self._mutex.acquire()  # at once, for the task whose turn it is
+        if not self._mutex.locked():
+            await self._mutex.acquire()
         elif not wait:
             return False
         else:
             try:
                 async with asyncio.timeout(None if math.isinf(wait) else wait):
-                    await self._turn.acquire()
+                    await self._mutex.acquire()
             except TimeoutError:
                 return False
         self._taken_by = agent
         return True
 
-    def _end_turn(self, is_held: bool) -> None:
+    def _unlock_mutex(self, is_held: bool) -> None:
         if not is_held:
             self._taken_by = ""
-            if self._turn is not None:
-                self._turn.release()
+            if self._mutex is not None:
+                self._mutex.release()
 
 
 class AsyncSession(_Session):
@@ -241,8 +241,8 @@ class AsyncSession(_Session):
         self.lost = loss.event()
         """An `asyncio.Event` that is set when the session is lost."""
         self._transport = transport
-        self.hold = SessionHold(transport, ttl, owner, loss.set)
-        weakref.finalize(self, self.hold.forsake).atexit = False
+        self.hold = SessionState(transport, ttl, owner, loss.set)
+        weakref.finalize(self, self.hold.abandon).atexit = False
 
     async def close(self) -> None:
         """End the session and release all its locks. It is safe to call this twice.

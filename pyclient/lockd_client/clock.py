@@ -52,7 +52,7 @@ class _LeaseClock:
                 self.value += advance
             return self.value
 
-    def go_on_from(self, value: float) -> None:
+    def resume_from(self, value: float) -> None:
         with self.lock:
             self.last = _readings()
             self.value = max(self.value, value)
@@ -75,7 +75,7 @@ def now() -> float:
     return _CLOCK.read()
 
 
-def settle_lock() -> None:
+def ensure_native_lock() -> None:
     """Before other threads read the clock. eventlet puts locks of its own in the place of those that it finds, and they
     know greenlets alone.
     """
@@ -89,7 +89,7 @@ def _follow(source: Source | None) -> None:
     """
     global _CLOCK
     if source is None:
-        _SYSTEM.go_on_from(_CLOCK.read())
+        _SYSTEM.resume_from(_CLOCK.read())
     _CLOCK = _SYSTEM if source is None else source
 
 

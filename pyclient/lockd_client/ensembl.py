@@ -76,7 +76,7 @@ class ResourceLocker:
 
         Raises LockException where others hold the resource, or wait for it, and ValueError.
         """
-        return self._run(resources.locking(client_name, resource_uri, lock_type, self._give_back))
+        return self._run(resources.locking(client_name, resource_uri, lock_type, self._roll_back))
 
     def unlock(self, lock: ResourceLock | int) -> None:
         """lock: or its id.
@@ -173,7 +173,7 @@ class ResourceLocker:
     def _run(self, flow: Flow[T]) -> T:
         return self._client._transport.run(flow)
 
-    def _give_back(self, token: int) -> None:
+    def _roll_back(self, token: int) -> None:
         with self._client._transport.inside() as engine:
             engine.background(calls.unlock(token), now())
 

@@ -71,9 +71,9 @@ class EventClient:
                 raise InvalidArgument(f"{field} is missing from the event")
         id = id or str(uuid.uuid4())
         _log.info("Submitting event %s of %s", event["type"], event["genome"])
-        wish = None if if_running == "wait" else if_running
+        policy = None if if_running == "wait" else if_running
         try:
-            found: dict[str, Any] = self._service.post(_JOBS, body=event, id=id, if_running=wish)
+            found: dict[str, Any] = self._service.post(_JOBS, body=event, id=id, if_running=policy)
         except NoAnswer as error:
             hint = f"It may have been submitted anyway: submit it again with id={id!r}."
             raise NoAnswer(f"{error.last_error}. {hint}", status=error.status) from None

@@ -11,14 +11,14 @@ from types import TracebackType
 from typing import Self
 
 from lockd_client._core.lock_base import _Lock, _Session
-from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._core.lock_state import LockSpec, LockState
 from lockd_client._core.lock_timeout import lock_timeout
-from lockd_client._core.session_state import SessionHold
+from lockd_client._core.session_state import SessionState
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
 from lockd_client._rpc.calls import AGENT_BYTES, Flow
 from lockd_client._runtime import greenlets
-from lockd_client._runtime.signals import put_off
-from lockd_client._sync.fifo_mutex import Turns
+from lockd_client._runtime.signals import defer_signals
+from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, NotOwned
@@ -52,15 +52,15 @@ class ThreadAgents:
 class _LostEvent(threading.Event):
     def __init__(self) -> None:
         super().__init__()
-        self._caller = greenlets.caller()
+        self._run_callback = greenlets.callback_runner()
 
-    def tell(self, in_child: bool) -> None:
+    def notify(self, in_child: bool) -> None:
         """in_child: after a fork, where a thread that is not there may have held the event's own lock."""
         if in_child:
             self._at_fork_reinit()  # type: ignore[attr-defined]  # what threading itself does with its events
             self.set()
         else:
-            self._caller(self.set)
+            self._run_callback(self.set)
 
 
 class Lock(_Lock):
@@ -82,12 +82,12 @@ class Lock(_Lock):
     def __init__(
         self,
         transport: Transport,
-        wants: Wants,
+        wants: LockSpec,
         *,
         agent: Callable[[], str],
         wait: float | timedelta | None,
         auto_renew: bool,
-        session: Callable[[], Flow[SessionHold]] | None,
+        session: Callable[[], Flow[SessionState]] | None,
         progress_within: float = math.inf,
     ) -> None:
         self.lost = _LostEvent()
@@ -96,16 +96,16 @@ class Lock(_Lock):
         self._transport = transport
         self._agent = agent
         self._reentrant = wants.reentrant
-        self._holding = Holding(
+        self._holding = LockState(
             transport,
             wants,
             auto_renew=auto_renew,
-            signal=self.lost.tell,
+            signal=self.lost.notify,
             session=session,
             progress_within=progress_within,
         )
-        weakref.finalize(self, self._holding.forsake).atexit = False
-        self._turns = Turns()  # it is the turn of who holds the lock, or is about to
+        weakref.finalize(self, self._holding.abandon).atexit = False
+        self._mutex = FifoMutex()  # it is the turn of who holds the lock, or is about to
         self._process = os.getpid()
         self.in_session: Session | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
@@ -130,10 +130,10 @@ class Lock(_Lock):
         wait = acquire_timeout(blocking, timeout)
         before: list[tuple[int, int]] = []
         try:
-            with put_off:
+            with defer_signals:
                 return self._acquire(wait, before)
         except BaseException:
-            self._give_back(before)
+            self._roll_back(before)
             raise
 
     def release(self) -> None:
@@ -146,33 +146,33 @@ class Lock(_Lock):
             NotOwned: This object does not hold the lock.
             LockLost: The lock was lost before it was released.
         """
-        with put_off:
-            self._turns.refuse_inside()
+        with defer_signals:
+            self._mutex.check_not_reentered()
             try:
                 self._transport.run(self._holding.release())
             except NotOwned:
                 raise
             except BaseException:
-                self._turns.end()
+                self._mutex.release()
                 raise
-            self._turns.end()
+            self._mutex.release()
 
     def __enter__(self) -> Self:
         """Raises LockTimeout if the lock was not acquired within `wait`, and what acquire() raises."""
         before: list[tuple[int, int]] = []
         try:
-            with put_off:
+            with defer_signals:
                 if self._acquire(self._wait, before, must_succeed=True):
                     return self
                 raise lock_timeout(self.names, None, "this lock object is already in use")
         except BaseException:
-            self._give_back(before)
+            self._roll_back(before)
             raise
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        with put_off:
+        with defer_signals:
             try:
                 self.release()
             except LockdError as failure:
@@ -190,7 +190,7 @@ class Lock(_Lock):
         """before: gets the count before it and the token, once it has acquired."""
         agent, holding = self._agent(), self._holding
         end = math.inf if wait == math.inf else now() + wait
-        if not self._take_turn(agent, wait):
+        if not self._lock_mutex(agent, wait):
             return False
         acquired = False
         try:
@@ -203,28 +203,28 @@ class Lock(_Lock):
             acquired = self._transport.run(holding.acquire(agent, end, must_succeed=must_succeed))
         finally:
             if not acquired:
-                self._turns.end()
+                self._mutex.release()
         if acquired:
             before.append((count, holding.token))
         return acquired
 
-    def _give_back(self, before: list[tuple[int, int]]) -> None:
+    def _roll_back(self, before: list[tuple[int, int]]) -> None:
         """What was acquired, where a signal's handler raised before the caller could know."""
-        with put_off:
+        with defer_signals:
             for count, token in before:
-                if self._holding.give_back(count, token):
-                    self._turns.end()
+                if self._holding.roll_back(count, token):
+                    self._mutex.release()
 
-    def _take_turn(self, agent: str, wait: float) -> bool:
-        if self._turns.agent == agent:
+    def _lock_mutex(self, agent: str, wait: float) -> bool:
+        if self._mutex.agent == agent:
             if self._reentrant:
-                self._turns.take_again()
+                self._mutex.reenter()
                 return True
             if wait:
                 name = self._holding.wants.names[0][0]
                 own = CycleLink(owner="", session_id=0, agent=agent, name=name)
                 raise DeadlockError("This thread already holds the lock through the same object.", cycle=[own])
-        return self._turns.take(agent, wait)
+        return self._mutex.acquire(agent, wait)
 
 
 class Session(_Session):
@@ -238,8 +238,8 @@ class Session(_Session):
         self.lost = _LostEvent()
         """A `threading.Event` that is set when the session is lost."""
         self._transport = transport
-        self.hold = SessionHold(transport, ttl, owner, self.lost.tell)
-        weakref.finalize(self, self.hold.forsake).atexit = False
+        self.hold = SessionState(transport, ttl, owner, self.lost.notify)
+        weakref.finalize(self, self.hold.abandon).atexit = False
 
     def close(self) -> None:
         """End the session and release all its locks. It is safe to call this twice.

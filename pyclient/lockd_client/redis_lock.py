@@ -23,11 +23,11 @@ from urllib.parse import quote
 
 from lockd_client import AsyncLockdClient, LockdClient
 from lockd_client._config.extras import install
-from lockd_client._core.lock_state import Holding, Wants
+from lockd_client._core.lock_state import LockSpec, LockState
 from lockd_client._rpc import calls
 from lockd_client._rpc.arguments import seconds, time_left
-from lockd_client._rpc.calls import Flow, Gone
-from lockd_client._runtime.signals import put_off
+from lockd_client._rpc.calls import Flow, OnAbandon
+from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
 from lockd_client.errors import (
     ClientClosed,
@@ -102,13 +102,13 @@ class _Held:
 
     token: bytes
     fencing: int
-    holding: Holding
+    holding: LockState
 
 
-class _Shape(Generic[ClientT]):
+class _BaseLock(Generic[ClientT]):
     """What both locks have: the arguments, what is remembered, and the flows of calls."""
 
-    _takes: ClassVar[type]
+    _client_type: ClassVar[type]
 
     renewed_ttl: ClassVar[float] = 30.0
     """Seconds that a lock with timeout=None lives without being renewed."""
@@ -133,8 +133,10 @@ class _Shape(Generic[ClientT]):
 
         Raises redis.exceptions.DataError; TypeError for another client, as Redis.lock(lock_class=) gives it.
         """
-        if not isinstance(client, self._takes):
-            raise TypeError(f"{type(self).__name__} takes a {self._takes.__name__}, not a {type(client).__name__}")
+        if not isinstance(client, self._client_type):
+            raise TypeError(
+                f"{type(self).__name__} takes a {self._client_type.__name__}, not a {type(client).__name__}"
+            )
         self.client: ClientT = client
         self.name = name
         self.timeout = timeout
@@ -162,16 +164,16 @@ class _Shape(Generic[ClientT]):
         token = getattr(self.local, "token", None)  # there is none in a thread that did not make the object
         return None if token is None else _bytes(token)
 
-    def _present(self, to: str) -> bytes:
+    def _require_token(self, to: str) -> bytes:
         """Raises LockError."""
         token = self._token()
         if token is None:
             raise _named(exceptions.LockError(f"a lock that is not held cannot be {to}"), self.name)
         return token
 
-    def _timed(self, to: str) -> bytes:
+    def _require_timeout(self, to: str) -> bytes:
         """Raises LockError."""
-        token = self._present(to)
+        token = self._require_token(to)
         if not self.timeout:
             raise _named(exceptions.LockError(f"a lock without a timeout cannot be {to}"), self.name)
         return token
@@ -219,10 +221,10 @@ class _Shape(Generic[ClientT]):
         """taken: gets what was acquired."""
         metadata = {} if given is None else {_TOKEN: quote(_bytes(given), safe="")}
         ttl = seconds(self.timeout or self.renewed_ttl, "timeout")
-        wants = Wants(names=((self._key, False),), ttl=ttl, metadata=metadata)
+        wants = LockSpec(names=((self._key, False),), ttl=ttl, metadata=metadata)
         driver = self.client._transport
         wants.aliases = {"ttl": "timeout", "wait": "blocking_timeout", "metadata": "token (stored as metadata)"}
-        holding = Holding(driver, wants, auto_renew=not self.timeout, signal=_nothing)
+        holding = LockState(driver, wants, auto_renew=not self.timeout, signal=_nothing)
         if not (yield from holding.acquire("", now() + wait)):
             return False
         if self.timeout and holding.lease is not None:
@@ -239,10 +241,10 @@ class _Shape(Generic[ClientT]):
         held = self._held(token)
         if held is None:
             holder = yield from self._holder(token)
-            if holder is None or not (yield calls.unlock(holder.token, gone=Gone.FINISH)):
+            if holder is None or not (yield calls.unlock(holder.token, on_abandon=OnAbandon.FINISH)):
                 raise self._not_owned()
         elif held.holding.lease is None:  # it was given up on before, and goes on in the background
-            yield calls.unlock(held.fencing, gone=Gone.FINISH)
+            yield calls.unlock(held.fencing, on_abandon=OnAbandon.FINISH)
             self._drop(held)
         else:
             try:
@@ -289,11 +291,11 @@ def _token_of(holder: Holder) -> str:
     return holder.metadata.get(_TOKEN, str(holder.token))
 
 
-def _nothing(_is_foreign: bool) -> None:
+def _nothing(_is_inherited: bool) -> None:
     """Nobody is told of a loss: the shape has no place for it."""
 
 
-class Lock(_Shape[LockdClient]):
+class Lock(_BaseLock[LockdClient]):
     """redis.lock.Lock over a LockdClient. It is not re-entrant. Those who wait get it in the order of their arrival.
 
     Besides LockError and LockNotOwnedError, all calls raise redis.exceptions' ConnectionError where no node answers (no
@@ -301,7 +303,7 @@ class Lock(_Shape[LockdClient]):
     NoPermissionError, DataError for an argument out of its bounds, and RedisError.
     """
 
-    _takes = LockdClient
+    _client_type = LockdClient
 
     def acquire(
         self,
@@ -317,10 +319,10 @@ class Lock(_Shape[LockdClient]):
         """
         taken: list[_Held] = []
         try:
-            with put_off:
+            with defer_signals:
                 return self._acquire(taken, blocking, blocking_timeout, token)
         except BaseException:
-            self._give_back(taken)
+            self._roll_back(taken)
             raise
 
     def release(self) -> None:
@@ -330,8 +332,8 @@ class Lock(_Shape[LockdClient]):
         Raises LockError where this object, or this thread, holds nothing; LockNotOwnedError where the lock was lost, or
         broken, before.
         """
-        with put_off:
-            token = self._present("released")
+        with defer_signals:
+            token = self._require_token("released")
             try:
                 self._run(self._releasing(token))
             except exceptions.LockNotOwnedError:
@@ -345,11 +347,11 @@ class Lock(_Shape[LockdClient]):
 
         Raises LockError where nothing is held or there is no timeout; LockNotOwnedError.
         """
-        return self._run(self._extending(self._timed("extended"), additional_time, add=not replace_ttl))
+        return self._run(self._extending(self._require_timeout("extended"), additional_time, add=not replace_ttl))
 
     def reacquire(self) -> bool:
         """Lets it live at least `timeout` seconds from now. True. Raises what extend() raises."""
-        return self._run(self._extending(self._timed("reacquired"), self.timeout or 0.0, add=False))
+        return self._run(self._extending(self._require_timeout("reacquired"), self.timeout or 0.0, add=False))
 
     def locked(self) -> bool:
         """Whether anybody holds it, as of a moment after the call."""
@@ -363,19 +365,19 @@ class Lock(_Shape[LockdClient]):
         """Raises LockError where it was not acquired."""
         taken: list[_Held] = []
         try:
-            with put_off:
+            with defer_signals:
                 acquired = self._acquire(taken)
             if acquired:
                 return self
         except BaseException:
-            self._give_back(taken)
+            self._roll_back(taken)
             raise
         raise self._not_acquired()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        with put_off:
+        with defer_signals:
             try:
                 self.release()
             except exceptions.RedisError as failure:
@@ -390,11 +392,11 @@ class Lock(_Shape[LockdClient]):
     ) -> bool:
         return self._run(self._acquisition(self._wait(blocking, blocking_timeout), token, taken))
 
-    def _give_back(self, taken: list[_Held]) -> None:
+    def _roll_back(self, taken: list[_Held]) -> None:
         """Where a signal's handler raised before the caller could know."""
-        with put_off:
+        with defer_signals:
             for held in taken:
-                held.holding.give_back(0, held.holding.token)
+                held.holding.roll_back(0, held.holding.token)
                 if self._held(self._token()) is held:  # else another thread has acquired it since
                     self.local.token = None
                 self._drop(held)
@@ -404,13 +406,13 @@ class Lock(_Shape[LockdClient]):
             return self.client._transport.run(flow)
 
 
-class AsyncLock(_Shape[AsyncLockdClient]):
+class AsyncLock(_BaseLock[AsyncLockdClient]):
     """redis.asyncio.lock.Lock over an AsyncLockdClient. All else as Lock says.
 
     As there, tasks that share an object share its token, thread_local or not: let each task make its own.
     """
 
-    _takes = AsyncLockdClient
+    _client_type = AsyncLockdClient
 
     async def acquire(
         self,
@@ -425,7 +427,7 @@ class AsyncLock(_Shape[AsyncLockdClient]):
 
     async def release(self) -> None:
         """As Lock.release(). A task that is cancelled meanwhile counts as interrupted."""
-        token = self._present("released")
+        token = self._require_token("released")
         try:
             await self._run(self._releasing(token))
         except exceptions.LockNotOwnedError:
@@ -435,11 +437,11 @@ class AsyncLock(_Shape[AsyncLockdClient]):
 
     async def extend(self, additional_time: float | timedelta, replace_ttl: bool = False) -> bool:
         """As Lock.extend()."""
-        return await self._run(self._extending(self._timed("extended"), additional_time, add=not replace_ttl))
+        return await self._run(self._extending(self._require_timeout("extended"), additional_time, add=not replace_ttl))
 
     async def reacquire(self) -> bool:
         """As Lock.reacquire()."""
-        return await self._run(self._extending(self._timed("reacquired"), self.timeout or 0.0, add=False))
+        return await self._run(self._extending(self._require_timeout("reacquired"), self.timeout or 0.0, add=False))
 
     async def locked(self) -> bool:
         """As Lock.locked()."""

@@ -46,7 +46,7 @@ _UNUSABLE = re.compile("[%\x00-\x1f\x7f-\x9f\udc80-\udcff]")
 
 _TEXTS = ("token", "token_file", "cacert", "cert", "key")
 _OPTIONS = {*_TEXTS, "hosts", "insecure", "timeout", "lock_timeout", "namespace", "executor"}
-_WITHOUT_MEANING = {"membership_timeout", "leader_timeout"}  # other drivers' options, for what there is not here
+_IGNORED_OPTIONS = {"membership_timeout", "leader_timeout"}  # other drivers' options, for what there is not here
 
 _ERRORS: Final = (
     (Unavailable, coordination.ToozConnectionError),
@@ -82,7 +82,7 @@ class _Settings:
 
 def _settings(netloc: str, options: Mapping[str, Any]) -> _Settings:
     """options: as tooz gives them, collapsed but for `hosts`. Raises ToozError."""
-    if unknown := sorted(options.keys() - _OPTIONS - _WITHOUT_MEANING):
+    if unknown := sorted(options.keys() - _OPTIONS - _IGNORED_OPTIONS):
         raise tooz.ToozError(f"lockd has no option {', '.join(unknown)}; the options are {', '.join(sorted(_OPTIONS))}")
     if "@" in netloc:
         raise tooz.ToozError("lockd:// takes no user and password; use the option token_file, or token")
@@ -119,7 +119,7 @@ class _Hold:
     token: int
     thread: int
     was_lost: bool = False
-    was_told: bool = False
+    was_reported: bool = False
 
     @property
     def is_owned(self) -> bool:
@@ -188,18 +188,18 @@ class LockdLock(locking.Lock):
     @property
     def acquired(self) -> bool:
         """Whether it is held, by this client's clock. It asks nobody."""
-        return any(hold.is_owned for hold in self._present())
+        return any(hold.is_owned for hold in self._current_holds())
 
     @_translated()
     def is_still_owner(self) -> bool:
         """Whether it is held, as of a moment after the call."""
         client = self._coord.client
-        return any(hold.is_owned and client.check_token(self.key, hold.token) for hold in self._present())
+        return any(hold.is_owned and client.check_token(self.key, hold.token) for hold in self._current_holds())
 
     @_translated()
     def heartbeat(self) -> bool:
         """Renews it now, beside the renewals in the background. False where it is not held, or was lost."""
-        holds = self._present()
+        holds = self._current_holds()
         for hold in holds:
             self._renew(hold)
         return bool(holds) and all(hold.is_owned for hold in holds)
@@ -208,31 +208,31 @@ class LockdLock(locking.Lock):
     def fencing_token(self) -> int:
         """Of this thread's newest hold, else of the newest; 0 where nothing is held."""
         with self._guard:
-            hold = self._foremost()
+            hold = self._preferred_hold()
         return hold.token if hold is not None and hold.is_owned else 0
 
     def take_losses(self) -> int:
         """How many of its holds were lost and not released, of which this did not tell before."""
-        lost = [hold for hold in self._present() if hold.was_lost and not hold.was_told]
+        lost = [hold for hold in self._current_holds() if hold.was_lost and not hold.was_reported]
         for hold in lost:
-            hold.was_told = True
+            hold.was_reported = True
         return len(lost)
 
     def _renew(self, hold: _Hold) -> None:
         if not (hold.is_owned and self._coord.client.renew(hold.token, self._coord.lock_timeout)):
             hold.was_lost = True  # or it was released meanwhile, and is not among the holds any more
 
-    def _present(self) -> list[_Hold]:
+    def _current_holds(self) -> list[_Hold]:
         with self._guard:
             return list(self._holds)
 
-    def _foremost(self) -> _Hold | None:
+    def _preferred_hold(self) -> _Hold | None:
         own = [hold for hold in self._holds if hold.thread == threading.get_ident()]
         return next(reversed(own or self._holds), None)
 
     def _take(self) -> _Hold | None:
         with self._guard:
-            hold = self._foremost()
+            hold = self._preferred_hold()
             if hold is not None:
                 self._holds.remove(hold)
             if not self._holds:

@@ -6,7 +6,7 @@ from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels
-from lockd_client._rpc.channels import LOOK_UP_S, Channels
+from lockd_client._rpc.channels import RESOLVE_AGAIN_S, Channels
 
 UNREACHABLE = {"code": "UNAVAILABLE", "sent": False}
 
@@ -28,11 +28,11 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 @pytest.mark.parametrize(
     ("endpoint", "after", "failure", "is_another"),
     [
-        ("db1:2080", LOOK_UP_S, UNREACHABLE, True),
-        ("db1:2080", LOOK_UP_S / 2, UNREACHABLE, False),
-        ("db1:2080", LOOK_UP_S, {"code": "UNAVAILABLE"}, False),
-        ("10.0.0.1:2080", LOOK_UP_S, UNREACHABLE, False),
-        ("[fd00::1]:2080", LOOK_UP_S, UNREACHABLE, False),
+        ("db1:2080", RESOLVE_AGAIN_S, UNREACHABLE, True),
+        ("db1:2080", RESOLVE_AGAIN_S / 2, UNREACHABLE, False),
+        ("db1:2080", RESOLVE_AGAIN_S, {"code": "UNAVAILABLE"}, False),
+        ("10.0.0.1:2080", RESOLVE_AGAIN_S, UNREACHABLE, False),
+        ("[fd00::1]:2080", RESOLVE_AGAIN_S, UNREACHABLE, False),
     ],
     ids=["unreachable", "looked up just now", "reached", "IPv4", "IPv6"],
 )
@@ -40,19 +40,19 @@ def test_a_node_that_cannot_be_reached_may_have_moved(
     clock: Clock, endpoint: str, after: float, failure: dict[str, object], is_another: bool
 ) -> None:
     found = Channels(Credentials(Settings(endpoints=(endpoint,))), lambda *_: object())
-    way = found.take(endpoint)
+    way = found.acquire(endpoint)
     clock.time += after
-    found.heed(way, Failure(endpoint=endpoint, **failure))  # type: ignore[arg-type]  # by name
-    found.left(way)
-    assert (found.take(endpoint) is not way) == is_another
+    found.record_failure(way, Failure(endpoint=endpoint, **failure))  # type: ignore[arg-type]  # by name
+    found.release(way)
+    assert (found.acquire(endpoint) is not way) == is_another
     assert found.take_idle() == ([way.channel] if is_another else [])
 
 
-@pytest.mark.parametrize("was_heard", [True, False], ids=["went silent", "is not connected yet"])
-def test_a_silent_connection_is_replaced_but_not_one_that_is_still_being_made(was_heard: bool) -> None:
+@pytest.mark.parametrize("has_responded", [True, False], ids=["went silent", "is not connected yet"])
+def test_a_silent_connection_is_replaced_but_not_one_that_is_still_being_made(has_responded: bool) -> None:
     """If the first name server is down, a look-up takes seconds. Who began it anew each time would never be done."""
     found = Channels(Credentials(Settings(endpoints=("db1:2080",))), lambda *_: object())
-    way = found.take("db1:2080")
-    way.was_heard = was_heard
+    way = found.acquire("db1:2080")
+    way.has_responded = has_responded
     found.replace("db1:2080")
-    assert (found.take("db1:2080") is not way) == was_heard
+    assert (found.acquire("db1:2080") is not way) == has_responded

@@ -10,7 +10,7 @@ import pytest
 from lockd_client import AsyncLockdClient, ClusterMismatch, LockdClient, LockLost, Outcome, SessionLost, Unavailable
 from lockd_client._core.clusters import LONG_WAIT_S, RECHECK_MAX_S, SHORT_WAIT_S
 from lockd_client._core.leases import Lease
-from lockd_client._core.links import Ask, Warn
+from lockd_client._core.links import UnaryCall, Warn
 from lockd_client._core.operation import Answer, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import calls
@@ -85,7 +85,7 @@ class World(Bench):
         for action in actions:
             if isinstance(action, Warn):
                 self.warnings.append(action.message)
-            elif isinstance(action, Ask):
+            elif isinstance(action, UnaryCall):
                 self.probed.append(action.endpoint)
                 status = self.nodes[action.endpoint]
                 if status != SILENT:
@@ -361,7 +361,7 @@ def test_a_node_that_has_no_id_yet_is_not_used_until_it_has_one():
 
 def test_a_forked_child_keeps_the_choice():
     world = connected(node(A), node(A))
-    world.engine.start_over()
+    world.engine.reset_after_fork()
     world.become(node(B), DOWN)
     with pytest.raises(ClusterMismatch):
         world.locks_at()

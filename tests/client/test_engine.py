@@ -11,16 +11,16 @@ from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
 from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
-from lockd_client._core.links import Ask, Close, HangUp, Open, Replace
-from lockd_client._core.lock_state import Wants, lock
+from lockd_client._core.links import CancelCall, Close, Open, Replace, UnaryCall
+from lockd_client._core.lock_state import LockSpec, lock
 from lockd_client._core.operation import PING_S, Answer, Link, Operation
 from lockd_client._core.retry import ATTEMPT_S, Failure
 from lockd_client._rpc import calls
-from lockd_client._rpc.calls import Call, Gone
+from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import State
 
-WANTS = Wants(names=(("a", False),), ttl=30)
+WANTS = LockSpec(names=(("a", False),), ttl=30)
 GRANTED = lockd_pb2.LockResponse(outcome=lockd_pb2.GRANTED, acquired=True, token=7, lease_remaining_ms=30_000)
 QUEUED = lockd_pb2.LockResponse(outcome=lockd_pb2.QUEUED)
 
@@ -30,17 +30,17 @@ class Bench:
 
     def __init__(self, *endpoints: str) -> None:
         settings = Settings(endpoints=endpoints or ("a:1",))
-        self.engine = Engine(
-            settings.endpoints, Credentials(settings), timeout=10, chance=lambda: 1.0, random_bytes=bytes
-        )
+        self.engine = Engine(settings.endpoints, Credentials(settings), timeout=10, rng=lambda: 1.0, random_bytes=bytes)
         self.time = 100.0
         self.done: list[Operation] = []
 
     def submit(self, call: Call[Any]) -> Operation:
         return self.engine.submit(call, self.done.append, self.time)
 
-    def lock(self, *, wait: float = 0.0, gone: Gone = Gone.CANCEL, request: RequestId | None = None) -> Operation:
-        return self.submit(lock(WANTS, wait=wait, gone=gone, request=request))
+    def lock(
+        self, *, wait: float = 0.0, on_abandon: OnAbandon = OnAbandon.CANCEL, request: RequestId | None = None
+    ) -> Operation:
+        return self.submit(lock(WANTS, wait=wait, on_abandon=on_abandon, request=request))
 
     @property
     def link(self) -> Link:
@@ -164,7 +164,7 @@ def test_the_leader_is_preferred_and_the_old_link_drains(bench: Bench) -> None:
     old = bench.open(leader_id=2, leader_address="l:9")
     (lock,) = bench.out(old)
     bench.say(old, lockd_pb2.Result(id=lock.id, lock=QUEUED))
-    better = bench.engine.links.better
+    better = bench.engine.links.standby
     assert better is not None
     assert better.endpoint == "l:9"
     bench.open(better, node_id=2, leader_id=2, leader_address="l:9")
@@ -180,19 +180,19 @@ def test_a_node_that_leads_is_not_left_for_another_name_of_it(bench: Bench) -> N
     bench.lock()
     bench.open(node_id=1, leader_id=1, leader_address="other-name:1")
     bench.say(bench.link, leader="other-name:1")
-    assert bench.engine.links.better is None
+    assert bench.engine.links.standby is None
 
 
 def test_a_leader_that_does_not_answer_costs_nothing(bench: Bench) -> None:
     bench.lock()
     old = bench.open(leader_id=2, leader_address="l:9")
-    better = bench.engine.links.better
+    better = bench.engine.links.standby
     assert better is not None
     bench.break_off(better)
     assert bench.link is old
     bench.time += 5
     bench.say(old, leader="l:9")
-    assert bench.engine.links.better is None
+    assert bench.engine.links.standby is None
 
 
 def test_a_node_without_a_leader_is_left(bench: Bench) -> None:
@@ -311,7 +311,7 @@ def test_a_client_of_which_nobody_asks_anything_any_more_does_not_go_on_connecti
 
 
 def test_an_unknown_outcome_is_cancelled_until_a_node_answers(bench: Bench) -> None:
-    operation = bench.lock(gone=Gone.CANCEL)
+    operation = bench.lock(on_abandon=OnAbandon.CANCEL)
     bench.open()
     bench.out()
     bench.engine.abandon(operation, bench.time)
@@ -349,7 +349,7 @@ def test_a_grant_that_nobody_takes_is_released(bench: Bench) -> None:
 
 
 def test_a_release_that_is_interrupted_goes_on(bench: Bench) -> None:
-    operation = bench.submit(calls.unlock(7, gone=Gone.FINISH))
+    operation = bench.submit(calls.unlock(7, on_abandon=OnAbandon.FINISH))
     bench.open()
     bench.out()
     bench.engine.abandon(operation, bench.time)
@@ -360,14 +360,14 @@ def test_a_release_that_is_interrupted_goes_on(bench: Bench) -> None:
 
 
 def test_a_request_that_is_given_is_asked_again_above_its_attempts(bench: Bench) -> None:
-    bench.lock(request=RequestId(client=bytes(16), sequence=9, not_after_ms=5, attempts=3), gone=Gone.DROP)
+    bench.lock(request=RequestId(client=bytes(16), sequence=9, not_after_ms=5, attempts=3), on_abandon=OnAbandon.DROP)
     bench.open()
     (sent,) = bench.out()
     assert (sent.lock.request.sequence, sent.lock.request.not_after_ms, sent.lock.attempt) == (9, 5, 4)
 
 
 def test_an_unknown_outcome_that_the_caller_may_ask_for_stays_unanswered(bench: Bench) -> None:
-    operation = bench.lock(gone=Gone.DROP)
+    operation = bench.lock(on_abandon=OnAbandon.DROP)
     bench.open()
     bench.out()
     bench.engine.abandon(operation, bench.time)
@@ -383,9 +383,9 @@ def test_without_stream_calls_are_unary(bench: Bench) -> None:
     bench.engine.broken(bench.link, Failure(endpoint="a:1", code="UNIMPLEMENTED"), bench.time)
     assert not bench.link.is_stream
     assert bench.link.endpoint == "a:1"
-    (question,) = bench.actions(Ask)
+    (question,) = bench.actions(UnaryCall)
     bench.engine.returned(question.key, lockd_pb2.StatusResponse(clock_ms=5, leader_id=1), bench.time)
-    (ask,) = bench.actions(Ask)
+    (ask,) = bench.actions(UnaryCall)
     assert (ask.method.field, ask.message.attempt, ask.timeout) == ("lock", 1, ATTEMPT_S)
     bench.engine.returned(ask.key, GRANTED, bench.time)
     assert isinstance(bench.done[0].result, Answer)
@@ -394,13 +394,13 @@ def test_without_stream_calls_are_unary(bench: Bench) -> None:
 def test_a_unary_wait_that_is_given_up_is_hung_up(bench: Bench) -> None:
     operation = bench.lock(wait=math.inf)
     bench.engine.broken(bench.link, Failure(endpoint="a:1", code="UNIMPLEMENTED"), bench.time)
-    (question,) = bench.actions(Ask)
+    (question,) = bench.actions(UnaryCall)
     bench.engine.returned(question.key, lockd_pb2.StatusResponse(clock_ms=5, leader_id=1), bench.time)
-    (ask,) = bench.actions(Ask)
+    (ask,) = bench.actions(UnaryCall)
     assert ask.timeout is None
     bench.engine.abandon(operation, bench.time)
     kinds = [(type(action), getattr(action, "key", 0)) for action in bench.engine.take_actions()]
-    assert (HangUp, ask.key) in kinds
+    assert (CancelCall, ask.key) in kinds
 
 
 def test_a_lease_is_renewed_and_lost_without_a_network() -> None:
@@ -456,7 +456,7 @@ def test_a_session_that_is_lost_is_closed_and_not_revived() -> None:
     bench = Bench()
     lease = Lease(30, deadline=129.0, sent=100.0, session_id=3)
     bench.engine.leases.keep(lease)
-    bench.lock(gone=Gone.DROP)
+    bench.lock(on_abandon=OnAbandon.DROP)
     bench.open()
     bench.out()
     bench.pass_time(30)

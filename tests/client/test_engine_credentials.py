@@ -26,9 +26,7 @@ class Renewing(Bench):
         self.file = folder / "token"
         self.turn("1")
         settings = resolve(Given(endpoints=endpoints, token_file=self.file), {})
-        self.engine = Engine(
-            settings.endpoints, Credentials(settings), timeout=10, chance=lambda: 1.0, random_bytes=bytes
-        )
+        self.engine = Engine(settings.endpoints, Credentials(settings), timeout=10, rng=lambda: 1.0, random_bytes=bytes)
 
     def turn(self, token: str) -> None:
         """Another token is in the file."""
@@ -55,7 +53,7 @@ def test_a_link_with_the_newer_token_takes_over_beside_the_old_one(bench: Renewi
     bench.turn("2")
     bench.pass_time(1)
     assert opened(bench) == ["localhost:1"]
-    new = bench.engine.links.better
+    new = bench.engine.links.standby
     assert new is not None
     assert (bench.link, bench.out(old)) == (old, [])
     bench.open(new)
@@ -73,7 +71,7 @@ def test_a_newer_token_that_is_refused_leaves_the_old_link_alone(bench: Renewing
     bench.say(old, lockd_pb2.Result(id=sent.id, is_locked=lockd_pb2.IsLockedResponse()))
     bench.turn("2")
     bench.pass_time(1)
-    new = bench.engine.links.better
+    new = bench.engine.links.standby
     assert new is not None
     bench.engine.broken(new, bench.refusal(), bench.time)
     assert opened(bench) == ["localhost:1", "localhost:1"]
@@ -90,10 +88,10 @@ def test_an_old_link_that_ends_is_followed_by_the_one_that_is_being_opened(bench
     old = bench.open()
     bench.turn("2")
     bench.pass_time(1)
-    new = bench.engine.links.better
+    new = bench.engine.links.standby
     assert opened(bench) == ["localhost:1", "localhost:1"]
     bench.engine.broken(old, bench.refusal(), bench.time)
-    assert (bench.link, bench.engine.links.better) == (new, None)
+    assert (bench.link, bench.engine.links.standby) == (new, None)
     assert opened(bench) == []
     bench.open()
     (again,) = bench.out()
@@ -154,9 +152,9 @@ def test_calls_go_on_where_one_node_is_only_down(bench: Renewing) -> None:
 
 def test_a_word_that_grpc_lost_is_asked_for_again_by_another_connection() -> None:
     lost = Failure(endpoint="a:1", code="INTERNAL", details="Internal error from Core")
-    assert channels.unmasked(lost).reason == RECONNECT
+    assert channels.restore_lost_status(lost).reason == RECONNECT
     for other in (
         Failure(endpoint="a:1", code="INTERNAL", reason="X", details="Internal error from Core"),
         Failure(endpoint="a:1", code="INTERNAL", details="of the node's own"),
     ):
-        assert channels.unmasked(other) is other
+        assert channels.restore_lost_status(other) is other

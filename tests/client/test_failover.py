@@ -320,8 +320,8 @@ def test_a_client_goes_on_after_there_were_no_more_threads(monkeypatch: pytest.M
     start, failed = threading.Thread.start, list[str]()
 
     def limited(thread: threading.Thread) -> None:
-        is_the_clients = thread.name == "lockd-stream" or "(_run)" in thread.name  # gRPC's that reads from a channel
-        if is_the_clients and len(failed) < 3:
+        is_managed = thread.name == "lockd-stream" or "(_run)" in thread.name  # gRPC's that reads from a channel
+        if is_managed and len(failed) < 3:
             failed.append(thread.name)
             raise RuntimeError("can't start new thread")
         start(thread)

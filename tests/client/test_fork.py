@@ -52,7 +52,8 @@ def test_parent_and_child_go_on_with_one_client(node: FakeNode) -> None:
 
 IN_THE_MIDDLE = """
     import os, threading
-    from lockd_client import LockdClient, LockdError, forks
+    from lockd_client import LockdClient, LockdError
+    from lockd_client._runtime import forks
     forks.FORK_S = {patience}
     client = LockdClient(timeout=20)
     client.status()
@@ -206,7 +207,8 @@ def test_a_handler_of_a_signal_that_comes_during_a_fork_runs_after_it(node: Fake
     out = run(
         """
         import os, signal
-        from lockd_client import LockdClient, forks
+        from lockd_client import LockdClient
+        from lockd_client._runtime import forks
 
         class Interrupted(BaseException):
             pass
@@ -217,13 +219,13 @@ def test_a_handler_of_a_signal_that_comes_during_a_fork_runs_after_it(node: Fake
         signal.signal(signal.SIGUSR1, handler)
         client = LockdClient()
         client.Lock("a")
-        come_to_rest = client._transport.come_to_rest
+        drain = client._transport.drain
 
         def interrupted(patience):
             signal.raise_signal(signal.SIGUSR1)
-            come_to_rest(patience)
+            drain(patience)
 
-        client._transport.come_to_rest = interrupted
+        client._transport.drain = interrupted
         for _ in range(2):
             try:
                 child = os.fork()

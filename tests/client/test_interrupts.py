@@ -12,7 +12,7 @@ import pytest
 
 import lockd_client
 from lockd_client import LockdClient, LockTimeout
-from lockd_client._runtime.signals import put_off
+from lockd_client._runtime.signals import defer_signals
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import eventually
 from tests.support.interrupting import Interrupted, handling, interrupt, interrupted_at
@@ -30,8 +30,8 @@ def handled() -> Iterator[list[int]]:
 
 def test_a_handler_runs_at_the_end_of_what_must_not_be_interrupted(handled: list[int]) -> None:
     reached = []
-    with pytest.raises(Interrupted), put_off:
-        with put_off:
+    with pytest.raises(Interrupted), defer_signals:
+        with defer_signals:
             interrupt()
             interrupt()
         reached.append(len(handled))
@@ -39,24 +39,24 @@ def test_a_handler_runs_at_the_end_of_what_must_not_be_interrupted(handled: list
 
 
 def test_a_handler_runs_in_a_wait(handled: list[int]) -> None:
-    with put_off:
+    with defer_signals:
         interrupt()
         with pytest.raises(Interrupted):
-            put_off.wait(lambda: pytest.fail("it was to raise before"))
+            defer_signals.wait(lambda: pytest.fail("it was to raise before"))
         with pytest.raises(Interrupted):
-            put_off.wait(interrupt)
+            defer_signals.wait(interrupt)
         assert len(handled) == 2
         interrupt()
         assert len(handled) == 2
         with pytest.raises(Interrupted):
-            put_off.wait(interrupt)
-    assert put_off.wait(lambda: "what it answers") == "what it answers"
+            defer_signals.wait(interrupt)
+    assert defer_signals.wait(lambda: "what it answers") == "what it answers"
 
 
 def test_handlers_are_back_in_their_places(handled: list[int]) -> None:
     before = [signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGINT, signal.SIGTERM, signal.SIGHUP)]
-    with put_off:
-        put_off.wait(int)
+    with defer_signals:
+        defer_signals.wait(int)
     assert before == [
         signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     ]
@@ -66,7 +66,7 @@ def test_each_signal_that_came_is_handled_though_the_first_handler_raises(handle
     others: list[int] = []
     before = signal.signal(signal.SIGUSR2, lambda number, _frame: others.append(number))
     try:
-        with pytest.raises(Interrupted), put_off:
+        with pytest.raises(Interrupted), defer_signals:
             interrupt()
             signal.raise_signal(signal.SIGUSR2)
     finally:
@@ -119,11 +119,11 @@ def test_a_child_that_another_thread_forks_gets_its_signals(handled: list[int]) 
     def fork() -> None:
         pid = os.fork()
         if pid == 0:
-            os._exit(7 if signal.getsignal(signal.SIGUSR1) == handler and not put_off._depth else 1)
+            os._exit(7 if signal.getsignal(signal.SIGUSR1) == handler and not defer_signals._depth else 1)
         codes.append(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 
     handler = signal.getsignal(signal.SIGUSR1)
-    with put_off:
+    with defer_signals:
         thread = threading.Thread(target=fork)
         thread.start()
         thread.join()
@@ -134,7 +134,7 @@ def test_other_threads_put_nothing_off(handled: list[int]) -> None:
     inside, over = threading.Event(), threading.Event()
 
     def work() -> None:
-        with put_off:
+        with defer_signals:
             inside.set()
             over.wait()
 

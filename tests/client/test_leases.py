@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from lockd_client._core.leases import Lease
-from lockd_client._core.renewals import Upkeep
+from lockd_client._core.renewals import LeaseSchedule
 from lockd_client.clock import CLOCK_RATE_BOUND, MARGIN_S, deadline_of
 from lockd_client.values import RenewAnswer, State
 
@@ -72,7 +72,7 @@ def test_lost_stays_lost_and_is_told_once() -> None:
     held.lose()
     held.lose()
     assert told == [State.LOST]
-    assert held.has_passed(0.0)
+    assert held.has_expired(0.0)
     assert held.remaining(0.0) == 0.0
     assert not held.renewed(renewal(39.0), 1.0)
 
@@ -83,11 +83,11 @@ def test_where_a_third_is_left_it_is_suspended_until_a_renewal_is_answered() -> 
     held.listen(told.append)
     held.is_renewing = True  # and no answer comes
     assert (held.state(18.9), held.due()) == (State.CONNECTED, 19.0)
-    held.tell(19.0)
-    held.tell(19.1)
+    held.notify(19.0)
+    held.notify(19.1)
     assert (held.state(19.1), told, held.due()) == (State.SUSPENDED, [State.SUSPENDED], 29.0)
     assert held.renewed(renewal(48.0, sent=19.0), 20.0)
-    held.tell(20.0)
+    held.notify(20.0)
     assert told == [State.SUSPENDED, State.CONNECTED]
     assert held.state(48.0) is State.LOST
 
@@ -110,11 +110,11 @@ def test_it_is_renewed_only_while_progress_is_reported() -> None:
 
 @pytest.mark.parametrize(("time", "short"), [(0.0, False), (19.0, False), (19.1, True), (40.0, True)])
 def test_less_than_a_third_is_too_little_to_report(time: float, short: bool) -> None:
-    assert lease().is_short(time) is short
+    assert lease().is_expiring(time) is short
 
 
 def test_upkeep_gives_what_is_due_in_order() -> None:
-    upkeep, first, second = Upkeep(), lease(), lease(renews=False)
+    upkeep, first, second = LeaseSchedule(), lease(), lease(renews=False)
     upkeep.keep(second)
     upkeep.keep(first)
     assert upkeep.next_due() == 10.0
@@ -131,7 +131,7 @@ def test_upkeep_gives_what_is_due_in_order() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.floats(0, 100)), max_size=200))
 def test_upkeep_against_a_dict(changes: list[tuple[int, float]]) -> None:
-    upkeep, leases = Upkeep(), [lease(renews=False) for _ in range(4)]
+    upkeep, leases = LeaseSchedule(), [lease(renews=False) for _ in range(4)]
     kept: dict[int, float] = {}
     for which, deadline in changes:
         if deadline < 20:

@@ -2,7 +2,9 @@
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -12,7 +14,6 @@ from lockd_client import (
     AsyncLockdClient,
     InvalidArgument,
     LockdClient,
-    LockdError,
     Unauthenticated,
     Unavailable,
 )
@@ -31,46 +32,25 @@ from tests.client.secured import (
 )
 from tests.support.certificates import Authority
 from tests.support.eventually import async_eventually, eventually
+from tests.support.load import Load
+from tests.support.tally import Tally
 
 # ---- what is replaced while a client runs
 
 
-class Load:
-    """Threads that lock and unlock until it is left, and how their calls failed."""
+@contextmanager
+def under_load(client: LockdClient) -> Iterator[Load]:
+    """Runs four threads that take and release locks through this client."""
 
-    def __init__(self, client: LockdClient, threads: int = 4) -> None:
-        self.client = client
-        self.done = 0
-        self.errors: list[str] = []
-        self._stop = threading.Event()
-        self._threads = [threading.Thread(target=self._run, args=(str(n),)) for n in range(threads)]
+    def caller(name: str, _: Tally) -> None:
+        answer = client.try_lock(name, ttl=30)
+        assert answer.acquired
+        assert client.unlock(answer.token)
+        assert client.IsLocked(name) is False
 
-    def __enter__(self) -> "Load":
-        for thread in self._threads:
-            thread.start()
-        self.goes_on()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        for thread in self._threads:
-            thread.join()
-
-    def goes_on(self) -> None:
-        before = self.done
-        eventually(lambda: self.done > before + 20 or self.errors, WITHIN_S)
-
-    def _run(self, name: str) -> None:
-        while not self._stop.is_set():
-            try:
-                answer = self.client.try_lock(name, ttl=30)
-                assert answer.acquired
-                assert self.client.unlock(answer.token)
-                assert self.client.IsLocked(name) is False
-                self.done += 1
-            except (LockdError, AssertionError) as error:
-                self.errors.append(repr(error))
-                return
+    with Load({name: partial(caller, name) for name in "0123"}) as load:
+        load.wait_for_progress()
+        yield load
 
 
 def retired(client: LockdClient) -> bool:
@@ -79,27 +59,27 @@ def retired(client: LockdClient) -> bool:
 
 def test_a_new_token_is_used_without_a_failed_call(node: FakeNode, authority: Authority, token_file: Path) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
-    with client, Load(client) as load:
+    with client, under_load(client) as load:
         node.guard.tokens = {TOKEN, OTHER}
         replace(token_file, OTHER)
         eventually(lambda: used(node, OTHER), WITHIN_S)
-        load.goes_on()
+        load.condition()
         node.guard.tokens = {OTHER}
         node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
-        load.goes_on()
-    assert load.errors == []
+        load.condition()
+    assert load.failures == []
     assert len(set(node.peers_of_streams)) == 1  # a token needs no other connection
 
 
 def test_a_token_that_is_revoked_after_it_was_replaced(node: FakeNode, authority: Authority, token_file: Path) -> None:
     client = LockdClient(port=node.port, timeout=LONG_S, token_file=token_file, cacert=authority.ca)
-    with client, Load(client) as load:
+    with client, under_load(client) as load:
         replace(token_file, OTHER)
         node.guard.tokens = {OTHER}
         node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
-        load.goes_on()
+        load.condition()
         assert used(node, OTHER)
-    assert load.errors == []
+    assert load.failures == []
 
 
 def test_a_token_that_is_not_known_yet_harms_nobody(node: FakeNode, authority: Authority, token_file: Path) -> None:
@@ -119,20 +99,20 @@ def test_new_certificates_are_used_without_a_failed_call(authority: Authority, t
     guard = Guard(tls=authority.node(1), client_ca=authority.ca)
     with FakeNode(guard=guard) as node:
         client = LockdClient(port=node.port, timeout=LONG_S, cacert=authority.ca, cert=cert, key=key)
-        with client, Load(client) as load:
+        with client, under_load(client) as load:
             later = Authority(tmp_path / "later")
             replace(authority.ca, authority.ca.read_bytes() + later.ca.read_bytes())
             eventually(lambda: len(set(node.peers_of_streams)) == 2, WITHIN_S)
             guard.tls = later.node(1)
             new_cert, new_key = later.client("ann")
             replace(cert, new_cert.read_bytes())
-            load.goes_on()
+            load.condition()
             replace(key, new_key.read_bytes())
             eventually(lambda: len(set(node.peers_of_streams)) == 3, WITHIN_S)
             replace(authority.ca, later.ca.read_bytes())
             eventually(lambda: len(set(node.peers_of_streams)) == 4, WITHIN_S)
-            load.goes_on()
-        assert load.errors == []
+            load.condition()
+        assert load.failures == []
 
 
 def test_the_calls_of_asyncio_go_over_too(node: FakeNode, authority: Authority, token_file: Path) -> None:
@@ -205,14 +185,14 @@ def test_another_connection_to_the_same_node(authority: Authority) -> None:
         FakeNode(1, state=state, guard=guard) as node,
         FakeNode(1, state=state, guard=Guard(tls=authority.node(2))) as other,
         LockdClient(endpoints=[node.endpoint, other.endpoint], timeout=LONG_S, cacert=authority.ca) as client,
-        Load(client) as load,
+        under_load(client) as load,
     ):
         for turn in range(2, 5):
             node.break_streams(reason="RECONNECT")
             eventually(lambda turn=turn: len(set(node.peers_of_streams)) == turn, WITHIN_S)  # type: ignore[misc]
-            load.goes_on()
+            load.condition()
             eventually(lambda: not retired(client), WITHIN_S)
-        assert load.errors == []
+        assert load.failures == []
         assert other.peers_of_streams == []
 
 
@@ -256,7 +236,7 @@ def test_a_leader_beyond_loopback_is_not_told_a_token_in_clear() -> None:
     ):
         node.leader_address = "192.0.2.1:2080"
         assert client.try_lock("a", ttl=30)
-        assert client._transport._engine.links.better is None
+        assert client._transport._engine.links.standby is None
         with pytest.raises(InvalidArgument):
             client.status("192.0.2.1:2080")
 

@@ -23,9 +23,9 @@ from lockd_client import (
 )
 from lockd_client._core.engine import Engine
 from lockd_client._core.operation import Link
-from lockd_client._runtime.signals import put_off
+from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync import transport
-from lockd_client._sync.fifo_mutex import Turns
+from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 from tests.support.eventually import eventually, stretched
@@ -217,56 +217,56 @@ def test_a_client_is_closed_though_its_end_is_interrupted(
 class Waiting:
     """A thread that takes its turn, and ends it at once."""
 
-    def __init__(self, turns: Turns, order: list[str], name: str) -> None:
-        self._turns, self._order, self._name = turns, order, name
+    def __init__(self, mutex: FifoMutex, order: list[str], name: str) -> None:
+        self._mutex, self._order, self._name = mutex, order, name
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
     def _run(self) -> None:
-        assert self._turns.take(self._name, WITHIN_S)
+        assert self._mutex.acquire(self._name, WITHIN_S)
         self._order.append(self._name)
-        self._turns.end()
+        self._mutex.release()
 
     def join(self) -> None:
         self._thread.join()
 
 
 def test_turns_are_had_in_the_order_of_coming() -> None:
-    turns, order = Turns(), list[str]()
-    assert turns.take("I", 0)
+    mutex, order = FifoMutex(), list[str]()
+    assert mutex.acquire("I", 0)
     waiting = []
     for name in ("first", "second", "third"):
-        waiting.append(Waiting(turns, order, name))
-        eventually(lambda: len(turns._queue) == 1 + len(waiting), WITHIN_S)
-    assert not turns.take("I", 0)
-    assert not turns.take("I", 0.01)
-    turns.end()
+        waiting.append(Waiting(mutex, order, name))
+        eventually(lambda: len(mutex._queue) == 1 + len(waiting), WITHIN_S)
+    assert not mutex.acquire("I", 0)
+    assert not mutex.acquire("I", 0.01)
+    mutex.release()
     for each in waiting:
         each.join()
     assert order == ["first", "second", "third"]
-    assert turns.take("I", 0)
+    assert mutex.acquire("I", 0)
 
 
 def test_who_waits_is_not_starved_by_who_comes_again_and_again() -> None:
-    turns, order = Turns(), list[str]()
-    assert turns.take("I", 0)
-    waiting = Waiting(turns, order, "it")
-    eventually(lambda: len(turns._queue) == 2, WITHIN_S)
-    turns.end()
-    assert turns.take("I", WITHIN_S)
+    mutex, order = FifoMutex(), list[str]()
+    assert mutex.acquire("I", 0)
+    waiting = Waiting(mutex, order, "it")
+    eventually(lambda: len(mutex._queue) == 2, WITHIN_S)
+    mutex.release()
+    assert mutex.acquire("I", WITHIN_S)
     assert order == ["it"]
     waiting.join()
 
 
 def test_a_turn_that_was_taken_twice_ends_twice() -> None:
-    turns = Turns()
-    assert turns.take("I", 0)
-    turns.take_again()
-    turns.end()
-    assert (turns.agent, turns.take("another", 0)) == ("I", False)
-    turns.end()
-    turns.end()  # nobody's
-    assert (turns.agent, turns.take("another", 0)) == ("", True)
+    mutex = FifoMutex()
+    assert mutex.acquire("I", 0)
+    mutex.reenter()
+    mutex.release()
+    assert (mutex.agent, mutex.acquire("another", 0)) == ("I", False)
+    mutex.release()
+    mutex.release()  # nobody's
+    assert (mutex.agent, mutex.acquire("another", 0)) == ("", True)
 
 
 @contextmanager
@@ -293,20 +293,20 @@ def signal_once(condition: Callable[[], object]) -> threading.Thread:
 
 def test_a_handler_of_a_signal_comes_before_the_wait_that_it_interrupted() -> None:
     """Or it would wait for what cannot go on before it returns."""
-    turns, came = Turns(), list[bool]()
+    mutex, came = FifoMutex(), list[bool]()
 
     def handler() -> None:
-        turns.end()  # what another thread would do
-        came.append(turns.take("handler", WITHIN_S))
-        turns.end()
+        mutex.release()  # what another thread would do
+        came.append(mutex.acquire("handler", WITHIN_S))
+        mutex.release()
 
-    holder = threading.Thread(target=turns.take, args=("holder", 0))
+    holder = threading.Thread(target=mutex.take, args=("holder", 0))
     holder.start()
     holder.join()
     with handling(handler):
-        other = signal_once(lambda: len(turns._queue) == 2)
-        with put_off:
-            assert turns.take("I", WITHIN_S)
+        other = signal_once(lambda: len(mutex._queue) == 2)
+        with defer_signals:
+            assert mutex.acquire("I", WITHIN_S)
         other.join()
     assert came == [True]
 
@@ -335,7 +335,7 @@ def test_a_handler_of_a_signal_may_use_the_lock_that_the_main_thread_waits_for(
     assert got == [gets]
     lock.release()
     eventually(lambda: not node.holds, WITHIN_S)
-    assert not lock._turns._queue
+    assert not lock._mutex._queue
 
 
 def test_what_a_handler_has_released_and_another_thread_has_by_now_is_not_given_back(
@@ -346,7 +346,7 @@ def test_what_a_handler_has_released_and_another_thread_has_by_now_is_not_given_
     before = (0, lock.token)
     lock.release()
     assert lock.acquire()
-    lock._give_back([before])
+    lock._roll_back([before])
     assert lock.owned
     assert list(node.holds) == ["a"]
 
@@ -354,7 +354,7 @@ def test_what_a_handler_has_released_and_another_thread_has_by_now_is_not_given_
 def test_a_finalizer_inside_a_turn_is_refused_before_anything_is_done(node: FakeNode, client: LockdClient) -> None:
     lock = client.lock("a", ttl=30)
     for use in (lock.acquire, lock.release):
-        with lock._turns._mutex, pytest.raises(RuntimeError, match="while it was updating its state"):
+        with lock._mutex._guard, pytest.raises(RuntimeError, match="while it was updating its state"):
             use()
     with lock:
         assert lock.owned
@@ -387,7 +387,7 @@ def test_of_two_threads_that_release_at_once_one_does(
         for thread in threads:
             thread.join()
         monkeypatch.undo()
-        assert (raised, lock._holding.count, len(lock._turns._queue)) == ([NotOwned], 0, 0)
+        assert (raised, lock._holding.count, len(lock._mutex._queue)) == ([NotOwned], 0, 0)
         raised.clear()
 
 
@@ -412,7 +412,7 @@ def test_a_callback_that_exits_ends_no_renewals(node: FakeNode, client: LockdCli
 
 
 def test_what_many_threads_ask_for_leaves_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "GATHER_S", 0.05)
+    monkeypatch.setattr(transport, "BATCH_WAIT_S", 0.05)
     with FakeNode() as node, LockdClient(port=node.port) as client:
         sizes, take = list[int](), client._transport._engine.take_outbox
 
@@ -437,7 +437,7 @@ def test_what_many_threads_ask_for_leaves_together(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_thread_that_asks_alone_does_not_wait_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "GATHER_S", 600.0)
+    monkeypatch.setattr(transport, "BATCH_WAIT_S", 600.0)
     with FakeNode() as node, LockdClient(port=node.port) as client:
         assert not client.is_locked("a")
         with client.lock("a") as lock:

@@ -19,8 +19,7 @@ WITHIN_S = 30.0
 
 @pytest.fixture(autouse=True)
 def shorter(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in operation:
-        monkeypatch.setattr(module, "ATTEMPT_S", 0.5)
+    monkeypatch.setattr(operation, "ATTEMPT_S", 0.5)
     for module in (links, operation):
         monkeypatch.setattr(module, "CONNECT_S", 0.5)
     quick = {"grpc.keepalive_time_ms": 300, "grpc.http2.ping_timeout_ms": 500, "grpc.keepalive_timeout_ms": 500}

@@ -1,16 +1,16 @@
 """A client whose first connection times out resolves the names of the other endpoints in parallel."""
 
-from lockd_client._core.links import Ask
+from lockd_client._core.links import UnaryCall
 from lockd_client._core.operation import CONNECT_S
 from lockd_client._core.retry import Failure
 from tests.client.test_engine import Bench
 
 
-def time_out(bench: Bench) -> list[Ask]:
+def time_out(bench: Bench) -> list[UnaryCall]:
     """Let the current link time out, and return the unary calls that this causes."""
     bench.engine.take_actions()
     bench.pass_time(CONNECT_S)
-    return [action for action in bench.engine.take_actions() if isinstance(action, Ask)]
+    return [action for action in bench.engine.take_actions() if isinstance(action, UnaryCall)]
 
 
 def test_the_other_names_are_looked_up_once_and_their_failures_are_ignored() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from lockd_client import AsyncLockdClient, CallFailed, LockdClient
 from lockd_client._core import watch_cursor
-from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import stream_timeout
 from lockd_client.proto import lockd_pb2
@@ -86,16 +86,16 @@ def test_an_internal_error_of_the_node_is_still_raised(healthy: FakeNode) -> Non
 
 
 def test_silence_is_expected_of_a_node_that_sends_no_progress_messages() -> None:
-    watch = watch_cursor.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=10, time=0)
+    watch = watch_cursor.WatchCursor("", 0, EndpointPicker(("a:1", "b:1"), lambda: 1.0), timeout=10, time=0)
     assert watch.silence_limit() == watch_cursor.SILENCE_S
-    watch.took(lockd_pb2.WatchResponse(revision=4), "a:1")
+    watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")
     assert watch.silence_limit() == math.inf
-    watch.took(lockd_pb2.WatchResponse(revision=4, progress=True), "a:1")
+    watch.new_events(lockd_pb2.WatchResponse(revision=4, progress=True), "a:1")
     assert watch.silence_limit() == watch_cursor.SILENCE_S
 
 
 def test_silence_does_not_use_up_the_timeout() -> None:
-    watch = watch_cursor.Watching("", 0, Route(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
+    watch = watch_cursor.WatchCursor("", 0, EndpointPicker(("a:1", "b:1"), lambda: 1.0), timeout=1, time=0)
     watch.timed_out("a:1", 5)
     assert watch.route.endpoint == "b:1"
     assert watch.failed(Failure(endpoint="b:1", code="UNAVAILABLE"), 5.5) is None

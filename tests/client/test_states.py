@@ -105,12 +105,12 @@ def test_work_that_stops_reporting_loses_the_lock(node: FakeNode, client: LockdC
 
 
 def test_work_that_goes_on_keeps_the_lock(node: FakeNode, client: LockdClient) -> None:
-    def goes_on() -> bool:
+    def condition() -> bool:
         lock.progress()
         return renewals(node) == 3
 
     with client.lock("a", ttl=2, progress_within=0.5) as lock:
-        eventually(goes_on, WITHIN_S)
+        eventually(condition, WITHIN_S)
     with pytest.raises(NotOwned):
         lock.progress()
 

@@ -107,7 +107,7 @@ def failing(node: FakeNode, **credentials: Any) -> list[Unavailable]:
             client.try_lock("a", ttl=30)
         with pytest.raises(Unavailable):
             client.status(node.endpoint)
-        with pytest.raises(Unavailable) as watching:
+        with pytest.raises(Unavailable) as cursor:
             next(client.watch())
 
     async def use() -> Unavailable:
@@ -117,7 +117,7 @@ def failing(node: FakeNode, **credentials: Any) -> list[Unavailable]:
             return refused.value
 
     assert node.seen == []
-    return [blocking.value, watching.value, asyncio.run(use())]
+    return [blocking.value, cursor.value, asyncio.run(use())]
 
 
 def test_a_node_of_another_authority(node: FakeNode, tmp_path: Path) -> None:

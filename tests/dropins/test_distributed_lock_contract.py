@@ -131,7 +131,7 @@ def test_threads_that_share_an_object_take_turns_in_the_order_of_their_coming(ba
     with ThreadPoolExecutor(3) as threads, lock:
         for number in range(3):
             threads.submit(work, number)
-            eventually(lambda: len(lock._turns._queue) == number + 2, LET_IN_S)  # noqa: B023  # it is called here
+            eventually(lambda: len(lock._mutex._queue) == number + 2, LET_IN_S)  # noqa: B023  # it is called here
     assert order == [0, 1, 2]
 
 

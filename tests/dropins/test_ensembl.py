@@ -163,7 +163,7 @@ def test_many_locks_get_their_ids_from_pages_of_the_registry(
     locker: ResourceLocker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(registry, "PAGE", 3)
-    locks = [locker.lock(f"client {number % 4}", f"db{number}", "write") for number in range(resources.FEW + 1)]
+    locks = [locker.lock(f"client {number % 4}", f"db{number}", "write") for number in range(resources.LOOKUPS_MAX + 1)]
     assert locker.get_locks() == locks
     assert locker.get_resources() == [lock.resource for lock in locks]
     assert locker.get_clients() == [lock.client for lock in locks[:4]]

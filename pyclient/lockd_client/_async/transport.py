@@ -19,19 +19,21 @@ from typing import Any, TypeVar
 
 from lockd_client._config.credentials import Credentials
 from lockd_client._core.engine import Engine
-from lockd_client._core.links import Action, Ask, Close, HangUp, Open, Replace, Warn
+from lockd_client._core.links import Action, CancelCall, Close, Open, Replace, UnaryCall, Warn
 from lockd_client._core.operation import Answer, Link, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call, alone
-from lockd_client._rpc.channels import Channels, Way, grpc
+from lockd_client._rpc.channels import Channels, PooledChannel, grpc
 from lockd_client._runtime import greenlets
 from lockd_client.clock import grpc_timeout, now
 from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2
 
-NAP_S = 1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
-END_S = 1.0  # what is under way when the loop is about to be closed is given so long
+SLEEP_MAX_S = (
+    1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
+)
+SHUTDOWN_S = 1.0  # what is under way when the loop is about to be closed is given so long
 
 T = TypeVar("T")
 
@@ -41,9 +43,9 @@ _log = logging.getLogger("lockd_client")
 class _Stream:
     """The gRPC stream of a link."""
 
-    def __init__(self, link: Link, way: Way) -> None:
+    def __init__(self, link: Link, pooled: PooledChannel) -> None:
         self.link = link
-        self.way = way
+        self.pooled = pooled
         self.is_closed = False
         self.call: Any = None
         self.writer: asyncio.Task[None] | None = None
@@ -65,18 +67,18 @@ class AioTransport:
     """Does for one event loop what its engine asks for, and tells the engine what comes of it."""
 
     def __init__(self, endpoints: Sequence[str], credentials: Credentials, timeout: float) -> None:
-        greenlets.refuse_for_asyncio()
+        greenlets.check_asyncio_usable()
         self._credentials = credentials
-        self._engine = Engine(endpoints, credentials, timeout=timeout, chance=random.random)
+        self._engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
         self.loop: asyncio.AbstractEventLoop | None = None  # of its first call
-        self._stay: AsyncGenerator[None] | None = None
+        self._shutdown_generator: AsyncGenerator[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
         self._fired: list[Callable[[], object]] = []
         self._channels = Channels(credentials, partial(channels.make, grpc.aio))
         self._streams: dict[Link, _Stream] = {}
         self._unary: dict[int, Any] = {}
-        self._asking: dict[object, Operation] = {}  # by who asked, until it is done with the answer
+        self._pending_calls: dict[object, Operation] = {}  # by who asked, until it is done with the answer
         self._tasks: set[asyncio.Task[Any]] = set()
         self._progress = asyncio.Event()  # told of every change while the client ends
         _OPEN.add(self)
@@ -95,8 +97,8 @@ class AioTransport:
             while True:
                 try:
                     answered = self._begin().create_future()
-                    operation = self._asking[flow] = engine.submit(call, partial(_tell, answered), now())
-                    self._settle()
+                    operation = self._pending_calls[flow] = engine.submit(call, partial(_notify, answered), now())
+                    self._process_actions()
                     try:
                         await answered
                     except BaseException:
@@ -116,7 +118,7 @@ class AioTransport:
             value: T = stop.value
             return value
         finally:
-            self._asking.pop(flow, None)
+            self._pending_calls.pop(flow, None)
 
     def inside(self) -> AbstractContextManager[Engine]:
         """The engine. When the block ends, the actions that it asked for are done."""
@@ -127,9 +129,9 @@ class AioTransport:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
-            self._settle()
+            self._process_actions()
 
-    def _settle(self) -> None:
+    def _process_actions(self) -> None:
         """Call this after anything was done with the engine."""
         engine = self._engine
         if engine.links.actions:
@@ -146,32 +148,32 @@ class AioTransport:
     @property
     def is_idle(self) -> bool:
         """Whether no task has an answer to take, and no callback is to run."""
-        is_told = any(operation.result is not None for operation in self._asking.values())
-        return not (is_told or self._fired)
+        has_result = any(operation.result is not None for operation in self._pending_calls.values())
+        return not (has_result or self._fired)
 
     def fire(self, callback: Callable[[], object]) -> None:
         self._fired.append(callback)
         self._wake(-math.inf)
 
     @contextmanager
-    def way(self, endpoint: str) -> Iterator[tuple[Way, int, Any]]:
+    def channel_to(self, endpoint: str) -> Iterator[tuple[PooledChannel, int, Any]]:
         """For one call: a channel, the edition of the credentials that go with it, and gRPC's metadata with the token.
         Raises ClientClosed.
         """
         self._begin()
         if self._engine.is_closed:
             raise ClientClosed
-        edition = self._credentials.look()
-        way = self._channels.take(endpoint)
+        version = self._credentials.look()
+        pooled = self._channels.acquire(endpoint)
         try:
-            yield way, edition, self._credentials.metadata
+            yield pooled, version, self._credentials.metadata
         finally:
-            self._channels.left(way)
+            self._channels.release(pooled)
 
-    def judged(self, way: Way, edition: int, failure: Failure) -> Failure:
+    def classify(self, pooled: PooledChannel, version: int, failure: Failure) -> Failure:
         """The failure of a call on this way, as seen in the light of the credentials that it was made with."""
-        self._channels.heed(way, failure)
-        return self._credentials.judged(failure, edition)
+        self._channels.record_failure(pooled, failure)
+        return self._credentials.classify(failure, version)
 
     def responses(self, call: Any) -> AsyncIterator[Any]:
         """What a stream answers."""
@@ -180,17 +182,17 @@ class AioTransport:
     async def linger(self, seconds: float) -> None:
         """Waits until nothing goes on in the background, at most for so many seconds."""
         engine = self._engine
-        await self._while(lambda: engine.has_background and engine.links.ready is not None, seconds)
+        await self._wait_while(lambda: engine.has_background and engine.links.ready is not None, seconds)
 
     async def close(self) -> None:
         """Calls in flight end with ClientClosed. May be called twice."""
         await self._end()
-        if self._stay is not None:
-            await self._stay.aclose()
+        if self._shutdown_generator is not None:
+            await self._shutdown_generator.aclose()
 
     def in_child(self) -> None:
         """After a fork: what the parent holds is lost here. The client goes on if the parent had not used it yet."""
-        self._engine.start_over()
+        self._engine.reset_after_fork()
         self._engine.is_closed |= self.loop is not None
 
     # ---- inside
@@ -201,39 +203,39 @@ class AioTransport:
             if self.loop is not None:
                 raise RuntimeError("an AsyncLockdClient belongs to the event loop of its first call")
             self.loop = loop
-            self._stay = self._until_the_end()
+            self._shutdown_generator = self._shutdown_hook()
             with suppress(StopIteration):  # it has begun, and waits
-                self._stay.__anext__().send(None)
+                self._shutdown_generator.__anext__().send(None)
         return loop
 
-    async def _until_the_end(self) -> AsyncGenerator[None]:
+    async def _shutdown_hook(self) -> AsyncGenerator[None]:
         """A generator, since that is what asyncio.run() and its like end just before they close the loop. The client's
         tasks are to be over by then.
         """
         try:
             yield
         finally:
-            self._stay = None
+            self._shutdown_generator = None
             if not self._engine.is_closed:
                 await asyncio.sleep(0)  # others that end now may have locks to release
-                await self._while(lambda: bool(self._engine.unfinished), END_S)
+                await self._wait_while(lambda: bool(self._engine.unfinished), SHUTDOWN_S)
                 await self._end()
-                if tasks := _tasks_of_grpc():
-                    await asyncio.wait(tasks, timeout=END_S)
+                if tasks := _grpc_tasks():
+                    await asyncio.wait(tasks, timeout=SHUTDOWN_S)
 
-    async def _while(self, goes_on: Callable[[], bool], seconds: float) -> None:
+    async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
         """Waits while this answers True, at most for so many seconds."""
         self._engine.is_ending = True
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                while goes_on():
+                while condition():
                     self._progress.clear()
                     await self._progress.wait()
 
     async def _end(self) -> None:
         with self.inside() as engine:
             engine.close(now())
-        self._call_back()
+        self._run_callbacks()
         if self._timer is not None:
             self._timer.cancel()
         for channel in self._channels.take_all():
@@ -260,17 +262,17 @@ class AioTransport:
             self._timer.cancel()
         self._wakes_at = moment
         left = max(0.0, moment - now())
-        self._timer = self.loop.call_later(min(left, NAP_S) if self._engine.leases else left, self._tend)
+        self._timer = self.loop.call_later(min(left, SLEEP_MAX_S) if self._engine.leases else left, self._on_timer)
 
-    def _tend(self) -> None:
+    def _on_timer(self) -> None:
         self._wakes_at = math.inf
         try:
-            self._call_back()
+            self._run_callbacks()
         finally:
             with self.inside() as engine:
                 engine.due(now())
 
-    def _call_back(self) -> None:
+    def _run_callbacks(self) -> None:
         fired, self._fired = self._fired, []
         for callback in fired:
             try:
@@ -289,9 +291,9 @@ class AioTransport:
                 self._streams.pop(link).close()
             case Replace(endpoint):
                 self._channels.replace(endpoint)
-            case Ask():
+            case UnaryCall():
                 self._start(self._ask(action)).add_done_callback(partial(self._returned, action))
-            case HangUp():
+            case CancelCall():
                 call = self._unary.pop(action.key, None)
                 if call is not None:
                     call.cancel()
@@ -301,8 +303,8 @@ class AioTransport:
     # ---- streams
 
     def _open(self, link: Link) -> None:
-        stream = self._streams[link] = _Stream(link, self._channels.take(link.endpoint))
-        stream.call = stream.way.channel.stream_stream(
+        stream = self._streams[link] = _Stream(link, self._channels.acquire(link.endpoint))
+        stream.call = stream.pooled.channel.stream_stream(
             methods.STREAM.path,
             request_serializer=lockd_pb2.StreamRequest.SerializeToString,
             response_deserializer=lockd_pb2.StreamResponse.FromString,
@@ -334,27 +336,27 @@ class AioTransport:
         link = stream.link
         try:
             while (response := await stream.call.read()) is not grpc.aio.EOF:
-                stream.way.was_heard = True
+                stream.pooled.has_responded = True
                 self._engine.received(link, response, now())
-                self._settle()
+                self._process_actions()
         except grpc.RpcError as error:
-            return channels.unmasked(channels.failure_of(link.endpoint, error, stream.way.pem))
+            return channels.restore_lost_status(channels.failure_of(link.endpoint, error, stream.pooled.pem))
         return channels.ended(link.endpoint)
 
     def _ended(self, stream: _Stream, reader: asyncio.Task[Failure]) -> None:
         failure = channels.closed(stream.link.endpoint) if reader.cancelled() else reader.result()
-        self._channels.left(stream.way)
-        self._channels.heed(stream.way, failure)
+        self._channels.release(stream.pooled)
+        self._channels.record_failure(stream.pooled, failure)
         with self.inside() as engine:
             engine.broken(stream.link, failure, now())
 
     # ---- unary calls
 
-    async def _ask(self, ask: Ask) -> Any:
+    async def _ask(self, ask: UnaryCall) -> Any:
         """Makes a unary call. Returns its answer, or a Failure."""
         try:
-            with self.way(ask.endpoint) as (way, _, metadata):
-                call = self._unary[ask.key] = way.channel.unary_unary(
+            with self.channel_to(ask.endpoint) as (pooled, _, metadata):
+                call = self._unary[ask.key] = pooled.channel.unary_unary(
                     ask.method.path,
                     request_serializer=ask.method.request.SerializeToString,
                     response_deserializer=ask.method.answer.FromString,
@@ -365,28 +367,28 @@ class AioTransport:
                 )
                 try:
                     answer = await call
-                    way.was_heard = True
+                    pooled.has_responded = True
                     return answer
                 except grpc.RpcError as error:
-                    failure = channels.failure_of(ask.endpoint, error, way.pem)
-                    self._channels.heed(way, failure)
+                    failure = channels.failure_of(ask.endpoint, error, pooled.pem)
+                    self._channels.record_failure(pooled, failure)
                     return failure
         except ClientClosed:
             return channels.closed(ask.endpoint)
 
-    def _returned(self, ask: Ask, task: asyncio.Task[Any]) -> None:
+    def _returned(self, ask: UnaryCall, task: asyncio.Task[Any]) -> None:
         self._unary.pop(ask.key, None)
         cancelled = channels.closed(ask.endpoint, sent=True)
         with self.inside() as engine:
             engine.returned(ask.key, cancelled if task.cancelled() else task.result(), now())
 
 
-def _tell(answered: "asyncio.Future[None]", _operation: Operation) -> None:
+def _notify(answered: "asyncio.Future[None]", _operation: Operation) -> None:
     if not answered.done():
         answered.set_result(None)
 
 
-def _tasks_of_grpc() -> list[asyncio.Task[Any]]:
+def _grpc_tasks() -> list[asyncio.Task[Any]]:
     """One for each stream, which ends a moment after the stream was cancelled. grpc.aio gives no other way to them than
     their names.
     """

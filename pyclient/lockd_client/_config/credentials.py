@@ -18,7 +18,7 @@ from lockd_client._config.settings import Settings, checked_token
 from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client.errors import InvalidArgument
 
-LOOK_S = 1.0  # between two looks at the files while there is a connection
+RELOAD_S = 1.0  # between two looks at the files while there is a connection
 FILE_BYTES_MAX = 1024 * 1024
 
 T = TypeVar("T")
@@ -33,26 +33,26 @@ class Pem:
     key: bytes | None = field(default=None, repr=False)
 
 
-class _Part(Generic[T]):
+class _Reloadable(Generic[T]):
     """What is read from some files, together."""
 
     def __init__(self, paths: tuple[Path, ...], read: Callable[[], T]) -> None:
         """Raises InvalidArgument."""
         self._paths = paths
         self._read = read
-        self._seen = self._stamps()
+        self._seen = self._signatures()
         self.value = read()
 
     def renew(self) -> bool:
         """Whether there is another value since."""
-        stamps = self._stamps()
+        stamps = self._signatures()
         if stamps == self._seen:
             return False
         try:
             value = self._read()
         except InvalidArgument:
             return False
-        if stamps != self._stamps():  # they change at this moment
+        if stamps != self._signatures():  # they change at this moment
             return False
         self._seen = stamps
         if value == self.value:
@@ -60,8 +60,8 @@ class _Part(Generic[T]):
         self.value = value
         return True
 
-    def _stamps(self) -> tuple[tuple[int, int, int] | None, ...]:
-        return tuple(_stamp(path) for path in self._paths)
+    def _signatures(self) -> tuple[tuple[int, int, int] | None, ...]:
+        return tuple(_signature(path) for path in self._paths)
 
 
 class Credentials:
@@ -70,9 +70,9 @@ class Credentials:
     def __init__(self, settings: Settings) -> None:
         """Reads the files. Raises InvalidArgument."""
         self._settings = settings
-        self._token: _Part[str | None] = _Part(_given(settings.token_file), self._read_token)
+        self._token: _Reloadable[str | None] = _Reloadable(_given(settings.token_file), self._read_token)
         paths = _given(settings.cacert, settings.cert, settings.key)
-        self._pem: _Part[Pem | None] = _Part(paths, self._read_pem)
+        self._pem: _Reloadable[Pem | None] = _Reloadable(paths, self._read_pem)
         self.edition = 0
         self.has_files = bool(_given(settings.token_file) + paths)
         for endpoint in settings.endpoints:
@@ -96,7 +96,7 @@ class Credentials:
         """None: connections are not encrypted."""
         return self._pem.value
 
-    def suits(self, endpoint: str) -> bool:
+    def may_send_to(self, endpoint: str) -> bool:
         """Whether the token may travel there."""
         return (
             self._pem.value is not None or self._token.value is None or self._settings.insecure or is_loopback(endpoint)
@@ -104,7 +104,7 @@ class Credentials:
 
     def check(self, endpoint: str) -> None:
         """Raises InvalidArgument where suits() says no."""
-        if not self.suits(endpoint):
+        if not self.may_send_to(endpoint):
             names = self._settings.names
             name = names["token" if self._settings.token is not None else "token_file"]
             raise InvalidArgument(
@@ -112,7 +112,7 @@ class Credentials:
                 "insecure=True (LOCKD_INSECURE=1, --insecure) on a trusted network"
             )
 
-    def judged(self, failure: Failure, edition: int) -> Failure:
+    def classify(self, failure: Failure, edition: int) -> Failure:
         """edition: what the call, or its connection, was begun with. A node that does not know a caller whose
         credentials are older than the present ones has done nothing, and may know the caller by these.
         """
@@ -163,7 +163,7 @@ def _given(*paths: Path | None) -> tuple[Path, ...]:
     return tuple(path for path in paths if path is not None)
 
 
-def _stamp(path: Path) -> tuple[int, int, int] | None:
+def _signature(path: Path) -> tuple[int, int, int] | None:
     """What changes when the file does."""
     try:
         found = os.stat(path)

@@ -59,7 +59,7 @@ class Given:
 
 
 @dataclass(frozen=True, slots=True)
-class _Level:
+class _Layer:
     """names: of the fields, as messages call them there."""
 
     values: Mapping[str, Any] = field(repr=False)
@@ -80,9 +80,13 @@ def checked_token(token: object, name: str) -> str:
 
 def resolve(given: Given, environment: Mapping[str, str]) -> Settings:
     """Raises InvalidArgument."""
-    knows_where = any(each is not None for each in (given.host, given.port, given.endpoints))
-    knows_where |= bool(environment.get(ENVIRONMENT, "").strip())
-    levels = (_of_arguments(given), _of_environment(environment), _of_file(environment, is_needed=not knows_where))
+    has_endpoints = any(each is not None for each in (given.host, given.port, given.endpoints))
+    has_endpoints |= bool(environment.get(ENVIRONMENT, "").strip())
+    levels = (
+        _from_arguments(given),
+        _from_environment(environment),
+        _from_file(environment, is_needed=not has_endpoints),
+    )
     values: dict[str, Any] = {}
     names: dict[str, str] = {}
     for group in (("token", "token_file"), ("cacert",), ("cert", "key")):
@@ -95,7 +99,7 @@ def resolve(given: Given, environment: Mapping[str, str]) -> Settings:
     in_file = levels[-1].values.get("endpoints")
     return Settings(
         endpoints=choose_endpoints(given.host, given.port, given.endpoints, environment, in_file),
-        insecure=given.insecure or _yes_or_no(environment, "LOCKD_INSECURE"),
+        insecure=given.insecure or _boolean(environment, "LOCKD_INSECURE"),
         names=names,
         **values,
     )
@@ -113,15 +117,15 @@ def _check(values: Mapping[str, Any], names: Mapping[str, str]) -> None:
         raise InvalidArgument(f"{names['cert']} is given without {names['cacert']}, which enables TLS")
 
 
-def _of_arguments(given: Given) -> _Level:
+def _from_arguments(given: Given) -> _Layer:
     values: dict[str, Any] = {"token": given.token}
     for name in _PATHS:
         path = getattr(given, name)
         values[name] = None if path is None else _path(path, name)
-    return _Level(values, {name: name for name in _FIELDS})
+    return _Layer(values, {name: name for name in _FIELDS})
 
 
-def _of_environment(environment: Mapping[str, str]) -> _Level:
+def _from_environment(environment: Mapping[str, str]) -> _Layer:
     names = {name: f"LOCKD_{name.upper()}" for name in _FIELDS}
     values: dict[str, Any] = {name: environment.get(names[name]) or None for name in ("token", *_PATHS)}
     for name in _PATHS:
@@ -129,7 +133,7 @@ def _of_environment(environment: Mapping[str, str]) -> _Level:
             values[name] = _path(values[name], names[name])
     if values["token"] is not None:  # $(cat FILE) has what stands around it there
         values["token"] = files.secret(os.fsencode(values["token"])).decode("utf-8", "replace")
-    return _Level(values, names)
+    return _Layer(values, names)
 
 
 def _path(value: object, name: str, folder: Path = Path()) -> Path:
@@ -143,7 +147,7 @@ def _path(value: object, name: str, folder: Path = Path()) -> Path:
         raise InvalidArgument(f"{name}: {value}: {error}") from error
 
 
-def _yes_or_no(environment: Mapping[str, str], name: str) -> bool:
+def _boolean(environment: Mapping[str, str], name: str) -> bool:
     value = environment.get(name, "").strip().lower()
     if value not in _YES | _NO:
         raise InvalidArgument(f"{name} is {value!r}; it must be 1 or 0")
@@ -153,13 +157,13 @@ def _yes_or_no(environment: Mapping[str, str], name: str) -> bool:
 # ---- client.toml
 
 
-def _of_file(environment: Mapping[str, str], *, is_needed: bool) -> _Level:
+def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
     """Its paths are relative to its folder. is_needed: whether nothing else says where the nodes are."""
     named = environment.get(CONFIG)
     path = _path(named, CONFIG) if named else _default_file(environment)
     names = {name: f"{path}: {name}" for name in _FIELDS}
     if path is None:
-        return _Level({}, names)
+        return _Layer({}, names)
     try:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
@@ -167,11 +171,11 @@ def _of_file(environment: Mapping[str, str], *, is_needed: bool) -> _Level:
         content = tomllib.loads(text)
     except (FileNotFoundError, NotADirectoryError) as error:
         if not named:
-            return _Level({}, names)
+            return _Layer({}, names)
         raise InvalidArgument(f"{CONFIG}: {path}: {error.strerror}") from error
     except PermissionError as error:
         if not named and not (is_needed and _exists(path)):  # HOME may be another user's, as after sudo or su
-            return _Level({}, names)
+            return _Layer({}, names)
         raise InvalidArgument(f"{path}: {error.strerror}; set {CONFIG} to use another file") from error
     except OSError as error:
         raise InvalidArgument(f"{path}: {error.strerror}") from error
@@ -180,7 +184,7 @@ def _of_file(environment: Mapping[str, str], *, is_needed: bool) -> _Level:
         raise InvalidArgument(f"{path}: is not TOML{_place(error)}{files.pasted(text)}") from None
     except files.BadFile as error:
         raise InvalidArgument(f"{path}: {error}") from None
-    return _Level(_checked_content(content, path, mode, names), names)
+    return _Layer(_checked_content(content, path, mode, names), names)
 
 
 def _exists(path: Path) -> bool:

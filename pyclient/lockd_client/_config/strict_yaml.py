@@ -13,9 +13,9 @@ import yaml
 from lockd_client._config import files
 from lockd_client._config.files import BadFile
 
-_WHOLE: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,29}|[1-9][0-9]{0,2}(_[0-9]{3}){1,9})")
+_INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,29}|[1-9][0-9]{0,2}(_[0-9]{3}){1,9})")
 _DECIMAL: Final = re.compile(r"[-+]?((0|[1-9][0-9]{0,29})\.[0-9]*|\.[0-9]+)")
-_TRUTHS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+_BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _QUOTED: Final = re.compile(r"(?<=alias |nchor |e tag |andle )'.*'")
 _NEEDS_QUOTES: Final = "here; text that begins with *, & or ! needs quotes"
 
@@ -56,7 +56,7 @@ def refuse_repeated(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
 def whole(value: object) -> int | None:
     """None: it is no whole number in plain decimals."""
     if isinstance(value, str):
-        return int(value) if _WHOLE.fullmatch(value.strip()) else None
+        return int(value) if _INTEGER.fullmatch(value.strip()) else None
     return value if isinstance(value, int) and not isinstance(value, bool) else None
 
 
@@ -72,7 +72,9 @@ def number(value: object) -> int | float | None:
 
 def truth(value: object) -> bool | None:
     """None: it is neither true nor false."""
-    return _TRUTHS.get(value.strip().lower()) if isinstance(value, str) else value if isinstance(value, bool) else None
+    return (
+        _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else value if isinstance(value, bool) else None
+    )
 
 
 def native(value: Any) -> Any:

@@ -23,7 +23,7 @@ _VOID_ANSWERS: dict[methods.Method[Any, Any], Any] = {
 """The answers to calls about something that was held in a cluster which has been replaced."""
 
 
-class Surveying(Recovery):
+class ClusterSurvey(Recovery):
     """A base class of the engine, which initializes these fields.
 
     `_probes` are the Status calls of the running survey. `_replaced_at` is when the client last started afresh.
@@ -50,7 +50,7 @@ class Surveying(Recovery):
     def _admit(self, link: Link, status: lockd_pb2.StatusResponse, time: float) -> bool:
         """Return whether the node belongs to the client's cluster. If it does not, its link is given up."""
         report = Report.of(status)
-        is_named_leader = link is self.links.better and not self.clusters.id
+        is_named_leader = link is self.links.standby and not self.clusters.id
         fit = self.clusters.judge(report, time, was_ours=link.state is not LinkState.OPENING or is_named_leader)
         if fit is Fit.OURS:
             if self.clusters.is_provisional:
@@ -120,7 +120,7 @@ class Surveying(Recovery):
             self._clock = None
             self.links.route.rested()
             self.disconnect(time)
-        self._pump(time)
+        self._dispatch(time)
 
     def _stay_out(self, time: float) -> None:
         """Leave the node that answered first, because no cluster could be chosen, and fail the calls that wait."""
@@ -129,7 +129,7 @@ class Surveying(Recovery):
             self._warn(self.clusters.conflict)
             for operation in list(self._queue):
                 if operation.result is None and not operation.is_background:
-                    self._finish(operation, operation.doubt.exhausted(), time)
+                    self._finish(operation, operation.attempt_log.exhausted(), time)
         for link in list(self.links.all):
             details = "the client has not yet determined which cluster the node belongs to"
             failure = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=MISMATCH, details=details)
@@ -172,7 +172,7 @@ class Surveying(Recovery):
         if not self.clusters.conflict_since(operation.began):
             self._survey({}, time)
             return False
-        self._finish(operation, operation.doubt.exhausted(), time)
+        self._finish(operation, operation.attempt_log.exhausted(), time)
         return True
 
     def _explained(self, error: LockdError, operation: Operation) -> LockdError:
@@ -180,6 +180,8 @@ class Surveying(Recovery):
         if type(error) is not Unavailable or operation.call.endpoint:
             return error
         if conflict := self.clusters.conflict_since(operation.began):
-            cause = f" ({error.last_error})" if error.reason != MISMATCH and not operation.doubt.is_untried else ""
+            cause = (
+                f" ({error.last_error})" if error.reason != MISMATCH and not operation.attempt_log.is_untried else ""
+            )
             return ClusterMismatch(conflict + cause, endpoints=error.endpoints)
         return ClusterMismatch(error.last_error, endpoints=error.endpoints) if error.reason == MISMATCH else error

@@ -10,60 +10,60 @@ from lockd_client.errors import (
 
 BACKOFF_FIRST_S = 0.05
 BACKOFF_MAX_S = 0.5
-MOVE_PAUSE_S = 1.0  # between two moves to the leader, so that nodes that disagree do not send clients to and fro
-UNFIT_S = 15.0  # how long an address that the cluster gave, and that did not answer, is not tried again
+MOVE_PAUSE_S = 1.0
+AVOID_S = 15.0
 
 
-class Route:
-    """Which endpoint a client turns to: in turn, beginning with the last that answered, and to the leader if the
+class EndpointPicker:
+    """Which endpoint a client round_numbers to: in round_number, beginning with the last that answered, and to the leader if the
     cluster says where it serves.
     """
 
-    def __init__(self, endpoints: Sequence[str], chance: Callable[[], float]) -> None:
+    def __init__(self, endpoints: Sequence[str], rng: Callable[[], float]) -> None:
         """chance: 0 to 1."""
         self.endpoints = tuple(endpoints)
         self.not_before = 0.0  # when the next attempt may be made
-        self.proven = ""  # the endpoint that answered last, where nothing has failed since
-        self.chance = chance
-        self._place = 0
+        self.last_working = ""  # the endpoint that answered last, where nothing has failed since
+        self.rng = rng
+        self._index = 0
         self._failures = 0  # since anything succeeded
         self._moved = -MOVE_PAUSE_S
-        self._unfit: dict[str, float] = {}
-        self._returns = 0  # to the same endpoint since anything succeeded
-        self._shut: dict[str, float] = {}  # endpoints, and from when on they count as such that will never answer
+        self._avoid_until: dict[str, float] = {}
+        self._reconnects = 0  # to the same endpoint since anything succeeded
+        self._give_up_at: dict[str, float] = {}  # endpoints, and from when on they count as such that will never answer
 
     @property
     def endpoint(self) -> str:
-        return self.endpoints[self._place]
+        return self.endpoints[self._index]
 
-    def failed(self, endpoint: str, time: float, patience: float = math.inf) -> None:
+    def failed(self, endpoint: str, time: float, give_up_after: float = math.inf) -> None:
         """The next endpoint's turn; after each round a pause. patience: the failure's."""
-        self.proven = ""
-        if patience == math.inf:
-            self._shut.pop(endpoint, None)
+        self.last_working = ""
+        if give_up_after == math.inf:
+            self._give_up_at.pop(endpoint, None)
         else:
-            self._shut[endpoint] = min(self._shut.get(endpoint, math.inf), time + patience)
+            self._give_up_at[endpoint] = min(self._give_up_at.get(endpoint, math.inf), time + give_up_after)
         if endpoint not in self.endpoints:  # an address that the cluster gave
-            self.unfit(endpoint, time)
+            self.avoid(endpoint, time)
             return
         self._failures += 1
-        self._place = (self.endpoints.index(endpoint) + 1) % len(self.endpoints)
-        turn, place = divmod(self._failures, len(self.endpoints))
-        self.not_before = time + (self._backoff(turn) if place == 0 else 0.0)
+        self._index = (self.endpoints.index(endpoint) + 1) % len(self.endpoints)
+        round_number, place = divmod(self._failures, len(self.endpoints))
+        self.not_before = time + (self._backoff(round_number) if place == 0 else 0.0)
 
-    def returned(self, time: float) -> None:
+    def reconnecting(self, time: float) -> None:
         """The same endpoint is to be asked again, by another connection; the second time after a pause."""
-        self.proven = ""
-        self.not_before = time + (self._backoff(self._returns) if self._returns else 0.0)
-        self._returns += 1
+        self.last_working = ""
+        self.not_before = time + (self._backoff(self._reconnects) if self._reconnects else 0.0)
+        self._reconnects += 1
 
-    def is_shut(self, time: float) -> bool:
+    def is_hopeless(self, time: float) -> bool:
         """Whether no endpoint will answer, as far as their failures tell."""
-        return all(self._shut.get(endpoint, math.inf) <= time for endpoint in self.endpoints)
+        return all(self._give_up_at.get(endpoint, math.inf) <= time for endpoint in self.endpoints)
 
-    def unfit(self, endpoint: str, time: float) -> None:
+    def avoid(self, endpoint: str, time: float) -> None:
         """The leader does not answer there."""
-        self._unfit[endpoint] = time + UNFIT_S
+        self._avoid_until[endpoint] = time + AVOID_S
 
     def rested(self) -> None:
         """Nobody has asked for anything for a while: the next call does not wait for the pause of those before."""
@@ -71,11 +71,11 @@ class Route:
         self.not_before = 0.0
 
     def succeeded(self, endpoint: str) -> None:
-        self.proven = endpoint
-        self._failures = self._returns = 0
-        self._shut.pop(endpoint, None)
+        self.last_working = endpoint
+        self._failures = self._reconnects = 0
+        self._give_up_at.pop(endpoint, None)
         if endpoint in self.endpoints:
-            self._place = self.endpoints.index(endpoint)
+            self._index = self.endpoints.index(endpoint)
 
     def leader(self, address: str, time: float) -> str | None:
         """The endpoint to move to, for a client that is elsewhere. It counts as a move."""
@@ -83,11 +83,11 @@ class Route:
             endpoint = parse_endpoint(address)
         except InvalidArgument:
             return None
-        if time < self._moved + MOVE_PAUSE_S or time < self._unfit.get(endpoint, time):
+        if time < self._moved + MOVE_PAUSE_S or time < self._avoid_until.get(endpoint, time):
             return None
         self._moved = time
         return endpoint
 
-    def _backoff(self, turn: int) -> float:
-        longest: float = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(turn - 1, 10))
-        return longest * (0.5 + 0.5 * self.chance())
+    def _backoff(self, round_number: int) -> float:
+        longest: float = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(round_number - 1, 10))
+        return longest * (0.5 + 0.5 * self.rng())

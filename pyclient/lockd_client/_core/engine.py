@@ -16,17 +16,26 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from lockd_client._config.credentials import Credentials
-from lockd_client._core.cluster_survey import Surveying
+from lockd_client._core.cluster_survey import ClusterSurvey
 from lockd_client._core.clusters import Clusters
-from lockd_client._core.endpoint_picker import Route
-from lockd_client._core.links import Action, Ask, HangUp, Links
-from lockd_client._core.operation import CONNECT_S, KEEPING_S, PING_S, Answer, Link, LinkState, Operation, nobody
+from lockd_client._core.endpoint_picker import EndpointPicker
+from lockd_client._core.links import Action, CancelCall, Links, UnaryCall
+from lockd_client._core.operation import (
+    CONNECT_S,
+    PING_S,
+    RENEWAL_ATTEMPT_MIN_S,
+    Answer,
+    Link,
+    LinkState,
+    Operation,
+    ignore_result,
+)
 from lockd_client._core.recovery import Done
-from lockd_client._core.renewals import Renewals
-from lockd_client._core.request_ids import CLIENT_BYTES, Requests
+from lockd_client._core.renewals import LeaseRenewer
+from lockd_client._core.request_ids import CLIENT_BYTES, RequestIds
 from lockd_client._core.retry import ATTEMPT_S, NO_LEADER, Failure, Repeat
 from lockd_client._rpc import calls, methods
-from lockd_client._rpc.calls import Call, Gone
+from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown
 from lockd_client.proto import lockd_pb2
 
@@ -38,7 +47,7 @@ MESSAGE_BYTES = 256 * 1024  # above which no operation is added to it
 _TAKING = (methods.LOCK, methods.LOCK_BY_NAME)
 
 
-class Engine(Surveying):
+class Engine(ClusterSurvey):
     """endpoints: at least one. credentials: the one thing here that reads files. timeout: seconds, of a call that names
     none. chance: 0 to 1. random_bytes: for this client's part of its request ids.
     """
@@ -49,12 +58,12 @@ class Engine(Surveying):
         credentials: Credentials,
         *,
         timeout: float,
-        chance: Callable[[], float],
+        rng: Callable[[], float],
         random_bytes: Callable[[int], bytes] = os.urandom,
     ) -> None:
         self.timeout = timeout
-        self.links = Links(Route(endpoints, chance), credentials)
-        self.leases = Renewals(self.submit)
+        self.links = Links(EndpointPicker(endpoints, rng), credentials)
+        self.leases = LeaseRenewer(self.submit)
         self.clusters = Clusters(endpoints, timeout)
         self._probes = []
         self._replaced_at = -math.inf
@@ -63,11 +72,11 @@ class Engine(Surveying):
         self.is_paused = False
         self.is_ending = False  # it is about to be closed
         self._random_bytes = random_bytes
-        self._requests = Requests(random_bytes(CLIENT_BYTES))
+        self._requests = RequestIds(random_bytes(CLIENT_BYTES))
         self._clock: tuple[int, float] | None = None  # the last clock_ms, and when it was seen
         self._operations: dict[Operation, None] = {}  # without a result, in the order of their making
         self._queue: deque[Operation] = deque()  # until there is a link, or a clock, or their pause is over
-        self._asked: dict[int, Operation] = {}  # by key, those in flight as unary calls
+        self._unary_calls: dict[int, Operation] = {}  # by key, those in flight as unary calls
 
     @property
     def alarm(self) -> float:
@@ -93,32 +102,32 @@ class Engine(Surveying):
             self._ask(operation, None, time)
         elif self.is_paused or self._queue or not self._send(operation, time):
             self._queue.append(operation)
-            self._pump(time)
+            self._dispatch(time)
         return operation
 
     def background(self, call: Call[Any], time: float) -> Operation:
         """A call for which nobody waits. Where it names no timeout, it is tried for BACKGROUND_S."""
         if call.timeout is None:
             call.timeout = BACKGROUND_S
-        operation = self.submit(call, nobody, time)
+        operation = self.submit(call, ignore_result, time)
         operation.is_background = True
         return operation
 
     def abandon(self, operation: Operation, time: float) -> None:
         """The caller does not wait any more, or does not take the answer. What then happens is said by `call.gone`."""
-        gone, result = operation.call.gone, operation.result
+        on_abandon, result = operation.call.on_abandon, operation.result
         if result is not None:
-            if gone is Gone.CANCEL and isinstance(result, Answer) and result.message.acquired:
+            if on_abandon is OnAbandon.CANCEL and isinstance(result, Answer) and result.message.acquired:
                 self.background(calls.unlock(result.message.token).issued_at(result.sent), time)
             return
-        operation.done = nobody
+        operation.done = ignore_result
         operation.is_background = True
-        if gone is Gone.FINISH:
+        if on_abandon is OnAbandon.FINISH:
             operation.last = max(operation.last, time + BACKGROUND_S)
             operation.deadline = max(operation.deadline, operation.last)
             return
-        operation.doubt.in_doubt |= operation.key != 0 and operation.call.repeat is not Repeat.READ
-        self._finish(operation, operation.doubt.exhausted(), time)
+        operation.attempt_log.in_doubt |= operation.key != 0 and operation.call.repeat is not Repeat.READ
+        self._finish(operation, operation.attempt_log.exhausted(), time)
 
     @property
     def unfinished(self) -> Collection[Operation]:
@@ -152,27 +161,27 @@ class Engine(Surveying):
             link.wants_ping, link.ping_key = False, next(self.links.keys)
             request.operations.add(id=link.ping_key, status=lockd_pb2.StatusRequest())
         outbox, size, operations = link.outbox, 0, request.operations
-        requests: Requests | None = self._requests
+        requests: RequestIds | None = self._requests
         for _ in range(0 if self.is_paused else min(len(outbox), OPERATIONS_MAX - len(operations))):
             operation, wire = outbox.popleft(), operations.add()
             wire.id = key = next(self.links.keys)
             wire.timeout_ms = operation.node_timeout_ms(time)
             link.flying[key] = operation
             message = getattr(wire, operation.call.method.field)
-            operation.leave(message, key, time, link.edition, requests)
+            operation.write_attempt(message, key, time, link.credentials_version, requests)
             if operation.request is not None:
                 requests = None  # once in a message is enough
             if outbox and (size := size + message.ByteSize()) >= MESSAGE_BYTES:
                 break
         if not operations:
             return None
-        self._alarm = min(self._alarm, time + min(ATTEMPT_S, CONNECT_S, KEEPING_S))
+        self._alarm = min(self._alarm, time + min(ATTEMPT_S, CONNECT_S, RENEWAL_ATTEMPT_MIN_S))
         return request
 
     def received(self, link: Link, response: lockd_pb2.StreamResponse, time: float) -> None:
         if link not in self.links.all:
             return
-        link.heard = time
+        link.last_response = time
         is_first = True
         for result in response.results[:]:
             operation, what = link.flying.get(result.id), result.WhichOneof("what")
@@ -193,15 +202,15 @@ class Engine(Surveying):
         if leader and leader != link.endpoint:
             self.links.prefer(link, leader, time)
         if link.state is LinkState.DRAINING:
-            self.links.tidy(link)
+            self.links.close_if_idle(link)
 
     def returned(self, key: int, result: Any, time: float) -> None:
         """How a unary call ended: with its message, or a Failure."""
-        operation = self._asked.pop(key, None)
+        operation = self._unary_calls.pop(key, None)
         if operation is None:
-            link = self.links.asked(key)
+            link = self.links.by_ping_key(key)
             if link is not None:
-                self._status_came(link, result, time)
+                self._on_status(link, result, time)
         elif isinstance(result, Failure):
             self._failed(operation, result, time)
         else:
@@ -223,7 +232,7 @@ class Engine(Surveying):
         for link in self.links.all:
             if link.outbox:
                 self.links.actions.append(link)
-        self._pump(time)
+        self._dispatch(time)
 
     def disconnect(self, time: float) -> None:
         """All links break; calls go out again on others."""
@@ -231,8 +240,8 @@ class Engine(Surveying):
         self._end_probes(time)
         for link in list(self.links.all):
             broke = Failure(endpoint=link.endpoint, code="CANCELLED", details="the client closed the connection")
-            self._take_back(self.links.drop(link), broke, time)
-        self._pump(time)
+            self._requeue(self.links.drop(link), broke, time)
+        self._dispatch(time)
 
     def close(self, time: float) -> None:
         """All calls end with ClientClosed; no lease is looked after any more."""
@@ -244,30 +253,30 @@ class Engine(Surveying):
         self._queue.clear()
         self.disconnect(time)
 
-    def start_over(self) -> None:
+    def reset_after_fork(self) -> None:
         """In a child after a fork: the parent's leases are lost here, its calls and its links are not the child's."""
         for lease in self.leases.take_all():
-            lease.is_foreign = True
+            lease.is_inherited = True
             lease.lose()
-        self.links = Links(Route(self.links.route.endpoints, self.links.route.chance), self.links.credentials)
-        self._requests = Requests(self._random_bytes(CLIENT_BYTES))
+        self.links = Links(EndpointPicker(self.links.route.endpoints, self.links.route.rng), self.links.credentials)
+        self._requests = RequestIds(self._random_bytes(CLIENT_BYTES))
         self.clusters.abandon_survey()
         self._probes.clear()
         self._operations.clear()
         self._queue.clear()
-        self._asked.clear()
+        self._unary_calls.clear()
         self.is_paused = False
         self._alarm = math.inf
 
     # ---- sending
 
-    def _pump(self, time: float) -> None:
+    def _dispatch(self, time: float) -> None:
         """Sends what can be sent, and opens a link where one is needed."""
         while self._queue and self._queue[0].result is not None:
             self._queue.popleft()  # nobody needs a link for it any more
         if self.is_paused or self.is_closed or not self._queue:
             return
-        self.links.want(time)
+        self.links.ensure_link(time)
         if self.links.ready is None:
             opens = self.links.route.not_before if self.links.current is None else time + CONNECT_S
             self._alarm = min(self._alarm, opens)
@@ -309,14 +318,14 @@ class Engine(Surveying):
     def _ask(self, operation: Operation, link: Link | None, time: float) -> None:
         """Sends a call as a unary one. link: None where the call names the endpoint itself."""
         call, credentials, key = operation.call, self.links.credentials, next(self.links.keys)
-        self._asked[key] = operation
+        self._unary_calls[key] = operation
         message = call.method.request()
-        operation.leave(message, key, time, credentials.edition if link else credentials.look(), self._requests)
+        operation.write_attempt(message, key, time, credentials.edition if link else credentials.look(), self._requests)
         if call.wait:
             operation.park()  # no word will tell that a node has queued it
         timeout = operation.unary_timeout(time, len(self.links.route.endpoints)) if link else operation.timeout
         endpoint, cluster_id = (link.endpoint, self.clusters.id) if link else (call.endpoint, "")
-        self.links.actions.append(Ask(key, endpoint, call.method, message, timeout, cluster_id))
+        self.links.actions.append(UnaryCall(key, endpoint, call.method, message, timeout, cluster_id))
 
     # ---- answers
 
@@ -324,12 +333,12 @@ class Engine(Surveying):
         """The answer to a ping, an error, or that of a call whose caller has gone."""
         key, is_error = result.id, result.WhichOneof("what") == "error"
         if key == link.ping_key:
-            self._status_came(link, link.failure(result.error) if is_error else result.status, time)
+            self._on_status(link, link.failure(result.error) if is_error else result.status, time)
         elif is_error and key in link.flying:
             self._failed(link.flying.pop(key), link.failure(result.error), time)
 
-    def _status_came(self, link: Link, result: lockd_pb2.StatusResponse | Failure, time: float) -> None:
-        link.heard = time
+    def _on_status(self, link: Link, result: lockd_pb2.StatusResponse | Failure, time: float) -> None:
+        link.last_response = time
         status = None if isinstance(result, Failure) else result
         if isinstance(result, Failure) and result.code != "UNIMPLEMENTED":
             self._give_up(link, result, time)
@@ -338,9 +347,9 @@ class Engine(Surveying):
             if not self._admit(link, status, time):
                 return
             self._clock = (status.clock_ms, time)
-        if self.links.status_came(link, status, time):
+        if self.links.on_status(link, status, time):
             self._conclude_if_due(time)
-            self._pump(time)
+            self._dispatch(time)
         else:
             details = "the node has been without a leader for a while"
             no_leader = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=NO_LEADER, details=details)
@@ -351,8 +360,8 @@ class Engine(Surveying):
         if link is not None:  # A call to a named endpoint may have been answered by another cluster.
             if operation.call.method.field:
                 self._clock = (message.clock_ms, time)
-            link.heard = time
-            if link is self.links.current and link.endpoint != self.links.route.proven:
+            link.last_response = time
+            if link is self.links.current and link.endpoint != self.links.route.last_working:
                 self.links.route.succeeded(link.endpoint)
                 if self.clusters.expects_id:  # A new cluster has its ID by the time that it answers calls.
                     self.links.ask_status(link, time)
@@ -362,23 +371,23 @@ class Engine(Surveying):
         """A call has ended, wherever it is."""
         self._operations.pop(operation, None)
         link, key, request = operation.link, operation.key, operation.request
-        if self._asked and self._asked.pop(key, None) is not None:
-            self.links.actions.append(HangUp(key))
+        if self._unary_calls and self._unary_calls.pop(key, None) is not None:
+            self.links.actions.append(CancelCall(key))
         elif link is not None:
             if key:
                 link.flying.pop(key, None)
             else:
                 link.outbox.remove(operation)
             if link.state is LinkState.DRAINING:
-                self.links.tidy(link)
+                self.links.close_if_idle(link)
         is_unknown = False
         if not isinstance(result, Answer):
-            self.links.outlook.explain(result, operation.began)
+            self.links.quorum_hint.explain(result, operation.began)
             result = self._explained(result, operation)
             is_unknown = isinstance(result, OutcomeUnknown)
         operation.result, operation.ended = result, time
         if request is not None and not self.is_closed:
-            if is_unknown and operation.call.gone is Gone.CANCEL:
+            if is_unknown and operation.call.on_abandon is OnAbandon.CANCEL:
                 self._undo(request, time)
             elif request.client == self._requests.client:
                 if is_unknown:

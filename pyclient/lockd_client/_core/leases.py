@@ -17,10 +17,10 @@ from lockd_client._rpc.calls import Call
 from lockd_client.values import RenewAnswer, State
 
 Listener = Callable[[State], None]
-Ends = Callable[[], list[Call[Any]]]
+CleanupCalls = Callable[[], list[Call[Any]]]
 
 RENEWALS_PER_TTL = 3
-PAUSES_PER_TTL = 10  # after a renewal that failed, another this part of a ttl later
+RETRIES_PER_TTL = 10  # after a renewal that failed, another this part of a ttl later
 
 
 class Lease:
@@ -51,12 +51,12 @@ class Lease:
         self.is_renewing = False
         self.is_stalled = False  # a renewal was due, and no progress had been reported
         self.is_lost = False
-        self.is_foreign = False  # it is the process's from which this one was forked
-        self._forsaken: deque[Ends] = deque()
-        self._ending: deque[tuple[float, Ends]] = deque()  # from when on
+        self.is_inherited = False  # it is the process's from which this one was forked
+        self._abandoned: deque[CleanupCalls] = deque()
+        self._ending: deque[tuple[float, CleanupCalls]] = deque()  # from when on
         self._progress_within = progress_within
         self._progressed = sent
-        self._told = State.CONNECTED
+        self._notified_state = State.CONNECTED
         self._listeners: dict[int, Listener] = {}
         self._listener_ids = count()
 
@@ -64,15 +64,15 @@ class Lease:
         """Seconds, never below 0; 0 where it is lost."""
         return 0.0 if self.is_lost else max(0.0, self.deadline - time)
 
-    def has_passed(self, time: float) -> bool:
+    def has_expired(self, time: float) -> bool:
         return self.is_lost or time >= self.deadline
 
     def state(self, time: float) -> State:
-        if self.has_passed(time):
+        if self.has_expired(time):
             return State.LOST
         return State.SUSPENDED if self.renews and time >= self.deadline - self._third else State.CONNECTED
 
-    def is_short(self, time: float) -> bool:
+    def is_expiring(self, time: float) -> bool:
         """Whether it is to be renewed before anybody is told of it."""
         return self.is_lost or self.deadline - time < self._third
 
@@ -85,12 +85,12 @@ class Lease:
 
     def renewed(self, answer: RenewAnswer, time: float) -> bool:
         """False where it is lost: the answer came too late, or says so."""
-        if self.has_passed(time) or not answer.renewed:
+        if self.has_expired(time) or not answer.renewed:
             return False
-        self.report(answer)
+        self.extend(answer)
         return True
 
-    def report(self, answer: RenewAnswer) -> None:
+    def extend(self, answer: RenewAnswer) -> None:
         """Takes in an answer to a renewal. Works after the deadline too, for a lease that nobody was told of yet."""
         self.deadline = max(self.deadline, answer.deadline)
         self.next_renewal = max(self.next_renewal, answer.sent + self._third)
@@ -107,19 +107,19 @@ class Lease:
         return not self.is_stalled
 
     def postpone(self, time: float) -> None:
-        self.next_renewal = time + self.ttl / PAUSES_PER_TTL
+        self.next_renewal = time + self.ttl / RETRIES_PER_TTL
 
     def lose(self) -> None:
         """Tells the listeners, once."""
         if not self.is_lost:
             self.is_lost = True
-            self._tell(State.LOST)
+            self._notify(State.LOST)
 
-    def tell(self, time: float) -> None:
+    def notify(self, time: float) -> None:
         """Tells the listeners if the state has changed since they were told last. lose() tells them of a loss."""
         state = self.state(time)
-        if state not in (self._told, State.LOST):
-            self._tell(state)
+        if state not in (self._notified_state, State.LOST):
+            self._notify(state)
 
     def listen(self, listener: Listener) -> Callable[[], None]:
         """listener: called when the state changes, under whatever guards the lease; it must not block. Returns what
@@ -129,19 +129,19 @@ class Lease:
         self._listeners[key] = listener
         return lambda: self._listeners.pop(key, None) and None
 
-    def forsake(self, ends: Ends) -> None:
+    def abandon(self, ends: CleanupCalls) -> None:
         """Of a session's: nobody has what `ends` ends any more, which from now on is as if it had a lease of its own
         that is not renewed. At any moment, in any thread: inside a reading of the clock, too.
         """
-        self._forsaken.append(ends)
+        self._abandoned.append(ends)
 
-    def end_forsaken(self, time: float) -> list[Call[Any]]:
+    def release_abandoned(self, time: float) -> list[Call[Any]]:
         """The calls that release what was forsaken a ttl ago."""
         found: list[Call[Any]] = []
         while self._ending and self._ending[0][0] <= time:
             found += self._ending.popleft()[1]()
-        while self._forsaken:
-            self._ending.append((time + self.ttl, self._forsaken.popleft()))
+        while self._abandoned:
+            self._ending.append((time + self.ttl, self._abandoned.popleft()))
         return found
 
     def due(self) -> float:
@@ -150,11 +150,11 @@ class Lease:
         if self.renews:
             if not (self.is_renewing or self.is_stalled):
                 due = min(due, self.next_renewal)
-            if self._told is State.CONNECTED:
+            if self._notified_state is State.CONNECTED:
                 due = min(due, self.deadline - self._third)
         return due
 
-    def _tell(self, state: State) -> None:
-        self._told = state
+    def _notify(self, state: State) -> None:
+        self._notified_state = state
         for listener in list(self._listeners.values()):
             listener(state)

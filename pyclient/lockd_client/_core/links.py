@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from lockd_client._config.credentials import LOOK_S, Credentials
+from lockd_client._config.credentials import RELOAD_S, Credentials
 from lockd_client._config.endpoints import has_name
-from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.operation import CONNECT_S, LinkState, Operation
 from lockd_client._core.operation import Link as Link  # reexport
-from lockd_client._core.quorum_hint import Outlook
+from lockd_client._core.quorum_hint import QuorumHint
 from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client._rpc import methods
 from lockd_client._rpc.methods import Method
@@ -50,7 +50,7 @@ class Replace:
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class UnaryCall:
     """Begin a unary call. timeout: seconds; None: as long as it takes. cluster_id: empty if any cluster will do."""
 
     key: int
@@ -62,7 +62,7 @@ class Ask:
 
 
 @dataclass(frozen=True, slots=True)
-class HangUp:
+class CancelCall:
     """End a unary call that nobody waits for."""
 
     key: int
@@ -75,25 +75,25 @@ class Warn:
     message: str
 
 
-Action = Link | Open | Close | Replace | Ask | HangUp | Warn
+Action = Link | Open | Close | Replace | UnaryCall | CancelCall | Warn
 """What a transport has to do. A link: there is something to be written to its stream."""
 
 
 class Links:
     """Which links there are, and which of them takes new calls."""
 
-    def __init__(self, route: Route, credentials: Credentials) -> None:
+    def __init__(self, route: EndpointPicker, credentials: Credentials) -> None:
         self.route = route
         self.credentials = credentials
         self.actions: list[Action] = []
         self.current: Link | None = None
-        self.better: Link | None = None  # to the leader, not answering yet
+        self.standby: Link | None = None  # to the leader, not answering yet
         self.all: dict[Link, None] = {}  # all that are not broken, in the order of their opening
         self.keys = count(1)
-        self.outlook = Outlook()
+        self.quorum_hint = QuorumHint()
         self._no_stream: set[str] = set()
-        self._back_to = ""  # the endpoint of the next link, where it is not its turn
-        self._look_at = 0.0
+        self._reconnect_to = ""  # the endpoint of the next link, where it is not its turn
+        self._reload_at = 0.0
         self._refresh_at = 0.0
         self._warm_up_at = 0.0
 
@@ -103,25 +103,30 @@ class Links:
         link = self.current
         return link if link is not None and link.state is LinkState.OPEN else None
 
-    def want(self, time: float) -> None:
+    def ensure_link(self, time: float) -> None:
         """Opens a link if there is none, unless the pause after a failure is not over."""
         if self.current is None and time >= self.route.not_before:
-            endpoint, self._back_to = self._back_to or self.route.endpoint, ""
-            if self.better is not None and self.better.endpoint == endpoint:
-                self.current, self.better = self.better, None
+            endpoint, self._reconnect_to = self._reconnect_to or self.route.endpoint, ""
+            if self.standby is not None and self.standby.endpoint == endpoint:
+                self.current, self.standby = self.standby, None
             else:
                 self.current = self._open(endpoint, time)
 
     def refresh(self, time: float, *, may_open: bool) -> None:
         """Sees to it that a link with the present credentials takes over. To be called from time to time."""
-        if not self.credentials.has_files or time < self._look_at:
+        if not self.credentials.has_files or time < self._reload_at:
             return
-        self._look_at = time + LOOK_S
-        edition, link = self.credentials.look(), self.ready
-        if link is None or link.edition >= edition or self.better is not None or time < self._refresh_at:
+        self._reload_at = time + RELOAD_S
+        credentials_version, link = self.credentials.look(), self.ready
+        if (
+            link is None
+            or link.credentials_version >= credentials_version
+            or self.standby is not None
+            or time < self._refresh_at
+        ):
             return
         if may_open:
-            self.better = self._open(link.endpoint, time)
+            self.standby = self._open(link.endpoint, time)
 
     def ask_status(self, link: Link, time: float) -> None:
         if link.ping_key or link.wants_ping or link.state is LinkState.BROKEN:
@@ -132,55 +137,57 @@ class Links:
             self.actions.append(link)
         else:
             link.ping_key = next(self.keys)
-            self.actions.append(Ask(link.ping_key, link.endpoint, methods.STATUS, lockd_pb2.StatusRequest(), CONNECT_S))
+            self.actions.append(
+                UnaryCall(link.ping_key, link.endpoint, methods.STATUS, lockd_pb2.StatusRequest(), CONNECT_S)
+            )
 
-    def status_came(self, link: Link, status: lockd_pb2.StatusResponse | None, time: float) -> bool:
+    def on_status(self, link: Link, status: lockd_pb2.StatusResponse | None, time: float) -> bool:
         """None: the node answered that it knows no such question. False where the link is to be given up: its node has
         been without a leader for a while.
         """
         link.ping_key = 0
         if link.state is LinkState.OPENING:
             link.state = LinkState.OPEN
-            if link is self.better:
+            if link is self.standby:
                 self._move(link)
         if status is None:
             return True
-        self.outlook.heard(link.endpoint, status, time)
+        self.quorum_hint.update(link.endpoint, status, time)
         link.leaderless = 0 if status.leader_id else link.leaderless + 1
         if status.leader_address:
-            link.leads_as = status.leader_address if status.leader_id == status.node_id else ""
+            link.leader_address = status.leader_address if status.leader_id == status.node_id else ""
             self.prefer(link, status.leader_address, time)
         return link.leaderless < LEADERLESS_MAX or len(self.route.endpoints) == 1
 
     def prefer(self, link: Link, leader_address: str, time: float) -> None:
         """A node said where the leader serves clients."""
-        if link is not self.current or link.state is not LinkState.OPEN or self.better is not None:
+        if link is not self.current or link.state is not LinkState.OPEN or self.standby is not None:
             return
-        if leader_address in (link.endpoint, link.leads_as):
+        if leader_address in (link.endpoint, link.leader_address):
             return
-        link.leads_as = ""
+        link.leader_address = ""
         endpoint = self.route.leader(leader_address, time)
-        if endpoint is not None and endpoint != link.endpoint and self.credentials.suits(endpoint):
-            self.better = self._open(endpoint, time)
+        if endpoint is not None and endpoint != link.endpoint and self.credentials.may_send_to(endpoint):
+            self.standby = self._open(endpoint, time)
 
-    def broke(self, link: Link, failure: Failure, time: float) -> list[Operation]:
+    def on_failure(self, link: Link, failure: Failure, time: float) -> list[Operation]:
         """Returns what was on it. The next link is another node's turn, or the same without Stream, or by another
         connection.
         """
-        if failure.is_silence:
+        if failure.is_unresponsive:
             self.actions.append(Replace(link.endpoint))
         if failure.reason == RECONNECT:
-            self.come_back(link, time)
+            self.reconnect(link, time)
         elif link.is_stream and failure.code == "UNIMPLEMENTED" and not failure.reason:
             self._no_stream.add(link.endpoint)
-        elif link is self.better:
+        elif link is self.standby:
             if self.current is not None and link.endpoint == self.current.endpoint:
                 self._refresh_at = time + REFRESH_PAUSE_S
             else:
-                self.route.unfit(link.endpoint, time)
+                self.route.avoid(link.endpoint, time)
         elif link is self.current:
             self.route.failed(link.endpoint, time, failure.patience)
-            if failure.is_silence and link.state is LinkState.OPENING and has_name(link.endpoint):
+            if failure.is_unresponsive and link.state is LinkState.OPENING and has_name(link.endpoint):
                 self._warm_up(time, but=(link.endpoint, self.route.endpoint))
         return self.drop(link)
 
@@ -196,13 +203,13 @@ class Links:
         for endpoint in self.route.endpoints:
             if endpoint not in but and has_name(endpoint):
                 request = lockd_pb2.StatusRequest()
-                self.actions.append(Ask(next(self.keys), endpoint, methods.STATUS, request, CONNECT_S))
+                self.actions.append(UnaryCall(next(self.keys), endpoint, methods.STATUS, request, CONNECT_S))
 
-    def come_back(self, link: Link, time: float) -> None:
+    def reconnect(self, link: Link, time: float) -> None:
         """Has the next link go to the same node, if this is the link that takes new calls."""
         if link is self.current:
-            self._back_to = link.endpoint
-            self.route.returned(time)
+            self._reconnect_to = link.endpoint
+            self.route.reconnecting(time)
 
     def drop(self, link: Link) -> list[Operation]:
         """Ends a link. Returns the calls that were on it."""
@@ -210,8 +217,8 @@ class Links:
         self.all.pop(link, None)
         if link is self.current:
             self.current = None
-        if link is self.better:
-            self.better = None
+        if link is self.standby:
+            self.standby = None
         if link.is_stream:
             self.actions.append(Close(link))
         back = [*link.flying.values(), *link.outbox]
@@ -219,7 +226,7 @@ class Links:
         link.outbox.clear()
         return back
 
-    def turn_away(self, link: Link, time: float) -> list[Operation]:
+    def fail_over(self, link: Link, time: float) -> list[Operation]:
         """From a node that failed a call, to the next; what is on its stream goes along. With one node there is
         nowhere to go.
         """
@@ -228,7 +235,7 @@ class Links:
             return []
         return self.drop(link)
 
-    def tidy(self, link: Link) -> None:
+    def close_if_idle(self, link: Link) -> None:
         """A link that drains is closed once it has come to its end."""
         if link.is_idle:
             self.drop(link)
@@ -241,25 +248,27 @@ class Links:
         if link is None:
             if is_long and endpoint:
                 self.actions.append(Replace(endpoint))
-        elif link in self.all and link.heard <= sent:
+        elif link in self.all and link.last_response <= sent:
             if is_long:
-                return link.silence(sent, time)
+                return link.timeout_failure(sent, time)
             self.ask_status(link, time)
         return None
 
-    def asked(self, key: int) -> Link | None:
+    def by_ping_key(self, key: int) -> Link | None:
         """The link that asked a question by this unary call."""
         return next((link for link in self.all if key == link.ping_key), None)
 
     def due(self) -> Iterable[float]:
         found = [link.due() for link in self.all]
         if found and self.credentials.has_files:
-            found.append(self._look_at)
+            found.append(self._reload_at)
         return found
 
     def _open(self, endpoint: str, time: float) -> Link:
-        edition = self.credentials.look()
-        link = Link(endpoint, is_stream=endpoint not in self._no_stream, time=time, edition=edition)
+        credentials_version = self.credentials.look()
+        link = Link(
+            endpoint, is_stream=endpoint not in self._no_stream, time=time, credentials_version=credentials_version
+        )
         self.all[link] = None
         if link.is_stream:
             self.actions.append(Open(link))
@@ -267,7 +276,7 @@ class Links:
         return link
 
     def _move(self, link: Link) -> None:
-        previous, self.current, self.better = self.current, link, None
+        previous, self.current, self.standby = self.current, link, None
         if previous is not None:
             previous.state = LinkState.DRAINING
-            self.tidy(previous)
+            self.close_if_idle(previous)

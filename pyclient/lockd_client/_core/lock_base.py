@@ -2,13 +2,13 @@
 
 from collections.abc import Callable
 
-from lockd_client._core.lock_state import Holding
-from lockd_client._core.session_state import SessionHold
+from lockd_client._core.lock_state import LockState
+from lockd_client._core.session_state import SessionState
 from lockd_client.values import State
 
 
 class _Lock:
-    _holding: Holding
+    _holding: LockState
     _agent: Callable[[], str]
 
     @property
@@ -81,7 +81,7 @@ class _Lock:
 
 
 class _Session:
-    hold: SessionHold
+    hold: SessionState
 
     @property
     def id(self) -> int:

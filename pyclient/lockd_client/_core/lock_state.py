@@ -14,10 +14,10 @@ from lockd_client._core.engine import Engine
 from lockd_client._core.leases import Lease
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.retry import WITHDRAWN, Repeat
-from lockd_client._core.session_state import Driver, SessionHold, Watched, lengthened
+from lockd_client._core.session_state import Driver, LeaseOwner, SessionState, renew_if_short
 from lockd_client._rpc import calls, methods, translate
 from lockd_client._rpc.arguments import build, check_type, milliseconds, rename, seconds, wrong_type
-from lockd_client._rpc.calls import Call, Gone, default_owner
+from lockd_client._rpc.calls import Call, OnAbandon, default_owner
 from lockd_client._rpc.calls import Flow as Flow
 from lockd_client.clock import deadline_of, now
 from lockd_client.errors import (
@@ -39,7 +39,7 @@ FOREVER_MS = -1  # of a wait
 WAIT_MS_MAX = 2**63 - 1
 
 
-class Wants:
+class LockSpec:
     """What a Lock asks for. names: with `shared` each. ttl: seconds; not used where a session carries the hold."""
 
     def __init__(
@@ -61,7 +61,7 @@ class Wants:
         name, shared = names[0] if len(names) == 1 else ("", False)
         if name is None:
             raise wrong_type("name", "a str", name)
-        self._same = build(
+        self._template = build(
             lockd_pb2.LockRequest,
             name=name,
             mode=translate.mode_message(shared),
@@ -72,14 +72,14 @@ class Wants:
             lock_delay_ms=milliseconds(seconds(lock_delay, "lock_delay")) if lock_delay != 0 else 0,
         )
         if len(names) > 1:
-            self._same.wants.extend(build(lockd_pb2.Want, name=n, mode=translate.mode_message(s)) for n, s in names)
+            self._template.wants.extend(build(lockd_pb2.Want, name=n, mode=translate.mode_message(s)) for n, s in names)
         if metadata:
             self.message()  # whoever makes a lock is told at once what cannot be sent
 
     def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
         """Raises InvalidArgument."""
         message = lockd_pb2.LockRequest()
-        message.CopyFrom(self._same)
+        message.CopyFrom(self._template)
         if self._owner is None:
             message.owner = default_owner()
         if self._metadata:
@@ -93,14 +93,14 @@ class Wants:
 
 
 def lock(
-    wants: Wants,
+    wants: LockSpec,
     *,
     session_id: int = 0,
     agent: str = "",
     wait: float = 0.0,
     request: RequestId | None = None,
     timeout: float | None = None,
-    gone: Gone = Gone.DROP,
+    on_abandon: OnAbandon = OnAbandon.DROP,
 ) -> Call[LockAnswer]:
     check_type(request, RequestId, "request")
     message = wants.message(session_id=session_id, agent=agent, wait=wait)
@@ -113,7 +113,7 @@ def lock(
         request=request,
         wait=wait,
         timeout=timeout,
-        gone=gone,
+        on_abandon=on_abandon,
     )
 
 
@@ -149,10 +149,10 @@ class Grant:
     sent: float
 
 
-def take(wants: Wants, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
+def acquire_call(wants: LockSpec, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
     """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
     message = wants.message(session_id, agent, wait)
-    return Call(methods.LOCK, message, _grant, Repeat.SAFE, identified=True, wait=wait, gone=Gone.CANCEL)
+    return Call(methods.LOCK, message, _grant, Repeat.SAFE, identified=True, wait=wait, on_abandon=OnAbandon.CANCEL)
 
 
 def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
@@ -161,7 +161,7 @@ def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
     return Grant(message.token, deadline_of(sent, message.lease_remaining_ms / 1000, message.waited_ms / 1000), sent)
 
 
-def taken_at_once(wants: Wants, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
+def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
     """A lock that is taken, or not, without waiting. request: that of an earlier call, to learn what became of it."""
     tries = 1
     while True:
@@ -183,17 +183,17 @@ def checked_progress(within: float | timedelta | None, *, renews: bool) -> float
     return seconds(within, "progress_within", allow_zero=False, allow_infinity=True)
 
 
-class Holding(Watched):
+class LockState(LeaseOwner):
     """One hold at a time, of one lock or of a set."""
 
     def __init__(
         self,
         driver: Driver,
-        wants: Wants,
+        wants: LockSpec,
         *,
         auto_renew: bool,
         signal: Callable[[bool], object],
-        session: Callable[[], Flow[SessionHold]] | None = None,
+        session: Callable[[], Flow[SessionState]] | None = None,
         progress_within: float = math.inf,
     ) -> None:
         """session: a flow that answers the session to hold it in; None: a lease of its own."""
@@ -205,8 +205,8 @@ class Holding(Watched):
         self._auto_renew = auto_renew
         self._progress_within = progress_within
         self._session = session
-        self._in_the_clients = False
-        self._is_gone = False  # the hold ended, its session did not
+        self._in_managed_session = False
+        self._has_ended = False  # the hold ended, its session did not
         self._unwatch: Callable[[], None]  # while something is held
 
     @property
@@ -224,20 +224,20 @@ class Holding(Watched):
         self._clear()
 
     def remaining(self) -> float:
-        return 0.0 if self.lease is None or self._is_gone else self.lease.remaining(now())
+        return 0.0 if self.lease is None or self._has_ended else self.lease.remaining(now())
 
     def state(self) -> State | None:
         if self.lease is None:
             return None
-        return State.LOST if self._is_gone else self.lease.state(now())
+        return State.LOST if self._has_ended else self.lease.state(now())
 
     def check(self) -> None:
         """Raises LockLost, NotOwned."""
-        self._present()
+        self._require_held()
 
     def progress(self) -> None:
         """Raises LockLost, NotOwned."""
-        lease = self._present()
+        lease = self._require_held()
         with self.driver.inside() as engine:
             lease.progress(now())
             if lease in engine.leases:
@@ -250,23 +250,23 @@ class Holding(Watched):
         `must_succeed` is for `with` blocks, and raises LockTimeout instead of returning False.
         """
         if self.lease is not None:
-            self._present()
+            self._require_held()
         refusal = None
         for tries in count(1):
             session = None if self._session is None else (yield from self._session())
             session_id = 0 if session is None else session.id
             left = math.inf if end == math.inf else max(0.0, end - now())
             try:
-                answer = yield take(self.wants, session_id, agent, left)
+                answer = yield acquire_call(self.wants, session_id, agent, left)
             except LockdError as error:
                 if error.reason != WITHDRAWN:
                     rename(error, **{"wait": "wait" if must_succeed else "timeout"} | self.wants.aliases)
                     raise
             else:
                 if isinstance(answer, Grant):
-                    if (yield from self._take(answer, session)):
+                    if (yield from self._adopt_grant(answer, session)):
                         return True
-                elif not _ended_meanwhile(answer):
+                elif not _should_retry(answer):
                     refusal = answer
                     break
             if tries >= TRIES_MAX and now() >= end:
@@ -283,9 +283,9 @@ class Holding(Watched):
         with self.driver.inside() as engine:
             if lease is None or self.lease is not lease or self.token != token:  # another thread was quicker
                 raise NotOwned(self._names())
-            was_lost = self._is_gone or lease.has_passed(now())
-            if was_lost and not lease.is_foreign:
-                if lease.has_passed(now()):  # a session may live on, if only the hold has ended
+            was_lost = self._has_ended or lease.has_expired(now())
+            if was_lost and not lease.is_inherited:
+                if lease.has_expired(now()):  # a session may live on, if only the hold has ended
                     engine.leases.lose(lease, now())
                 engine.background(calls.unlock(token).issued_at(lease.opened), now())
             self.count -= 1
@@ -294,19 +294,19 @@ class Holding(Watched):
         if was_lost:
             raise LockLost(self._names())
         try:
-            answer = yield calls.unlock(token, gone=Gone.FINISH).issued_at(lease.opened)
+            answer = yield calls.unlock(token, on_abandon=OnAbandon.FINISH).issued_at(lease.opened)
         except LockdError as error:
             # Under the same id where it may have been done: a new one would take a second count off.
             request = error.request if isinstance(error, OutcomeUnknown) else None
-            self.later(calls.unlock(token, request=request).issued_at(lease.opened))
+            self.in_background(calls.unlock(token, request=request).issued_at(lease.opened))
             raise
         if not answer.released:
             with self.driver.inside():
                 if self.token == token:
-                    self._has_gone(lease)
+                    self._mark_ended(lease)
             raise LockLost(self._names())
 
-    def forsake(self) -> None:
+    def abandon(self) -> None:
         """Nobody has the lock object any more: its hold ends with its ttl, or with its session. At any moment, in any
         thread.
         """
@@ -315,10 +315,10 @@ class Holding(Watched):
             return
         if not lease.session_id:
             lease.renews = False
-        elif self._in_the_clients:
-            lease.forsake(self._let_go)
+        elif self._in_managed_session:
+            lease.abandon(self._release_calls)
 
-    def give_back(self, count: int, token: int) -> bool:
+    def roll_back(self, count: int, token: int) -> bool:
         """Releases in the background what was acquired beyond `count`, of which nobody was told. False: nothing; it
         was released, and it may be another's by now.
         """
@@ -339,11 +339,11 @@ class Holding(Watched):
                 return True
         return False
 
-    def _take(self, answer: Grant, session: SessionHold | None) -> Flow[bool]:
+    def _adopt_grant(self, answer: Grant, session: SessionState | None) -> Flow[bool]:
         """False where the hold ended on the way, or too little of it would be left."""
         try:
             if session is not None:
-                lease = session.present()
+                lease = session.require_open()
             else:
                 lease = Lease(
                     self.wants.ttl,
@@ -353,52 +353,52 @@ class Holding(Watched):
                     renews=self._auto_renew,
                     progress_within=self._progress_within,
                 )
-                if lease.is_short(now()) and not (yield from lengthened(lease)):
-                    self.later(calls.unlock(answer.token).issued_at(answer.sent))
+                if lease.is_expiring(now()) and not (yield from renew_if_short(lease)):
+                    self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
                     return False
             with self.driver.inside() as engine:
                 if lease.is_lost:
                     raise SessionLost
                 if self.count and self.token != answer.token:  # what was held has ended, and nobody was told
-                    self._has_gone(lease)
+                    self._mark_ended(lease)
                     raise LockLost(self._names())
                 self.token, self.count = answer.token, self.count + 1
                 if self.lease is not lease:
                     self.lease, self._was_lost = lease, False
-                    self._unwatch = lease.listen(partial(self.heard, lease))
+                    self._unwatch = lease.listen(partial(self.on_lease_state, lease))
                 if session is None:
                     if self._progress_within < math.inf:
                         lease.progress(now())
                     engine.leases.keep(lease)
                 else:
-                    self._in_the_clients = session.is_the_clients
+                    self._in_managed_session = session.is_managed
         except BaseException:
-            self.later(calls.unlock(answer.token).issued_at(answer.sent))
+            self.in_background(calls.unlock(answer.token).issued_at(answer.sent))
             raise
         return True
 
-    def _present(self) -> Lease:
+    def _require_held(self) -> Lease:
         lease = self.lease
         if lease is None:
             raise NotOwned
-        if self._is_gone or lease.has_passed(now()):
+        if self._has_ended or lease.has_expired(now()):
             raise LockLost(self._names())
         return lease
 
-    def _has_gone(self, lease: Lease) -> None:
+    def _mark_ended(self, lease: Lease) -> None:
         """Inside. It has ended, its session may not have."""
-        if not self._is_gone:
-            self._is_gone = True
-            self.heard(lease, State.LOST)
+        if not self._has_ended:
+            self._has_ended = True
+            self.on_lease_state(lease, State.LOST)
 
-    def _let_go(self) -> list[Call[Any]]:
+    def _release_calls(self) -> list[Call[Any]]:
         """Inside. The calls that end what was forsaken."""
         lease, unlocks = self.lease, [calls.unlock(self.token) for _ in range(self.count)]
         if lease is None:
             return []
         self._unwatch()
         self._clear()
-        self.heard(lease, State.LOST)
+        self.on_lease_state(lease, State.LOST)
         return unlocks
 
     def _forget(self, engine: Engine) -> None:
@@ -408,13 +408,13 @@ class Holding(Watched):
         self._clear()
 
     def _clear(self) -> None:
-        self.lease, self.token, self.count, self._is_gone = None, 0, 0, False
+        self.lease, self.token, self.count, self._has_ended = None, 0, 0, False
 
     def _names(self) -> str:
         return ", ".join(name for name, _ in self.wants.names)
 
 
-def _ended_meanwhile(answer: LockAnswer) -> bool:
+def _should_retry(answer: LockAnswer) -> bool:
     """Whether another request may be granted. Raises what a refusal means; otherwise somebody else holds the lock."""
     match answer.outcome:
         case Outcome.LOST:
@@ -422,8 +422,8 @@ def _ended_meanwhile(answer: LockAnswer) -> bool:
         case Outcome.HELD_BY_OTHER | Outcome.TIMED_OUT | Outcome.CANCELLED:
             return False
         case Outcome.DEADLOCK:
-            ring = " -> ".join(f"{link.owner} ({link.agent}) waits for {link.name}" for link in answer.cycle)
-            raise DeadlockError(ring, cycle=answer.cycle)
+            cycle = " -> ".join(f"{link.owner} ({link.agent}) waits for {link.name}" for link in answer.cycle)
+            raise DeadlockError(cycle, cycle=answer.cycle)
         case Outcome.UPGRADE_REFUSED:
             raise UpgradeRefused
         case _:

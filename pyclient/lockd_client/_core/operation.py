@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
 
-from lockd_client._core.request_ids import NOT_AFTER_MS, Requests, write_id
-from lockd_client._core.retry import ATTEMPT_MIN_S, ATTEMPT_S, CODES, Doubt, Failure, Repeat
-from lockd_client._rpc.calls import Call, Gone
+from lockd_client._core.request_ids import NOT_AFTER_MS, RequestIds, write_id
+from lockd_client._core.retry import ATTEMPT_MIN_S, ATTEMPT_S, CODES, AttemptLog, Failure, Repeat
+from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.methods import KEEPING, LOCK
 from lockd_client.errors import LockdError
 from lockd_client.proto import lockd_pb2
@@ -18,9 +18,9 @@ from lockd_client.values import RequestId
 CONNECT_S = 2.0  # what a host that is off costs of the timeout
 PING_S = 1.0  # a link on which calls wait in a queue, silent for so long, is asked whether it lives
 NODE_SHARE = 0.8
-KEEPING_S = 1.0  # the least that an attempt at a renewal is given
+RENEWAL_ATTEMPT_MIN_S = 1.0  # the least that an attempt at a renewal is given
 REQUESTS_PER_CALL_MAX = 3  # ids that one call uses up where nodes answer that they are too old
-RETURNS_MAX = 3  # of one call, to a node that refused it for the connection by which it came
+RECONNECTS_MAX = 3  # of one call, to a node that refused it for the connection by which it came
 
 
 @dataclass(slots=True)
@@ -39,14 +39,14 @@ class Operation:
     """
 
     __slots__ = (
-        "_doubt",
+        "_attempt_log",
         "attempt_s",
         "attempts",
         "began",
         "call",
+        "credentials_version",
         "deadline",
         "done",
-        "edition",
         "ended",
         "identified",
         "ids",
@@ -56,9 +56,9 @@ class Operation:
         "last",
         "link",
         "not_before",
+        "reconnects",
         "request",
         "result",
-        "returns",
         "sent",
         "timeout",
     )
@@ -75,38 +75,40 @@ class Operation:
                 self.deadline = self.last
         self.attempt_s = ATTEMPT_S  # how long an attempt on a stream may go unanswered
         if call.method in KEEPING:  # there is to be time for another one
-            self.attempt_s = min(ATTEMPT_S, max(KEEPING_S, timeout / 2))
+            self.attempt_s = min(ATTEMPT_S, max(RENEWAL_ATTEMPT_MIN_S, timeout / 2))
         self.request: RequestId | None = call.request
         self.attempts = call.request.attempts if call.request else 0  # under this id
         self.identified = time  # when its id was made
         self.ids = 0  # that were used up
         self.link: Link | None = None  # on which it is, or waits to be written
         self.key = 0  # of this attempt; 0: it has not been written
-        self.edition = 0  # of the credentials that this attempt was made with, or an older one
-        self.returns = 0
+        self.credentials_version = 0  # of the credentials that this attempt was made with, or an older one
+        self.reconnects = 0
         self.sent = 0.0
         self.is_parked = False
         self.is_background = False  # nobody waits for it
         self.not_before = 0.0
         self.result: Answer | LockdError | None = None
         self.ended = 0.0
-        self._doubt: Doubt | None = None
+        self._attempt_log: AttemptLog | None = None
 
     @property
-    def doubt(self) -> Doubt:
+    def attempt_log(self) -> AttemptLog:
         """What its failed attempts left open, and under which id its caller may ask again."""
-        if self._doubt is None:
-            self._doubt = Doubt(self.call.repeat, in_doubt=self.call.request is not None)
+        if self._attempt_log is None:
+            self._attempt_log = AttemptLog(self.call.repeat, in_doubt=self.call.request is not None)
         its = self.request
-        if its is not None and (self.call.request is not None or self.call.gone is not Gone.CANCEL):
-            self._doubt.request = RequestId(its.id, its.not_after_ms, its.client, its.sequence, self.attempts)
-        return self._doubt
+        if its is not None and (self.call.request is not None or self.call.on_abandon is not OnAbandon.CANCEL):
+            self._attempt_log.request = RequestId(its.id, its.not_after_ms, its.client, its.sequence, self.attempts)
+        return self._attempt_log
 
-    def leave(self, message: Any, key: int, time: float, edition: int, requests: Requests | None) -> None:
+    def write_attempt(
+        self, message: Any, key: int, time: float, credentials_version: int, requests: RequestIds | None
+    ) -> None:
         """An attempt is being written to the connection. message: an empty one, which becomes the attempt's. requests:
         where it is to say what has been answered.
         """
-        self.key, self.sent, self.edition = key, time, edition
+        self.key, self.sent, self.credentials_version = key, time, credentials_version
         message.CopyFrom(self.call.message)
         request = self.request
         if request is not None:
@@ -123,7 +125,7 @@ class Operation:
         self.is_parked = True
         self.deadline = self.last
 
-    def come_back(self, time: float) -> None:
+    def detach(self, time: float) -> None:
         """The call is not on a link any more."""
         if self.is_parked:
             self.is_parked = False
@@ -139,9 +141,9 @@ class Operation:
 
     def has_time(self, time: float) -> bool:
         """Whether there is time for one more attempt."""
-        return self.doubt.is_untried or self.deadline - time >= ATTEMPT_MIN_S
+        return self.attempt_log.is_untried or self.deadline - time >= ATTEMPT_MIN_S
 
-    def takes_another_id(self, requests: Requests, time: float) -> bool:
+    def discard_stale_id(self, requests: RequestIds, time: float) -> bool:
         """An id made here is younger than any record's end, so TOO_OLD proves that no attempt under it was carried out
         and none will be: the clock that it was made from lay behind (a node cut off from the others), and another id
         is safe.
@@ -153,26 +155,26 @@ class Operation:
         self.forget_request(requests)
         return True
 
-    def forget_request(self, requests: Requests) -> None:
+    def forget_request(self, requests: RequestIds) -> None:
         """Drop the request ID that this client made, so that the next attempt gets a new one."""
         if self.request is not None:
             requests.answered(self.request.sequence)
-        self.request = self._doubt = None
+        self.request = self._attempt_log = None
         self.attempts = 0
 
-    def may_return(self) -> bool:
+    def may_reconnect(self) -> bool:
         """Whether the call may go to the same node once more without a pause."""
-        self.returns += 1
-        return self.returns <= RETURNS_MAX
+        self.reconnects += 1
+        return self.reconnects <= RECONNECTS_MAX
 
-    def silence(self, endpoint: str, time: float) -> Failure:
+    def timeout_failure(self, endpoint: str, time: float) -> Failure:
         waited = max(0.0, time - (self.sent if self.key else self.began))
         return Failure(
             endpoint=endpoint,
             code="DEADLINE_EXCEEDED",
             details=f"no answer within {waited:.1f} s",
             sent=bool(self.key),
-            is_silence=bool(self.key) and self.link is not None and self.link.heard <= self.sent,
+            is_unresponsive=bool(self.key) and self.link is not None and self.link.last_response <= self.sent,
         )
 
     def node_timeout_ms(self, time: float) -> int:
@@ -205,24 +207,24 @@ class LinkState(Enum):
 
 class Link:
     """outbox: to be written to the stream. flying: what is on the stream, by the key of its attempt. Unary calls are
-    on their own: they end by themselves, whatever becomes of the link. edition: of the credentials; it was opened with
+    on their own: they end by themselves, whatever becomes of the link. credentials_version: of the credentials; it was opened with
     these or newer ones.
     """
 
-    def __init__(self, endpoint: str, *, is_stream: bool, time: float, edition: int = 0) -> None:
+    def __init__(self, endpoint: str, *, is_stream: bool, time: float, credentials_version: int = 0) -> None:
         self.endpoint = endpoint
-        self.edition = edition
+        self.credentials_version = credentials_version
         self.is_stream = is_stream
         self.state = LinkState.OPENING
         self.outbox: deque[Operation] = deque()
         self.flying: dict[int, Operation] = {}
         self.opened = time
-        self.heard = time
+        self.last_response = time
         self.ping_key = 0  # of the question that is in flight
         self.ping_sent = 0.0
         self.wants_ping = False
         self.leaderless = 0
-        self.leads_as = ""  # the leader's address, where this node said that it leads
+        self.leader_address = ""  # the leader's address, where this node said that it leads
 
     @property
     def is_idle(self) -> bool:
@@ -233,10 +235,10 @@ class Link:
         code = CODES.get(error.code, "UNKNOWN")
         return Failure(endpoint=self.endpoint, code=code, reason=error.reason, details=error.message)
 
-    def silence(self, since: float, time: float) -> Failure:
+    def timeout_failure(self, since: float, time: float) -> Failure:
         """The failure that nothing has come back since something was sent."""
         details = f"no answer within {time - since:.1f} s"
-        return Failure(endpoint=self.endpoint, code="DEADLINE_EXCEEDED", details=details, is_silence=True)
+        return Failure(endpoint=self.endpoint, code="DEADLINE_EXCEEDED", details=details, is_unresponsive=True)
 
     def due(self) -> float:
         if self.state is LinkState.OPENING:
@@ -244,9 +246,9 @@ class Link:
         if self.ping_key or self.wants_ping:
             return self.ping_sent + ATTEMPT_S
         if self.is_stream and any(operation.is_parked for operation in self.flying.values()):
-            return self.heard + PING_S
+            return self.last_response + PING_S
         return float("inf")
 
 
-def nobody(_operation: Operation) -> None:
+def ignore_result(_operation: Operation) -> None:
     """What is called at the end of a call for which nobody waits."""

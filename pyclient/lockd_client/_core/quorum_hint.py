@@ -5,7 +5,7 @@ from lockd_client.errors import LockdError, OutcomeUnknown, Unavailable
 from lockd_client.proto import lockd_pb2
 
 
-class Outlook:
+class QuorumHint:
     """By the last node that answered."""
 
     def __init__(self) -> None:
@@ -14,7 +14,7 @@ class Outlook:
         self._endpoint = ""
         self._members = self._reachable = 0
 
-    def heard(self, endpoint: str, status: lockd_pb2.StatusResponse, time: float) -> None:
+    def update(self, endpoint: str, status: lockd_pb2.StatusResponse, time: float) -> None:
         self._has_leader = bool(status.leader_id)
         self._time = time
         self._endpoint = endpoint

@@ -12,8 +12,8 @@ from typing import Any
 
 from lockd_client._core.links import Links
 from lockd_client._core.operation import Answer, Link, Operation
-from lockd_client._core.renewals import Renewals
-from lockd_client._core.request_ids import Requests, cancel
+from lockd_client._core.renewals import LeaseRenewer
+from lockd_client._core.request_ids import RequestIds, cancel
 from lockd_client._core.retry import NO_LEADER, RECONNECT, REFUSED_PAUSE_S, Failure
 from lockd_client._rpc.calls import Call
 from lockd_client.errors import ClientClosed, LockdError, RequestTooOld
@@ -26,10 +26,10 @@ class Recovery(ABC):
     """Of the engine, which says what its fields are."""
 
     links: Links
-    leases: Renewals
+    leases: LeaseRenewer
     is_paused: bool
     _alarm: float
-    _requests: Requests
+    _requests: RequestIds
     _clock: tuple[int, float] | None
     _operations: dict[Operation, None]
     _queue: deque[Operation]
@@ -38,7 +38,7 @@ class Recovery(ABC):
     def submit(self, call: Call[Any], done: Done, time: float) -> Operation: ...
 
     @abstractmethod
-    def _pump(self, time: float) -> None: ...
+    def _dispatch(self, time: float) -> None: ...
 
     @abstractmethod
     def _ask(self, operation: Operation, link: Link | None, time: float) -> None: ...
@@ -54,13 +54,13 @@ class Recovery(ABC):
         self.links.refresh(time, may_open=not self.is_paused)
         for link in [link for link in self.links.all if link.due() <= time]:
             if link.ping_key or link.wants_ping:
-                self._give_up(link, link.silence(link.ping_sent, time), time)
+                self._give_up(link, link.timeout_failure(link.ping_sent, time), time)
             else:
                 self.links.ask_status(link, time)
         for operation in [operation for operation in self._operations if operation.due() <= time]:
-            self._overdue(operation, time)
-        self._pump(time)
-        self.leases.tend(time)
+            self._on_timeout(operation, time)
+        self._dispatch(time)
+        self.leases.process_due(time)
         self._alarm = self._next_due(time)
 
     def _next_due(self, time: float) -> float:
@@ -74,18 +74,18 @@ class Recovery(ABC):
             found = min(found, min((pause for pause in pauses if pause > time), default=math.inf))
         return found
 
-    def _overdue(self, operation: Operation, time: float) -> None:
+    def _on_timeout(self, operation: Operation, time: float) -> None:
         if operation.result is not None:
             return
         link = operation.link or self.links.current
         endpoint = operation.call.endpoint or (link.endpoint if link else "")
         if time < operation.deadline:  # the attempt's time has run out, not the call's
             if operation.link is not None:
-                self._give_up(operation.link, operation.silence(endpoint, time), time)
+                self._give_up(operation.link, operation.timeout_failure(endpoint, time), time)
             return
         was_sent, link = operation.key != 0, operation.link
-        error = operation.doubt.failed(operation.silence(endpoint, time)) if endpoint else None
-        self._finish(operation, error or operation.doubt.exhausted(), time)
+        error = operation.attempt_log.failed(operation.timeout_failure(endpoint, time)) if endpoint else None
+        self._finish(operation, error or operation.attempt_log.exhausted(), time)
         if was_sent:
             self._unanswered(operation, link, time)
 
@@ -100,79 +100,79 @@ class Recovery(ABC):
     def _failed(self, operation: Operation, failure: Failure, time: float) -> None:
         """One attempt failed: by the node's word or, of a unary call, by the connection's end."""
         link = operation.link
-        operation.come_back(time)
+        operation.detach(time)
         if failure.code == "DEADLINE_EXCEEDED" and not failure.reason:
             self._unanswered(operation, link, time)
-        failure = self.links.credentials.judged(failure, operation.edition)
-        error = operation.doubt.failed(failure)
-        if isinstance(error, RequestTooOld) and operation.takes_another_id(self._requests, time):
+        failure = self.links.credentials.classify(failure, operation.credentials_version)
+        error = operation.attempt_log.failed(failure)
+        if isinstance(error, RequestTooOld) and operation.discard_stale_id(self._requests, time):
             self._clock = None
             self._queue.append(operation)
-        elif failure.reason == RECONNECT and operation.may_return():
-            self._return(operation, link, failure, time)
-        elif error is not None and operation.is_background and failure.is_of_the_caller:
-            self._again(operation, time, time + REFUSED_PAUSE_S)
+        elif failure.reason == RECONNECT and operation.may_reconnect():
+            self._reconnect(operation, link, failure, time)
+        elif error is not None and operation.is_background and failure.may_clear_up:
+            self._retry(operation, time, time + REFUSED_PAUSE_S)
         elif error is not None or operation.call.endpoint:
-            self._finish(operation, error or operation.doubt.exhausted(), time)
+            self._finish(operation, error or operation.attempt_log.exhausted(), time)
         else:
             if link is not None and link is self.links.current:
-                self._take_back(self.links.turn_away(link, time), failure, time)
+                self._requeue(self.links.fail_over(link, time), failure, time)
                 if failure.reason == NO_LEADER:
                     self.links.ask_status(link, time)  # which other nodes it reaches
-            self._again(operation, time, self.links.route.not_before)
-        self._pump(time)
+            self._retry(operation, time, self.links.route.not_before)
+        self._dispatch(time)
 
-    def _return(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
+    def _reconnect(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
         """Sends a call to the same node by another connection, since the node asked for that."""
         if operation.call.endpoint:
             self._ask(operation, None, time)
             return
         if link is not None and link.is_stream and operation.call.method.field:
-            self.links.come_back(link, time)
-            self._take_back(self.links.drop(link), failure, time)
-        self._again(operation, time, self.links.route.not_before)
+            self.links.reconnect(link, time)
+            self._requeue(self.links.drop(link), failure, time)
+        self._retry(operation, time, self.links.route.not_before)
 
     def _give_up(self, link: Link, failure: Failure, time: float) -> None:
         """A link is of no use any more."""
         was_current = link is self.links.current
-        failure = self.links.credentials.judged(failure, link.edition)
-        self._take_back(self.links.broke(link, failure, time), failure, time)
+        failure = self.links.credentials.classify(failure, link.credentials_version)
+        self._requeue(self.links.on_failure(link, failure, time), failure, time)
         if was_current and failure.code != "UNIMPLEMENTED":
-            self._tell_queue(failure, time)
-        self._pump(time)
+            self._report_to_queue(failure, time)
+        self._dispatch(time)
 
-    def _take_back(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
+    def _requeue(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
         """Calls come back from a link that broke. Those that were not written to it were not carried out."""
         for operation in operations:
             was_sent = operation.key != 0
-            operation.come_back(time)
-            error = operation.doubt.failed(failure.on_the_way()) if was_sent else None
+            operation.detach(time)
+            error = operation.attempt_log.failed(failure.for_calls_in_flight()) if was_sent else None
             if error is not None:
                 self._finish(operation, error, time)
             else:
-                self._again(operation, time, 0.0)
+                self._retry(operation, time, 0.0)
 
-    def _tell_queue(self, failure: Failure, time: float) -> None:
+    def _report_to_queue(self, failure: Failure, time: float) -> None:
         """What waits for a link learns why there is none, or that a node rejects this client, or that none of them
         can be reached at all.
         """
         unsent = replace(failure, sent=failure.is_refusal)
-        is_shut = self.links.route.is_shut(time)
+        is_hopeless = self.links.route.is_hopeless(time)
         for operation in list(self._queue):
             if operation.result is None and not operation.key:
-                error = operation.doubt.failed(unsent)
-                if is_shut and not operation.is_background and not operation.doubt.in_doubt:
-                    error = error or operation.doubt.exhausted()
-                if error is not None and not (operation.is_background and failure.is_of_the_caller):
+                error = operation.attempt_log.failed(unsent)
+                if is_hopeless and not operation.is_background and not operation.attempt_log.in_doubt:
+                    error = error or operation.attempt_log.exhausted()
+                if error is not None and not (operation.is_background and failure.may_clear_up):
                     self._finish(operation, error, time)
 
-    def _again(self, operation: Operation, time: float, not_before: float) -> None:
+    def _retry(self, operation: Operation, time: float, not_before: float) -> None:
         operation.not_before = not_before
         self._alarm = min(self._alarm, operation.deadline, max(not_before, self.links.route.not_before))
         if operation.has_time(max(time, not_before)):
             self._queue.append(operation)
         else:
-            self._finish(operation, operation.doubt.exhausted(), time)
+            self._finish(operation, operation.attempt_log.exhausted(), time)
 
     def _undo(self, request: RequestId, time: float) -> None:
         """Cancels a request, and goes on trying until a node has answered that."""

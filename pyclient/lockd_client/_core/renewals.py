@@ -7,17 +7,17 @@ from itertools import count
 from typing import Any
 
 from lockd_client._core.leases import Lease
-from lockd_client._core.operation import Answer, Operation, nobody
+from lockd_client._core.operation import Answer, Operation, ignore_result
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call
 from lockd_client.errors import SessionLost
 
 Submit = Callable[[Call[Any], Callable[[Operation], None], float], Operation]
 
-TELL_S = 300.0  # how long it is tried to tell a node that a lost session, or a forsaken hold, is to end
+CLEANUP_TIMEOUT_S = 300.0  # how long it is tried to tell a node that a lost session, or a forsaken hold, is to end
 
 
-class Upkeep:
+class LeaseSchedule:
     """The leases that a client looks after, by when they are due. alarm: when the first is, or somewhat earlier."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Upkeep:
         return leases
 
 
-class Renewals(Upkeep):
+class LeaseRenewer(LeaseSchedule):
     """submit: makes a call; its second argument is told of the end."""
 
     def __init__(self, submit: Submit) -> None:
@@ -84,14 +84,14 @@ class Renewals(Upkeep):
             if lease.session_id:
                 self._in_background(calls.close_session(lease.session_id).issued_at(lease.opened), time)
 
-    def tend(self, time: float) -> None:
+    def process_due(self, time: float) -> None:
         """Does what is due."""
         for lease in self.take_due(time):
-            if lease.has_passed(time):
+            if lease.has_expired(time):
                 self.lose(lease, time)
                 continue
-            lease.tell(time)
-            for call in lease.end_forsaken(time):
+            lease.notify(time)
+            for call in lease.release_abandoned(time):
                 self._in_background(call.issued_at(lease.opened), time)
             if lease.wants_renewal(time):
                 self._renew(lease, time)
@@ -99,8 +99,8 @@ class Renewals(Upkeep):
                 self.keep(lease)
 
     def _in_background(self, call: Call[Any], time: float) -> None:
-        call.timeout = TELL_S
-        self._submit(call, nobody, time).is_background = True
+        call.timeout = CLEANUP_TIMEOUT_S
+        self._submit(call, ignore_result, time).is_background = True
 
     def _renew(self, lease: Lease, time: float) -> None:
         def done(operation: Operation) -> None:
@@ -115,7 +115,7 @@ class Renewals(Upkeep):
     def _ended(self, lease: Lease, operation: Operation) -> None:
         """The deadline is looked at before the answer is read."""
         time, result = operation.ended, operation.result
-        if lease.has_passed(time) or isinstance(result, SessionLost):
+        if lease.has_expired(time) or isinstance(result, SessionLost):
             self.lose(lease, time)
             return
         if isinstance(result, Answer):
@@ -124,5 +124,5 @@ class Renewals(Upkeep):
                 return
         else:
             lease.postpone(time)
-        lease.tell(time)
+        lease.notify(time)
         self.keep(lease)

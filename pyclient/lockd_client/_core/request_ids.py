@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from lockd_client._core.retry import Repeat
-from lockd_client._rpc.calls import Call, Gone
+from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client._rpc.methods import CANCEL
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
@@ -47,11 +47,11 @@ def cancel(request: RequestId, timeout: float | None = None) -> Call[None]:
         decode=lambda _answer, _sent: None,
         repeat=Repeat.SAFE,
         timeout=timeout,
-        gone=Gone.FINISH,
+        on_abandon=OnAbandon.FINISH,
     )
 
 
-class Requests:
+class RequestIds:
     """The ids of one client's requests, and which of them have been answered.
 
     The cluster keeps a record of each request so that a repeated one acts once. What the client says here as answered

@@ -57,7 +57,7 @@ WITHDRAWN = "WITHDRAWN"  # the reason of a wait that ended with its node, or wit
 RECONNECT = "RECONNECT"  # the reason of a node that is to be asked again, by another connection
 NO_LEADER = "NO_LEADER"  # the reason of a node that reaches no leader
 MISMATCH = "CLUSTER_MISMATCH"  # the reason of a node that belongs to another cluster than the client
-_UNDONE = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})  # by these a node says that nothing was done
+_NO_EFFECT = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})  # by these a node says that nothing was done
 
 
 class Repeat(Enum):
@@ -80,8 +80,8 @@ class Failure:
     details: str = ""
     sent: bool = True
     patience: float = math.inf
-    spoilt: bool = False
-    is_silence: bool = False
+    is_unusable: bool = False
+    is_unresponsive: bool = False
 
     @property
     def from_node(self) -> bool:
@@ -94,11 +94,11 @@ class Failure:
         return _verdict(self) is _Verdict.REFUSED
 
     @property
-    def is_of_the_caller(self) -> bool:
+    def may_clear_up(self) -> bool:
         """Whether a refusal may end by itself: that of a limit, or of credentials. Who can wait asks again."""
         return self.is_refusal and self.code in ("RESOURCE_EXHAUSTED", "UNAUTHENTICATED", "PERMISSION_DENIED")
 
-    def on_the_way(self) -> "Failure":
+    def for_calls_in_flight(self) -> "Failure":
         """Of the calls that were in flight on a stream when it ended so, or was left."""
         details = f"{self.reason or self.code}: {self.details}"
         return Failure(endpoint=self.endpoint, code="CANCELLED", details=details)
@@ -109,7 +109,7 @@ class Failure:
 
 
 class _Verdict(Enum):
-    UNDONE = auto()  # nothing was done; ask again
+    NO_EFFECT = auto()  # nothing was done; ask again
     UNKNOWN = auto()  # it may have been done; asking again may tell
     REFUSED = auto()  # nothing was done; asking again gives the same
     BROKEN = auto()  # it may have been done; asking again gives the same
@@ -134,7 +134,7 @@ _FINAL = frozenset({*_REASONS, WITHDRAWN, "CANCELLED", "INVALID_ARGUMENT", "ID_R
 
 def _verdict(failure: Failure) -> _Verdict:
     if not failure.sent:
-        return _Verdict.UNDONE
+        return _Verdict.NO_EFFECT
     if failure.reason == "OUTCOME_UNKNOWN":
         return _Verdict.UNKNOWN
     if failure.reason in _FINAL:
@@ -142,7 +142,7 @@ def _verdict(failure: Failure) -> _Verdict:
     match failure.code:
         case "UNAVAILABLE" | "ABORTED":
             # A node gives a reason; without one, gRPC itself says that a connection broke.
-            return _Verdict.UNDONE if failure.reason in _UNDONE else _Verdict.UNKNOWN
+            return _Verdict.NO_EFFECT if failure.reason in _NO_EFFECT else _Verdict.UNKNOWN
         case "DEADLINE_EXCEEDED" | "CANCELLED":
             return _Verdict.UNKNOWN
         case "UNKNOWN" | "INTERNAL" | "DATA_LOSS":
@@ -151,7 +151,7 @@ def _verdict(failure: Failure) -> _Verdict:
             return _Verdict.REFUSED
 
 
-class Doubt:
+class AttemptLog:
     """Whether a call may have been carried out, as its failed attempts tell."""
 
     def __init__(self, repeat: Repeat, *, request: RequestId | None = None, in_doubt: bool = False) -> None:

@@ -28,7 +28,7 @@ class Driver(Protocol):
         """Has `callback` called soon, outside the block of inside() in which this is called."""
 
 
-class Watched:
+class LeaseOwner:
     """A lease that tells what becomes of it: where it is lost once `signal`, at once, and then each callback,
     elsewhere.
     """
@@ -51,17 +51,17 @@ class Watched:
         with self.driver.inside():
             self._observers += (callback,)
 
-    def later(self, call: Call[Any]) -> None:
+    def in_background(self, call: Call[Any]) -> None:
         """In the background, until a node has answered it."""
         with self.driver.inside() as engine:
             engine.background(call, now())
 
-    def heard(self, lease: Lease, state: State) -> None:
+    def on_lease_state(self, lease: Lease, state: State) -> None:
         """The lease has a new state. To be called inside()."""
         if state is State.LOST:
             self._was_lost = True
-            self._signal(lease.is_foreign)
-        if lease.is_foreign:
+            self._signal(lease.is_inherited)
+        if lease.is_inherited:
             return
         for observer in self._observers:
             self.driver.fire(partial(observer, state))
@@ -70,7 +70,7 @@ class Watched:
                 self.driver.fire(callback)
 
 
-class SessionHold(Watched):
+class SessionState(LeaseOwner):
     """A session of this client's. Its lease is looked after until it is closed or lost."""
 
     def __init__(
@@ -80,12 +80,12 @@ class SessionHold(Watched):
         owner: str | None,
         signal: Callable[[bool], object],
         *,
-        is_the_clients: bool = False,
+        is_managed: bool = False,
     ) -> None:
         """is_the_clients: not a user's. Its locks know nothing of each other; each ends with its own object."""
         super().__init__(driver, signal)
         self.ttl = ttl
-        self.is_the_clients = is_the_clients
+        self.is_managed = is_managed
         self.id = 0
         self.lease: Lease | None = None
         self.is_closed = False
@@ -96,23 +96,23 @@ class SessionHold(Watched):
         lease = Lease(
             opened.ttl, deadline=opened.renewal.deadline, sent=opened.renewal.sent, session_id=opened.session_id
         )
-        if not (yield from lengthened(lease)):
+        if not (yield from renew_if_short(lease)):
             raise SessionLost("It expired before it could be used.")
         with self.driver.inside() as engine:
             self.id, self.lease = opened.session_id, lease
-            lease.listen(partial(self.heard, lease))
+            lease.listen(partial(self.on_lease_state, lease))
             engine.leases.keep(lease)
 
-    def get(self) -> Flow["SessionHold"]:
+    def get(self) -> Flow["SessionState"]:
         """Itself. Raises SessionLost."""
         yield from ()
-        self.present()
+        self.require_open()
         return self
 
-    def present(self) -> Lease:
+    def require_open(self) -> Lease:
         """Raises SessionLost."""
         lease = self.lease
-        if lease is None or self.is_closed or lease.has_passed(now()):
+        if lease is None or self.is_closed or lease.has_expired(now()):
             raise SessionLost("It was closed." if self.is_closed else "")
         return lease
 
@@ -122,7 +122,7 @@ class SessionHold(Watched):
     def state(self) -> State | None:
         return None if self.lease is None or self.is_closed else self.lease.state(now())
 
-    def forsake(self) -> None:
+    def abandon(self) -> None:
         """The session's object is gone, so it ends with its ttl. Any thread may call this at any moment."""
         if self.lease is not None:
             self.lease.renews = False
@@ -140,26 +140,26 @@ class SessionHold(Watched):
         try:
             yield calls.close_session(self.id).issued_at(self.lease.opened)
         except LockdError:
-            self.later(calls.close_session(self.id).issued_at(self.lease.opened))
+            self.in_background(calls.close_session(self.id).issued_at(self.lease.opened))
             raise
 
 
-class OwnSessions:
+class ManagedSessions:
     """A client's own sessions, one for each ttl, opened when they are first needed."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
-        self._sessions: dict[float, SessionHold] = {}
-        weakref.finalize(self, _forsake_all, self._sessions).atexit = False
+        self._sessions: dict[float, SessionState] = {}
+        weakref.finalize(self, _abandon_all, self._sessions).atexit = False
 
-    def get(self, ttl: float) -> Flow[SessionHold]:
-        session = self._living(ttl)
+    def get(self, ttl: float) -> Flow[SessionState]:
+        session = self._open_session(ttl)
         if session is not None:
             return session
-        opened = SessionHold(self._driver, ttl, None, _no_signal, is_the_clients=True)
+        opened = SessionState(self._driver, ttl, None, _no_signal, is_managed=True)
         yield from opened.open()
         with self._driver.inside() as engine:
-            session = self._living(ttl)
+            session = self._open_session(ttl)
             if session is None:
                 self._sessions[ttl] = session = opened
             else:  # another thread was quicker
@@ -173,38 +173,38 @@ class OwnSessions:
                 self._end(engine, session)
             self._sessions.clear()
 
-    def _end(self, engine: Engine, session: SessionHold) -> None:
+    def _end(self, engine: Engine, session: SessionState) -> None:
         if session.lease is not None and not session.lease.is_lost:
             engine.leases.forget(session.lease)
             engine.background(calls.close_session(session.id).issued_at(session.lease.opened), now())
 
-    def _living(self, ttl: float) -> SessionHold | None:
+    def _open_session(self, ttl: float) -> SessionState | None:
         session = self._sessions.get(ttl)
-        if session is None or session.lease is None or session.lease.has_passed(now()):
+        if session is None or session.lease is None or session.lease.has_expired(now()):
             return None
         return session
 
 
-def lengthened(lease: Lease) -> Flow[bool]:
+def renew_if_short(lease: Lease) -> Flow[bool]:
     """Renews a lease that is too short to be reported, as after a long wait: the margin grows with the wait. Nobody
     was told of it yet, so that a deadline that has passed is no loss. False where the hold has ended.
     """
     for _ in range(RENEWALS_MAX):
-        if not lease.is_short(now()):
+        if not lease.is_expiring(now()):
             return True
         call = calls.keep_alive(lease.session_id) if lease.session_id else calls.renew(lease.token, lease.ttl)
         answer = yield call.issued_at(lease.opened)
         if not answer.renewed:
             return False
-        lease.report(answer)
-    return not lease.has_passed(now())
+        lease.extend(answer)
+    return not lease.has_expired(now())
 
 
-def _forsake_all(sessions: dict[float, SessionHold]) -> None:
+def _abandon_all(sessions: dict[float, SessionState]) -> None:
     """The client and all the objects that it made are gone: its sessions end with their ttl."""
     for session in list(sessions.values()):
-        session.forsake()
+        session.abandon()
 
 
-def _no_signal(_is_foreign: bool) -> None:
+def _no_signal(_is_inherited: bool) -> None:
     """The signal of a client's own session. Only the locks in that session need to know, and they watch it."""

@@ -3,8 +3,8 @@
 import math
 from dataclasses import replace
 
-from lockd_client._core.endpoint_picker import Route
-from lockd_client._core.retry import RECONNECT, Doubt, Failure, Repeat
+from lockd_client._core.endpoint_picker import EndpointPicker
+from lockd_client._core.retry import RECONNECT, AttemptLog, Failure, Repeat
 from lockd_client._rpc.arguments import build
 from lockd_client._rpc.translate import event_of
 from lockd_client.errors import Compacted, LockdError
@@ -25,10 +25,10 @@ def as_lost_connection(failure: Failure) -> Failure:
     return replace(failure, code="UNAVAILABLE") if is_reset else failure
 
 
-class Watching:
+class WatchCursor:
     """from_revision 0: from the first answer on; what happens while no node answers before that is not seen."""
 
-    def __init__(self, prefix: str, from_revision: int, route: Route, timeout: float, time: float) -> None:
+    def __init__(self, prefix: str, from_revision: int, route: EndpointPicker, timeout: float, time: float) -> None:
         """timeout: seconds after which it fails, counted from when the last connection that worked broke."""
         self.route = route
         self._prefix = prefix
@@ -36,7 +36,7 @@ class Watching:
         self._timeout = timeout
         self._without_since = time
         self._is_connected = self._expects_progress = False
-        self._doubt = Doubt(Repeat.READ)
+        self._attempt_log = AttemptLog(Repeat.READ)
 
     def request(self) -> lockd_pb2.WatchRequest:
         """Raises ValueError for text that is not UTF-8."""
@@ -54,11 +54,11 @@ class Watching:
         self._is_connected, self._without_since = False, time
         self.route.failed(endpoint, time)
 
-    def took(self, response: lockd_pb2.WatchResponse, endpoint: str) -> list[Event]:
+    def new_events(self, response: lockd_pb2.WatchResponse, endpoint: str) -> list[Event]:
         """The events that are new."""
         self.route.succeeded(endpoint)
         self._is_connected, self._expects_progress = True, response.progress
-        self._doubt = Doubt(Repeat.READ)
+        self._attempt_log = AttemptLog(Repeat.READ)
         events = [event_of(event) for event in response.events if event.revision >= self._next]
         last = max((event.revision for event in events), default=0)
         self._next = max(self._next, last + 1 if last else 0, response.revision + 1)
@@ -73,10 +73,10 @@ class Watching:
         if failure.reason == Compacted.default_reason:
             return Compacted(str(failure), endpoints=(failure.endpoint,))
         if failure.reason == RECONNECT:
-            self.route.returned(time)
+            self.route.reconnecting(time)
         else:
             self.route.failed(failure.endpoint, time, failure.patience)
-        error = self._doubt.failed(as_lost_connection(failure))
-        if error is None and (time - self._without_since >= self._timeout or self.route.is_shut(time)):
-            return self._doubt.exhausted()
+        error = self._attempt_log.failed(as_lost_connection(failure))
+        if error is None and (time - self._without_since >= self._timeout or self.route.is_hopeless(time)):
+            return self._attempt_log.exhausted()
         return error

@@ -12,8 +12,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from dataclasses import replace as changed
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from random import random
 from typing import Any, ClassVar
@@ -32,7 +31,7 @@ PAUSE_S = 0.2  # before the second attempt; twice as long before each further on
 PAUSE_MAX_S = 5.0
 REASON_MAX = 1000  # characters of what a service says
 
-_PASSING = frozenset({429, 502, 503, 504})
+_TRANSIENT = frozenset({429, 502, 503, 504})
 
 
 class ServiceError(LockdError):
@@ -100,11 +99,11 @@ class Service:
         given = Given(host="localhost", token=access.token, insecure=access.insecure, **paths)
         settings = resolve(given, os.environ)
         if parts.scheme == "http":  # nothing is encrypted, whatever is set for lockd itself
-            settings = changed(settings, cacert=None, cert=None, key=None)
+            settings = replace(settings, cacert=None, cert=None, key=None)
         endpoint = f"{parts.hostname}:{parts.port or 80}"
-        self._is_here = is_loopback(endpoint)
+        self._is_local = is_loopback(endpoint)
         self._credentials = Credentials(settings)
-        if parts.scheme == "http" and self._credentials.metadata and not (settings.insecure or self._is_here):
+        if parts.scheme == "http" and self._credentials.metadata and not (settings.insecure or self._is_local):
             raise InvalidArgument(
                 f"the access token would be sent to {endpoint} in clear text: use https://, or insecure=True "
                 "(LOCKD_INSECURE=1) on a trusted network"
@@ -138,7 +137,7 @@ class Service:
                     if method == "DELETE" and error.code == 404 and tried > 1:
                         return None
                     failure = _failure(error)
-                    if error.code not in _PASSING:
+                    if error.code not in _TRANSIENT:
                         raise failure from None
                     wait = max(wait, _retry_after(error))
             except (OSError, http.client.HTTPException) as error:
@@ -161,7 +160,7 @@ class Service:
         if body is not None:
             headers["Content-Type"] = "application/json"
         handlers: list[Any] = [_NoRedirects]
-        if self._is_here:
+        if self._is_local:
             handlers.append(urllib.request.ProxyHandler({}))  # what stays on this machine needs none
         if url.startswith("https:"):
             handlers.append(urllib.request.HTTPSHandler(context=self._context()))
@@ -211,7 +210,7 @@ def _path(value: str | os.PathLike[str] | None) -> str | None:
 
 def _failure(error: urllib.error.HTTPError) -> LockdError:
     """By its status, with what the service said."""
-    said = _said(error)
+    text = _error_text(error)
     refusals: dict[int, Callable[[str], LockdError]] = {
         400: NotTaken,
         401: Unauthenticated,
@@ -222,26 +221,26 @@ def _failure(error: urllib.error.HTTPError) -> LockdError:
         429: LimitReached,
     }
     if make := refusals.get(error.code):
-        return make(said)
+        return make(text)
     if 300 <= error.code < 400:
         return ServiceError(
             f"it redirects to another address: {error.headers.get('Location', 'unknown')}", status=error.code
         )
     kinds: dict[int, type[ServiceError]] = {404: NotFound, 409: Conflict, 502: NoAnswer, 503: NoAnswer, 504: NoAnswer}
-    return kinds.get(error.code, ServiceError)(said, status=error.code)
+    return kinds.get(error.code, ServiceError)(text, status=error.code)
 
 
-def _said(error: urllib.error.HTTPError) -> str:
+def _error_text(error: urllib.error.HTTPError) -> str:
     try:
         content = error.read(64 * 1024).decode(errors="replace")
     except (OSError, http.client.HTTPException):
         content = ""
     try:
         found = json.loads(content)
-        said = next(str(found[name]) for name in ("error", "detail", "message", "title") if found.get(name))
+        text = next(str(found[name]) for name in ("error", "detail", "message", "title") if found.get(name))
     except (ValueError, AttributeError, StopIteration):
-        said = f"{error.code} {error.reason}"
-    return said[:REASON_MAX]
+        text = f"{error.code} {error.reason}"
+    return text[:REASON_MAX]
 
 
 def _retry_after(error: urllib.error.HTTPError) -> float:

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from lockd_client._core.lock_state import Wants, lock
+from lockd_client._core.lock_state import LockSpec, lock
 from lockd_client._rpc import calls, registry
-from lockd_client._rpc.calls import Gone
+from lockd_client._rpc.calls import OnAbandon
 from lockd_client._rpc.registry import Entry, Kind, Removal
 from lockd_client.errors import InvalidArgument
 from lockd_client.values import Holder, LockAnswer, Mode, UnlockAnswer
@@ -24,8 +24,8 @@ TOKEN_MAX = 2**53 - 1
 ID_MAX = 2**64 - 1
 CREATED = "resource_lock_created"  # in a hold's metadata: when it was asked for
 SHOWN_MAX = 3  # of the locks that are in the way
-FEW = 16  # names whose ids are asked for one by one; for more of them the registry is read
-OF_ONE_RESOURCE_MAX = 1000  # locks of one resource that are listed
+LOOKUPS_MAX = 16  # names whose ids are asked for one by one; for more of them the registry is read
+LOCKS_PER_RESOURCE_MAX = 1000  # locks of one resource that are listed
 
 MODES = {"read": Mode.SHARED, "write": Mode.EXCLUSIVE}
 _TYPES = {mode: lock_type for lock_type, mode in MODES.items()}
@@ -111,7 +111,7 @@ class ResourceLock:
 
 
 def locking(
-    client_name: object, resource_uri: object, lock_type: object, give_back: Callable[[int], None]
+    client_name: object, resource_uri: object, lock_type: object, roll_back: Callable[[int], None]
 ) -> "Flow[ResourceLock]":
     """give_back: is given the token of a lock whose id its caller will not get.
 
@@ -123,15 +123,15 @@ def locking(
     resource_uri = resource_uri_of("resource_uri", resource_uri)
     created = _utc_now()
     names = ((resource_uri, MODES[lock_type] is Mode.SHARED),)
-    wants = Wants(names=names, ttl=0, owner=client_name, metadata={CREATED: created.isoformat()})
-    answer: LockAnswer = yield lock(wants, gone=Gone.CANCEL)
+    wants = LockSpec(names=names, ttl=0, owner=client_name, metadata={CREATED: created.isoformat()})
+    answer: LockAnswer = yield lock(wants, on_abandon=OnAbandon.CANCEL)
     if not answer.acquired:
-        raise LockException(_in_the_way(resource_uri, lock_type, answer))
+        raise LockException(_conflict_message(resource_uri, lock_type, answer))
     try:
         client_id = yield registry.register(Kind.CLIENT, client_name)
         resource_id = yield registry.register(Kind.RESOURCE, resource_uri)
     except BaseException:  # Ctrl-C, too: nobody has its id, to unlock it by
-        give_back(answer.token)
+        roll_back(answer.token)
         raise
     client, resource = Client(client_id, client_name), Resource(resource_id, resource_uri)
     return ResourceLock(answer.token, lock_type, created, client, resource)
@@ -170,7 +170,7 @@ def locks_of(client_name: str | None, resource_uri: str | None, lock_type: objec
 def _held(client_name: str | None, resource_uri: str | None, mode: Mode | None) -> "Flow[list[Holder]]":
     """At least those that are asked for."""
     if resource_uri is not None:
-        return list((yield calls.get(resource_uri, OF_ONE_RESOURCE_MAX)).holders)
+        return list((yield calls.get(resource_uri, LOCKS_PER_RESOURCE_MAX)).holders)
     found: list[Holder] = []
     after = ""
     while True:
@@ -198,7 +198,7 @@ def _locks(held: Collection[Holder]) -> "Flow[list[ResourceLock]]":
 
 def _ids(kind: Kind, names: Collection[str]) -> "Flow[Mapping[str, int]]":
     """Of those that have one."""
-    if len(names) > FEW:
+    if len(names) > LOOKUPS_MAX:
         return {entry.name: entry.id for entry in (yield from entries(kind))}
     ids: dict[str, int] = {}
     for name in names:
@@ -286,10 +286,10 @@ def _created(holder: Holder) -> datetime:
     return created if created and created.tzinfo is None else _utc_now() - timedelta(seconds=holder.age)
 
 
-def _in_the_way(resource_uri: str, lock_type: str, answer: LockAnswer) -> str:
+def _conflict_message(resource_uri: str, lock_type: str, answer: LockAnswer) -> str:
     held = [f"{_TYPES[each.mode]} lock {each.token} of {each.owner}" for each in answer.holders]
     more = [f"{len(held) - SHOWN_MAX} more"] if len(held) > SHOWN_MAX else []
     waiting = [f"{answer.waiters} waiting"] if answer.waiters else []
-    resting = ["a lock delay"] if answer.delayed_until_ms else []
-    reasons = ", ".join([*held[:SHOWN_MAX], *more, *waiting, *resting])
+    delay = ["a lock delay"] if answer.delayed_until_ms else []
+    reasons = ", ".join([*held[:SHOWN_MAX], *more, *waiting, *delay])
     return f"cannot lock {resource_uri} {_DOING[lock_type]}; blocked by: {reasons}"

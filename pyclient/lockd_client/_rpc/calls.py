@@ -37,7 +37,7 @@ AGENT_BYTES = 6  # of chance in the labels of a client's threads or tasks
 T = TypeVar("T")
 
 
-class Gone(Enum):
+class OnAbandon(Enum):
     """What becomes of a call whose caller does not wait for it any more."""
 
     DROP = auto()
@@ -61,7 +61,7 @@ class Call(Generic[T]):
     request: RequestId | None = None
     wait: float = 0.0
     timeout: float | None = None
-    gone: Gone = Gone.DROP
+    on_abandon: OnAbandon = OnAbandon.DROP
     endpoint: str = ""
     issued: float = math.inf
 
@@ -106,7 +106,7 @@ def unlock(
     force: bool = False,
     reason: str = "",
     owner: str = "",
-    gone: Gone = Gone.DROP,
+    on_abandon: OnAbandon = OnAbandon.DROP,
 ) -> Call[UnlockAnswer]:
     check_type(request, RequestId, "request")
     message = build(lockd_pb2.UnlockRequest, token=token, name=name, force=force, reason=reason, owner=owner)
@@ -117,7 +117,7 @@ def unlock(
         repeat=Repeat.SAFE,
         identified=True,
         request=request,
-        gone=gone,
+        on_abandon=on_abandon,
     )
 
 
@@ -170,7 +170,7 @@ def close_session(session_id: int, timeout: float | None = None) -> Call[None]:
         decode=lambda _answer, _sent: None,
         repeat=Repeat.SAFE,
         timeout=timeout,
-        gone=Gone.FINISH,
+        on_abandon=OnAbandon.FINISH,
     )
 
 

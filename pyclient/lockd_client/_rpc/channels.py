@@ -15,8 +15,10 @@ from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client.clock import now
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
-LOOK_UP_S = 1.0  # between two look-ups of the name of a node that cannot be reached
-SHUT_S = 2.0  # how long a node is asked again that closes connections while they are opened: it may be starting
+RESOLVE_AGAIN_S = 1.0  # between two look-ups of the name of a node that cannot be reached
+GIVE_UP_AFTER_S = (
+    2.0  # how long a node is asked again that closes connections while they are opened: it may be starting
+)
 
 OPTIONS = (
     ("grpc.enable_http_proxy", 0),  # nodes are reached directly, whatever http_proxy says
@@ -60,7 +62,7 @@ HTTP_PORT = "That is an HTTP port. Clients use the gRPC port (2080 by default)."
 
 
 # What grpc.aio says of a stream that ended while it was written to, in place of the word by which it ended.
-_WORD_LOST = "Internal error from Core"
+_STATUS_LOST = "Internal error from Core"
 
 
 def for_cluster(metadata: Any, cluster_id: str) -> Any:
@@ -89,28 +91,28 @@ def failure_of(endpoint: str, error: Any, pem: Pem | None) -> Failure:
 
 
 def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
-    patience = float("inf")
+    give_up_after = float("inf")
     remedy = next((remedy for word, remedy in _HANDSHAKES if word in details), "") if pem is not None else ""
     if any(word in details for word in _HTTP):
-        patience, details = SHUT_S, HTTP_PORT
+        give_up_after, details = GIVE_UP_AFTER_S, HTTP_PORT
     elif remedy:
-        patience, details = 0.0, f"TLS handshake failed: {remedy} ({details.rpartition('last error: ')[2]})"
+        give_up_after, details = 0.0, f"TLS handshake failed: {remedy} ({details.rpartition('last error: ')[2]})"
     elif any(word in details for word in _CLOSED):
-        patience = SHUT_S
+        give_up_after = GIVE_UP_AFTER_S
         if pem is None:
             details = f"the node closed the connection immediately: if it requires TLS, set cacert ({details})"
         elif pem.cert is None:
             details = f"TLS handshake failed: if the node requires a client certificate, set cert and key ({details})"
         else:
             details = f"TLS handshake failed: the node may not accept this client's certificate: check cert ({details})"
-    return Failure(endpoint=endpoint, code="UNAVAILABLE", details=details, sent=False, patience=patience)
+    return Failure(endpoint=endpoint, code="UNAVAILABLE", details=details, sent=False, patience=give_up_after)
 
 
-def unmasked(failure: Failure) -> Failure:
+def restore_lost_status(failure: Failure) -> Failure:
     """Of a stream of grpc.aio. The word that was lost may have asked for another connection. If it was another one,
     the node says it again there.
     """
-    if failure.code != "INTERNAL" or failure.reason or failure.details != _WORD_LOST:
+    if failure.code != "INTERNAL" or failure.reason or failure.details != _STATUS_LOST:
         return failure
     return Failure(endpoint=failure.endpoint, code="UNAVAILABLE", reason=RECONNECT, details="the node ended the stream")
 
@@ -125,16 +127,16 @@ def closed(endpoint: str, *, sent: bool = False) -> Failure:
     return Failure(endpoint=endpoint, code="CANCELLED", details="the client closed the connection", sent=sent)
 
 
-def not_begun(endpoint: str, error: ValueError | RuntimeError) -> Failure:
+def failed_to_start(endpoint: str, error: ValueError | RuntimeError) -> Failure:
     """Of a call. ValueError: what gRPC raises for a closed channel. RuntimeError: no further thread was to be had, and
     for want of it gRPC may never read from this channel.
     """
     if isinstance(error, ValueError):
         return closed(endpoint)
-    return Failure(endpoint=endpoint, code="UNAVAILABLE", details=str(error), spoilt=True)
+    return Failure(endpoint=endpoint, code="UNAVAILABLE", details=str(error), is_unusable=True)
 
 
-def _keep_for_ever(channel: Any) -> None:
+def _leak(channel: Any) -> None:
     """To close it, and so to finalize it, would wait for ever for the thread that is not there; at the interpreter's
     end, too, from which no list would keep it.
     """
@@ -143,27 +145,27 @@ def _keep_for_ever(channel: Any) -> None:
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(channel))
 
 
-class Way:
+class PooledChannel:
     """A channel to a node. calls: how many are in flight on it. made: when. was_heard: whether the node has ever
     answered by it; set by whoever reads an answer.
     """
 
-    __slots__ = ("calls", "channel", "endpoint", "made", "pem", "was_heard")
+    __slots__ = ("calls", "channel", "created", "endpoint", "has_responded", "pem")
 
     def __init__(self, endpoint: str, channel: Any, pem: Pem | None) -> None:
         self.endpoint = endpoint
         self.channel = channel
         self.pem = pem
-        self.made = now()
+        self.created = now()
         self.calls = 0
-        self.was_heard = False
+        self.has_responded = False
 
     def may_have_moved(self, failure: Failure) -> bool:
         """Whether the node's name may lead to another address by now. A channel keeps the address that it found for
         30 s, and may wait for two minutes after it found none. Another channel looks the name up again.
         """
         is_unreachable = failure.code == "UNAVAILABLE" and not failure.sent
-        return is_unreachable and now() - self.made >= LOOK_UP_S and has_name(self.endpoint)
+        return is_unreachable and now() - self.created >= RESOLVE_AGAIN_S and has_name(self.endpoint)
 
 
 class Channels:
@@ -176,39 +178,39 @@ class Channels:
         """make: a channel to an endpoint."""
         self._credentials = credentials
         self._make = make
-        self._ways: dict[str, Way] = {}
-        self._retired: list[Way] = []
-        self._left: deque[Way] = deque()
+        self._current: dict[str, PooledChannel] = {}
+        self._retired: list[PooledChannel] = []
+        self._released: deque[PooledChannel] = deque()
         self.has_changed = False
 
-    def take(self, endpoint: str) -> Way:
+    def acquire(self, endpoint: str) -> PooledChannel:
         """The channel for one call. Call left() when that call has ended."""
-        way = self._ways.get(endpoint)
-        if way is None or way.pem is not self._credentials.pem:
-            if way is not None:
-                self._retire(way)
+        pooled = self._current.get(endpoint)
+        if pooled is None or pooled.pem is not self._credentials.pem:
+            if pooled is not None:
+                self._retire(pooled)
             pem = self._credentials.pem
-            way = self._ways[endpoint] = Way(endpoint, self._make(endpoint, pem), pem)
-        way.calls += 1
-        return way
+            pooled = self._current[endpoint] = PooledChannel(endpoint, self._make(endpoint, pem), pem)
+        pooled.calls += 1
+        return pooled
 
-    def left(self, way: Way) -> None:
+    def release(self, pooled: PooledChannel) -> None:
         """May be called by any thread, at any moment: by one that collects garbage too."""
-        self._left.append(way)
+        self._released.append(pooled)
         self.has_changed = True
 
-    def heed(self, way: Way, failure: Failure) -> None:
+    def record_failure(self, pooled: PooledChannel, failure: Failure) -> None:
         """A call on it ended so. No further one goes that way if the node wants another connection, if this one is of
         no use, or if the node may be at another address.
         """
-        way.was_heard |= failure.from_node
-        is_over = failure.reason == RECONNECT or failure.spoilt or way.may_have_moved(failure)
-        if is_over and self._ways.get(way.endpoint) is way:
-            del self._ways[way.endpoint]
-            if failure.spoilt:
-                _keep_for_ever(way.channel)
+        pooled.has_responded |= failure.from_node
+        is_over = failure.reason == RECONNECT or failure.is_unusable or pooled.may_have_moved(failure)
+        if is_over and self._current.get(pooled.endpoint) is pooled:
+            del self._current[pooled.endpoint]
+            if failure.is_unusable:
+                _leak(pooled.channel)
             else:
-                self._retire(way)
+                self._retire(pooled)
 
     def replace(self, endpoint: str) -> None:
         """The connection went silent: what is begun from now on goes there by another one.
@@ -216,31 +218,31 @@ class Channels:
         A channel that has not been connected yet is kept, and gRPC says when that fails. It may still look the name
         up, which takes seconds if a name server is down. Another one would begin with that anew, each time.
         """
-        way = self._ways.get(endpoint)
-        if way is not None and way.was_heard:
-            del self._ways[endpoint]
-            self._retire(way)
+        pooled = self._current.get(endpoint)
+        if pooled is not None and pooled.has_responded:
+            del self._current[endpoint]
+            self._retire(pooled)
 
-    def _retire(self, way: Way) -> None:
-        self._retired.append(way)
+    def _retire(self, pooled: PooledChannel) -> None:
+        self._retired.append(pooled)
         self.has_changed = True
 
     def take_idle(self) -> list[Any]:
         """Takes the channels that are not needed any more. The caller closes them."""
         self.has_changed = False
-        while self._left:
-            self._left.popleft().calls -= 1
+        while self._released:
+            self._released.popleft().calls -= 1
         if not self._retired:
             return []
-        idle = [way for way in self._retired if not way.calls]
-        self._retired = [way for way in self._retired if way.calls]
-        return [way.channel for way in idle]
+        idle = [pooled for pooled in self._retired if not pooled.calls]
+        self._retired = [pooled for pooled in self._retired if pooled.calls]
+        return [pooled.channel for pooled in idle]
 
     def take_all(self) -> list[Any]:
-        every = [*self._ways.values(), *self._retired]
-        self._ways.clear()
+        every = [*self._current.values(), *self._retired]
+        self._current.clear()
         self._retired.clear()
-        return [way.channel for way in every]
+        return [pooled.channel for pooled in every]
 
 
 def make(api: Any, endpoint: str, pem: Pem | None) -> Any:

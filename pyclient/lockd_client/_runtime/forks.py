@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
 from lockd_client._runtime import greenlets
-from lockd_client._runtime.signals import put_off
+from lockd_client._runtime.signals import defer_signals
 from lockd_client.clock import now
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 FORK_S = 1.0  # how long a fork waits for calls in flight, and then for their connections to end
 STREAM_END_S = 0.1  # how long it waits for streams that it cancelled
-REST_S = 1.0  # how long it waits for connections that it broke
+DISCONNECT_WAIT_S = 1.0  # how long it waits for connections that it broke
 SETTLE_S = 0.03  # what gRPC's own threads, of which nothing is seen, are given to be done with what was cancelled
 
 
@@ -46,25 +46,25 @@ class Forkable(ABC):
     def close_channels(self) -> None: ...
 
     @abstractmethod
-    def start_over(self) -> None:
+    def reset_after_fork(self) -> None:
         """In the child: forgets what was the parent's."""
 
-    def hold_back(self) -> None:
+    def pause(self) -> None:
         """From now on new calls wait."""
         with self._mutex:
             self._engine.pause()
 
-    def come_to_rest(self, patience: float) -> None:
+    def drain(self, give_up_after: float) -> None:
         """Waits so many seconds for calls in flight, then breaks their connections."""
         with self._mutex:
-            self._changed.wait_for(lambda: self._engine.is_quiet, patience)
+            self._changed.wait_for(lambda: self._engine.is_quiet, give_up_after)
         with self.inside() as engine:
             engine.disconnect(now())
-        if not self._rests(STREAM_END_S):
+        if not self._wait_until_idle(STREAM_END_S):
             self.close_channels()
-            self._rests(REST_S)
+            self._wait_until_idle(DISCONNECT_WAIT_S)
 
-    def _rests(self, seconds: float) -> bool:
+    def _wait_until_idle(self, seconds: float) -> bool:
         """Whether no call is in flight any more, so many seconds from now at the latest."""
         with self._mutex:
             rests = not self._unary and self._changed.wait_for(lambda: self._busy == 0, seconds)
@@ -93,14 +93,14 @@ class _Forks:
         self._frozen: list[Forkable] = []
 
     def before(self) -> None:
-        put_off.__enter__()
+        defer_signals.__enter__()
         self._one.acquire()
         self._frozen = list(self.members)
         for member in self._frozen:
-            member.hold_back()
+            member.pause()
         end = time.monotonic() + FORK_S
         for member in self._frozen:
-            member.come_to_rest(max(0.0, end - time.monotonic()))
+            member.drain(max(0.0, end - time.monotonic()))
         for member in self._frozen:
             member.freeze()
 
@@ -109,17 +109,17 @@ class _Forks:
         for member in frozen:
             member.thaw()
         self._one.release()
-        put_off.exit_later()
+        defer_signals.exit_and_resend()
 
     def in_child(self) -> None:
         self._one = greenlets.threads().Lock()
         self._frozen = []
         for member in list(self.members):
-            member.start_over()
+            member.reset_after_fork()
 
     def in_child_of_unused(self) -> None:
         for member in list(self.unused):
-            member.start_over()
+            member.reset_after_fork()
 
 
 _FORKS = _Forks()

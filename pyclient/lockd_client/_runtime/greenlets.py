@@ -21,14 +21,14 @@ from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 
-LOOK_UP_S = 0.5  # how late eventlet may notice a callback after a fork: a child can take the parent's wake-ups
+POLL_S = 0.5  # how late eventlet may notice a callback after a fork: a child can take the parent's wake-ups
 
 # Where gRPC's client side looks for `threading`.
-_OF_GRPC = ("_cython.cygrpc", "_channel", "_observability", "_plugin_wrapping", "_simple_stubs", "_utilities")
+_GRPC_MODULES = ("_cython.cygrpc", "_channel", "_observability", "_plugin_wrapping", "_simple_stubs", "_utilities")
 _NEEDED = ("_cython.cygrpc", "_channel")
 
 
-class Gate(Protocol):
+class WaitLock(Protocol):
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         """Waits until it is open, and closes it. False where it was not open by then."""
 
@@ -42,23 +42,23 @@ def threads() -> Any:
     return threading if patcher is None else patcher.original("threading")
 
 
-def gates() -> Callable[[], Gate]:
+def lock_factory() -> Callable[[], WaitLock]:
     """What makes gates, open ones, for the thread or greenlet that calls it to wait at."""
-    return threading.Lock if _eventlet() is None else _GreenGate
+    return threading.Lock if _eventlet() is None else _GreenLock
 
 
-def caller() -> Callable[[Callable[[], object]], object]:
+def callback_runner() -> Callable[[Callable[[], object]], object]:
     """What calls a callback of users', in whichever thread that is wanted. With eventlet it runs in a greenlet of the
     thread that asks for this now. What the callback raises is reported, as of a thread that ends so.
     """
-    return _call if _eventlet() is None else _bell().ring
+    return _call if _eventlet() is None else _dispatcher().submit
 
 
-def aside(function: Callable[[], T]) -> T:
+def run_blocking(function: Callable[[], T]) -> T:
     """What it returns or raises. It may wait inside gRPC; other greenlets run meanwhile."""
     if _eventlet() is None:
         return function()
-    done, results, errors = _GreenGate(), list[T](), list[BaseException]()
+    done, results, errors = _GreenLock(), list[T](), list[BaseException]()
     done.acquire()
 
     def run() -> None:
@@ -82,7 +82,7 @@ def prepare_grpc() -> None:
         import_module("grpc.experimental.gevent").init_gevent()
     elif _eventlet() is not None:
         native = threads()
-        for name in _OF_GRPC:
+        for name in _GRPC_MODULES:
             module: Any = _import(f"grpc.{name}")
             if hasattr(module, "threading"):
                 module.threading = native
@@ -93,7 +93,7 @@ def prepare_grpc() -> None:
                 )
 
 
-def refuse_for_asyncio() -> None:
+def check_asyncio_usable() -> None:
     """Raises RuntimeError where the asyncio client would hang."""
     if _is_gevent() or _eventlet() is not None:
         raise RuntimeError(
@@ -128,18 +128,18 @@ def _call(callback: Callable[[], object]) -> None:
         threading.excepthook(threading.ExceptHookArgs((type(error), error, error.__traceback__, thread)))
 
 
-class _GreenGate:
+class _GreenLock:
     def __init__(self) -> None:
         lock = threading.Lock()
         self.acquire = lock.acquire
         self._open = lock.release
-        self._bell = _bell()
+        self._dispatcher = _dispatcher()
 
     def release(self) -> None:
-        self._bell.ring(self._open)
+        self._dispatcher.submit(self._open)
 
 
-class _Bell:
+class _Dispatcher:
     """By it other threads leave callbacks to a thread of eventlet's, which runs each in a greenlet."""
 
     def __init__(self) -> None:
@@ -151,17 +151,17 @@ class _Bell:
         self._reading, self._writing = os.pipe()
         os.set_blocking(self._reading, False)
         os.set_blocking(self._writing, False)
-        self._eventlet.spawn_n(self._answer)
+        self._eventlet.spawn_n(self._run)
 
-    def ring(self, callback: Callable[[], object]) -> None:
+    def submit(self, callback: Callable[[], object]) -> None:
         self._callbacks.append(callback)
         with suppress(BlockingIOError):  # it is full of such, and will be read
             self._os.write(self._writing, b"\0")
 
-    def _answer(self) -> None:
+    def _run(self) -> None:
         while True:
             with suppress(TimeoutError):
-                self._hubs.trampoline(self._reading, read=True, timeout=LOOK_UP_S, timeout_exc=TimeoutError)
+                self._hubs.trampoline(self._reading, read=True, timeout=POLL_S, timeout_exc=TimeoutError)
             if self.process != os.getpid():
                 return
             with suppress(BlockingIOError):
@@ -170,15 +170,15 @@ class _Bell:
                 self._eventlet.spawn_n(_call, self._callbacks.popleft())
 
 
-_bells: Any = None  # by thread
+_dispatchers: Any = None  # by thread
 
 
-def _bell() -> _Bell:
+def _dispatcher() -> _Dispatcher:
     """The calling thread's."""
-    global _bells
-    if _bells is None:
-        _bells = threads().local()
-    bell: _Bell | None = getattr(_bells, "bell", None)
-    if bell is None or bell.process != os.getpid():
-        bell = _bells.bell = _Bell()
-    return bell
+    global _dispatchers
+    if _dispatchers is None:
+        _dispatchers = threads().local()
+    wakeup: _Dispatcher | None = getattr(_dispatchers, "bell", None)
+    if wakeup is None or wakeup.process != os.getpid():
+        wakeup = _dispatchers.wakeup = _Dispatcher()
+    return wakeup

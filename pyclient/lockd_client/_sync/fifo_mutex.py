@@ -5,19 +5,19 @@ import threading
 import weakref
 from collections import deque
 
-from lockd_client._runtime.signals import LOOK_UP_S, put_off, refuse_inside
+from lockd_client._runtime.signals import POLL_S, check_not_reentered, defer_signals
 from lockd_client.clock import now
 
 
-class _Place:
+class _Ticket:
     def __init__(self) -> None:
         self.thread = threading.get_ident()
         self.is_taken = False
-        self.bell = threading.Lock()  # a handler of a signal may run while it is waited for
-        self.bell.acquire()
+        self.wakeup = threading.Lock()  # a handler of a signal may run while it is waited for
+        self.wakeup.acquire()
 
 
-class Turns:
+class FifoMutex:
     """One at a time, in the order of their coming. Who has the turn may take it again, and ends it as often.
 
     The main thread's waits are taken by handlers of signals, which may use the same object: they come before the wait
@@ -25,55 +25,55 @@ class Turns:
     """
 
     def __init__(self) -> None:
-        self._begin()
+        self._reset()
         _ALL.add(self)
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self.agent = ""
         """Whose turn it is."""
         self._uses = 0
-        self._mutex = threading.RLock()
-        self._queue: deque[_Place] = deque()  # the first has the turn, or is about to take it
+        self._guard = threading.RLock()
+        self._queue: deque[_Ticket] = deque()  # the first has the turn, or is about to take it
 
-    def refuse_inside(self) -> None:
+    def check_not_reentered(self) -> None:
         """Raises RuntimeError: see interrupts.refuse_inside()."""
-        refuse_inside(self._mutex)
+        check_not_reentered(self._guard)
 
-    def take(self, agent: str, wait: float) -> bool:
+    def acquire(self, agent: str, wait: float) -> bool:
         """wait: seconds. False where it was not had by then."""
-        refuse_inside(self._mutex)
-        place = _Place()
-        with self._mutex:
+        check_not_reentered(self._guard)
+        ticket = _Ticket()
+        with self._guard:
             if not self._queue:
-                self._queue.append(place)
-                place.is_taken, self.agent, self._uses = True, agent, 1
+                self._queue.append(ticket)
+                ticket.is_taken, self.agent, self._uses = True, agent, 1
                 return True
-        return wait > 0 and self._wait(place, agent, now() + wait)
+        return wait > 0 and self._wait(ticket, agent, now() + wait)
 
-    def _wait(self, place: _Place, agent: str, end: float) -> bool:
+    def _wait(self, ticket: _Ticket, agent: str, end: float) -> bool:
         try:
-            while not self._come_first(place):
+            while not self._is_first(ticket):
                 left = end - now()
                 if left <= 0:
                     break
-                put_off.acquire(place.bell, min(left, LOOK_UP_S))
-            with self._mutex:
-                if self._queue[0] is place:
-                    place.is_taken, self.agent, self._uses = True, agent, 1
+                defer_signals.acquire(ticket.wakeup, min(left, POLL_S))
+            with self._guard:
+                if self._queue[0] is ticket:
+                    ticket.is_taken, self.agent, self._uses = True, agent, 1
         finally:
-            if not place.is_taken:
-                self._leave(place)
-        return place.is_taken
+            if not ticket.is_taken:
+                self._leave(ticket)
+        return ticket.is_taken
 
-    def take_again(self) -> None:
+    def reenter(self) -> None:
         """Takes the turn once more. Only who has it may call this."""
-        self.refuse_inside()
-        with self._mutex:
+        self.check_not_reentered()
+        with self._guard:
             self._uses += 1
 
-    def end(self) -> None:
+    def release(self) -> None:
         """Ends the turn. Does nothing if nobody has it, as in a child whose parent had it."""
-        with self._mutex:
+        with self._guard:
             if self._uses:
                 self._uses -= 1
                 if not self._uses:
@@ -81,39 +81,39 @@ class Turns:
                     self._queue.popleft()
                     self._wake_first()
 
-    def start_over(self) -> None:
+    def reset_after_fork(self) -> None:
         """In a child after a fork: whoever had it may not be in this process."""
-        self._begin()
+        self._reset()
 
-    def _insert(self, place: _Place) -> None:
-        waiting = (at for at, each in enumerate(self._queue) if each.thread == place.thread and not each.is_taken)
-        self._queue.insert(next(waiting, len(self._queue)), place)
+    def _insert(self, ticket: _Ticket) -> None:
+        waiting = (at for at, each in enumerate(self._queue) if each.thread == ticket.thread and not each.is_taken)
+        self._queue.insert(next(waiting, len(self._queue)), ticket)
 
-    def _come_first(self, place: _Place) -> bool:
-        with self._mutex:
-            if place not in self._queue:  # in a child that was forked by a handler of a signal, while this waited
-                self._insert(place)
-            return self._queue[0] is place
+    def _is_first(self, ticket: _Ticket) -> bool:
+        with self._guard:
+            if ticket not in self._queue:  # in a child that was forked by a handler of a signal, while this waited
+                self._insert(ticket)
+            return self._queue[0] is ticket
 
-    def _leave(self, place: _Place) -> None:
-        with self._mutex:
-            if place in self._queue:
-                self._queue.remove(place)
+    def _leave(self, ticket: _Ticket) -> None:
+        with self._guard:
+            if ticket in self._queue:
+                self._queue.remove(ticket)
             self._wake_first()
 
     def _wake_first(self) -> None:
         """Only one thread at a time may call this."""
-        if self._queue and self._queue[0].bell.locked():
-            self._queue[0].bell.release()
+        if self._queue and self._queue[0].wakeup.locked():
+            self._queue[0].wakeup.release()
 
 
-_ALL: weakref.WeakSet[Turns] = weakref.WeakSet()
+_ALL: weakref.WeakSet[FifoMutex] = weakref.WeakSet()
 
 
-def _start_over() -> None:
-    for turns in list(_ALL):
-        turns.start_over()
+def _reset() -> None:
+    for mutex in list(_ALL):
+        mutex.reset_after_fork()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_start_over)
+    os.register_at_fork(after_in_child=_reset)

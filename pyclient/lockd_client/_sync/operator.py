@@ -4,7 +4,7 @@ import threading
 from collections.abc import Generator, Iterator
 from typing import Any, NamedTuple
 
-from lockd_client._core.retry import Doubt, Failure, Repeat
+from lockd_client._core.retry import AttemptLog, Failure, Repeat
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channels import grpc
@@ -23,40 +23,40 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
 
     `timeout` is how many seconds a node may take for each part. Raises LockdError, also if the stream breaks off.
     """
-    transport, doubt = client._transport, Doubt(Repeat.READ)
-    for each in [endpoint] if endpoint else client.endpoints:
+    transport, attempt_log = client._transport, AttemptLog(Repeat.READ)
+    for target in [endpoint] if endpoint else client.endpoints:
         has_begun = False
         failure: Failure
-        with transport.way(each) as (way, edition, metadata):
+        with transport.channel_to(target) as (pooled, version, metadata):
             call = None
             try:
-                call = way.channel.unary_stream(
+                call = pooled.channel.unary_stream(
                     methods.BACKUP.path,
                     request_serializer=methods.BACKUP.request.SerializeToString,
                     response_deserializer=methods.BACKUP.answer.FromString,
                 )(methods.BACKUP.request(), metadata=metadata)
                 responses = transport.responses(call)
                 while (response := _next_within(responses, call, timeout)) is not None:
-                    way.was_heard = has_begun = True
+                    pooled.has_responded = has_begun = True
                     yield Part(response.data, response.records, response.records_all)
                 return
             except grpc.RpcError as error:
-                failure = channels.failure_of(each, error, way.pem)
+                failure = channels.failure_of(target, error, pooled.pem)
                 if call is not None and call.cancelled():
                     details = f"no answer within {timeout:g} s"
-                    failure = Failure(endpoint=each, code="DEADLINE_EXCEEDED", details=details)
+                    failure = Failure(endpoint=target, code="DEADLINE_EXCEEDED", details=details)
             except ValueError:  # what gRPC raises for a closed channel
-                failure = channels.closed(each)
+                failure = channels.closed(target)
             finally:
                 if call is not None:
                     call.cancel()
-            failure = transport.judged(way, edition, failure)
+            failure = transport.classify(pooled, version, failure)
         if has_begun:
-            raise CallFailed(f"the backup was interrupted: {failure}", reason=failure.reason, endpoints=[each])
-        raised = doubt.failed(failure)
+            raise CallFailed(f"the backup was interrupted: {failure}", reason=failure.reason, endpoints=[target])
+        raised = attempt_log.failed(failure)
         if raised is not None:
             raise raised
-    raise doubt.exhausted()
+    raise attempt_log.exhausted()
 
 
 def _next_within(responses: Iterator[Any], call: Any, timeout: float | None) -> Any:

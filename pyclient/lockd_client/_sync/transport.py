@@ -20,22 +20,24 @@ from typing import Any, TypeVar
 
 from lockd_client._config.credentials import Credentials, Pem
 from lockd_client._core.engine import OPERATIONS_MAX, Engine
-from lockd_client._core.links import Action, Ask, Close, HangUp, Open, Replace, Warn
+from lockd_client._core.links import Action, CancelCall, Close, Open, Replace, UnaryCall, Warn
 from lockd_client._core.operation import Answer, Link, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
 from lockd_client._rpc.calls import Call
-from lockd_client._rpc.channels import Channels, Way, grpc
+from lockd_client._rpc.channels import Channels, PooledChannel, grpc
 from lockd_client._runtime import forks, greenlets
 from lockd_client._runtime.forks import Forkable
-from lockd_client._runtime.signals import put_off, refuse_inside
-from lockd_client.clock import grpc_timeout, now, settle_lock
+from lockd_client._runtime.signals import check_not_reentered, defer_signals
+from lockd_client.clock import ensure_native_lock, grpc_timeout, now
 from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2
 
-GATHER_S = 0.0001  # a thread that was answered asks again within so much, if it does so at once
-FEW = 3  # threads that ask at the same time
-NAP_S = 1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
+BATCH_WAIT_S = 0.0001  # a thread that was answered asks again within so much, if it does so at once
+BATCH_MIN_CALLERS = 3  # threads that ask at the same time
+SLEEP_MAX_S = (
+    1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
+)
 
 T = TypeVar("T")
 
@@ -45,20 +47,20 @@ _log = logging.getLogger("lockd_client")
 class _Stream:
     """The gRPC stream of a link."""
 
-    def __init__(self, link: Link, bell: Any) -> None:
+    def __init__(self, link: Link, wakeup: Any) -> None:
         """bell: a lock, of the operating system's where gRPC's threads are."""
         self.link = link
         self.is_closed = False
         self.call: Any = None
         self.is_asleep = False  # the thread that writes, until there is something to be written
-        self.bell = bell
-        bell.acquire()
+        self.wakeup = wakeup
+        wakeup.acquire()
 
     def wake(self) -> None:
         """Under the mutex."""
         if self.is_asleep:
             self.is_asleep = False
-            self.bell.release()
+            self.wakeup.release()
 
 
 class Transport(Forkable):
@@ -66,9 +68,9 @@ class Transport(Forkable):
 
     def __init__(self, endpoints: Sequence[str], credentials: Credentials, timeout: float) -> None:
         greenlets.prepare_grpc()
-        settle_lock()
+        ensure_native_lock()
         self._credentials = credentials
-        self._engine = Engine(endpoints, credentials, timeout=timeout, chance=random.random)
+        self._engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
         self._inherited: list[object] = []  # kept: to let go of a parent's channel here would disturb the parent's
         self._begin()
         forks.begin(self)
@@ -78,8 +80,8 @@ class Transport(Forkable):
         self._threads = greenlets.threads()
         self._mutex = self._threads.RLock()  # it knows who has it: see refuse_inside()
         self._changed = self._threads.Condition(self._mutex)
-        self._caller = greenlets.caller()
-        self._gate = greenlets.gates()
+        self._run_callback = greenlets.callback_runner()
+        self._new_lock = greenlets.lock_factory()
         self._background: threading.Thread | None = None
         self._wakes_at = math.inf
         self._todo: list[Callable[[], object]] = []  # what is to be done with gRPC, outside the mutex
@@ -87,13 +89,13 @@ class Transport(Forkable):
         self._channels = Channels(self._credentials, self._make_channel)
         self._streams: dict[Link, _Stream] = {}
         self._unary: dict[int, Any] = {}  # calls in flight; None where one is about to begin
-        self._asking: dict[object, Operation] = {}  # by who asked, until it is done with the answer
-        self._is_calling = False  # back, in the background thread
+        self._pending_calls: dict[object, Operation] = {}  # by who asked, until it is done with the answer
+        self._in_callback = False  # back, in the background thread
         self._was_used = False  # since the last fork
         self._busy = 0  # how many threads are inside gRPC, or call it
 
-    def start_over(self) -> None:
-        self._engine.start_over()
+    def reset_after_fork(self) -> None:
+        self._engine.reset_after_fork()
         self._inherited.append((self._channels, self._streams, self._unary))
         self._begin()
 
@@ -101,25 +103,25 @@ class Transport(Forkable):
 
     def ask(self, call: Call[T]) -> T:
         """Raises LockdError. Interrupted, the call is given up in its own way (calls.Gone)."""
-        with put_off:
+        with defer_signals:
             try:
                 return self._ask_and_wait(call, call)
             finally:
-                self._asking.pop(call, None)
+                self._pending_calls.pop(call, None)
 
-    def _ask_and_wait(self, call: Call[T], who: object) -> T:
+    def _ask_and_wait(self, call: Call[T], key: object) -> T:
         """Under put_off."""
-        answered = self._gate()
+        answered = self._new_lock()
         answered.acquire()
         operation: Operation | None = None
-        refuse_inside(self._mutex)
+        check_not_reentered(self._mutex)
         try:
             with self._mutex:
-                operation = self._asking[who] = self._engine.submit(call, lambda _: answered.release(), now())
+                operation = self._pending_calls[key] = self._engine.submit(call, lambda _: answered.release(), now())
                 todo = self._take_todo()
             if todo:
                 self._do(todo)
-            put_off.acquire(answered)
+            defer_signals.acquire(answered)
         except BaseException:
             if operation is not None:
                 with self.inside() as engine:
@@ -133,7 +135,7 @@ class Transport(Forkable):
 
     def run(self, flow: Generator[Call[Any], Any, T]) -> T:
         """Makes the calls of a flow, one after the other. Interrupted while it waits for an answer."""
-        with put_off:
+        with defer_signals:
             try:
                 call = next(flow)
                 while True:
@@ -147,15 +149,15 @@ class Transport(Forkable):
                 result: T = stop.value
                 return result
             finally:
-                self._asking.pop(flow, None)
+                self._pending_calls.pop(flow, None)
 
     def inside(self) -> AbstractContextManager[Engine]:
         """The engine, for one thread at a time. Do not wait in the block. At its end the engine's actions are done."""
         return self
 
     def __enter__(self) -> Engine:
-        refuse_inside(self._mutex)
-        put_off.__enter__()
+        check_not_reentered(self._mutex)
+        defer_signals.__enter__()
         self._mutex.acquire()
         return self._engine
 
@@ -168,13 +170,13 @@ class Transport(Forkable):
             if todo:
                 self._do(todo)
         finally:
-            put_off.__exit__()
+            defer_signals.__exit__()
 
     @property
     def is_idle(self) -> bool:
         """Whether no thread has still to take an answer or to run a callback. Ask in a block of inside()."""
-        is_told = any(operation.result is not None for operation in list(self._asking.values()))
-        return not (is_told or self._fired or self._is_calling)
+        has_result = any(operation.result is not None for operation in list(self._pending_calls.values()))
+        return not (has_result or self._fired or self._in_callback)
 
     def fire(self, callback: Callable[[], object]) -> None:
         """Has the background thread call `callback`. Call this in a block of inside()."""
@@ -182,28 +184,28 @@ class Transport(Forkable):
         self._wake()
 
     @contextmanager
-    def way(self, endpoint: str) -> Iterator[tuple[Way, int, Any]]:
+    def channel_to(self, endpoint: str) -> Iterator[tuple[PooledChannel, int, Any]]:
         """For one call: a channel, the edition of the credentials that go with it, and gRPC's metadata with the token.
         Waits while the process forks. Raises ClientClosed.
         """
-        refuse_inside(self._mutex)
+        check_not_reentered(self._mutex)
         with self._mutex:
             self._changed.wait_for(lambda: not self._engine.is_paused)
             if self._engine.is_closed:
                 raise ClientClosed
-            edition = self._credentials.look()
-            way = self._channels.take(endpoint)
+            version = self._credentials.look()
+            pooled = self._channels.acquire(endpoint)
             metadata = self._credentials.metadata
         try:
-            yield way, edition, metadata
+            yield pooled, version, metadata
         finally:
-            self._channels.left(way)
+            self._channels.release(pooled)
 
-    def judged(self, way: Way, edition: int, failure: Failure) -> Failure:
+    def classify(self, pooled: PooledChannel, version: int, failure: Failure) -> Failure:
         """The failure of a call on this way, as seen in the light of the credentials that it was made with."""
         with self._mutex:
-            self._channels.heed(way, failure)
-            return self._credentials.judged(failure, edition)
+            self._channels.record_failure(pooled, failure)
+            return self._credentials.classify(failure, version)
 
     def responses(self, call: Any) -> Iterator[Any]:
         """What a stream answers. A fork waits while it is read."""
@@ -211,7 +213,7 @@ class Transport(Forkable):
             with self._mutex:
                 self._busy += 1
             try:
-                response = greenlets.aside(partial(next, call, None))
+                response = greenlets.run_blocking(partial(next, call, None))
             finally:
                 self._leave()
             if response is None:
@@ -236,16 +238,16 @@ class Transport(Forkable):
 
     def _take_todo(self) -> list[Callable[[], object]]:
         """Takes what is to be done with gRPC now."""
-        self._tidy()
+        self._process_actions()
         todo, self._todo = self._todo, []
         self._busy += bool(todo)
         return todo
 
-    def _tidy(self) -> None:
+    def _process_actions(self) -> None:
         """Call this after anything was done with the engine."""
         engine = self._engine
         if engine.links.actions:
-            self._sort(engine.take_actions())
+            self._sort_actions(engine.take_actions())
         if self._channels.has_changed:
             self._todo += [channel.close for channel in self._channels.take_idle()]
         if engine.alarm < self._wakes_at:
@@ -253,7 +255,7 @@ class Transport(Forkable):
         if engine.is_paused or engine.is_ending:
             self._changed.notify_all()
 
-    def _sort(self, actions: list[Action]) -> None:
+    def _sort_actions(self, actions: list[Action]) -> None:
         """Does what needs no call into gRPC, and puts the rest into `_todo`."""
         for action in actions:
             match action:
@@ -271,10 +273,10 @@ class Transport(Forkable):
                         self._todo.append(stream.call.cancel)
                 case Replace(endpoint):
                     self._channels.replace(endpoint)
-                case Ask():
+                case UnaryCall():
                     self._unary[action.key] = None
                     self._todo.append(partial(self._ask, action))
-                case HangUp(key):
+                case CancelCall(key):
                     future = self._unary.pop(key, None)
                     if future is not None:
                         self._todo.append(future.cancel)
@@ -298,25 +300,25 @@ class Transport(Forkable):
 
     def _run(self) -> None:
         try:
-            self._look_after()
+            self._background_loop()
         finally:
             self._wakes_at = math.inf  # whoever wants it woken begins another
 
-    def _look_after(self) -> None:
+    def _background_loop(self) -> None:
         while True:
             with self._mutex:
-                self._is_calling = False
+                self._in_callback = False
                 self._sleep()
                 if self._engine.is_closed and not self._fired:
                     return
                 self._engine.due(now())
                 todo = self._take_todo()
                 fired, self._fired = self._fired, []
-                self._is_calling = bool(fired)
+                self._in_callback = bool(fired)
             if todo:
                 self._do(todo)
             for callback in fired:
-                self._caller(callback)
+                self._run_callback(callback)
 
     def _sleep(self) -> None:
         engine = self._engine
@@ -325,7 +327,7 @@ class Transport(Forkable):
             left = engine.alarm - now()
             if left <= 0:
                 break
-            longest = NAP_S if engine.leases else threading.TIMEOUT_MAX
+            longest = SLEEP_MAX_S if engine.leases else threading.TIMEOUT_MAX
             self._changed.wait(min(left, longest))
         self._wakes_at = -math.inf
 
@@ -349,18 +351,18 @@ class Transport(Forkable):
             stream = self._streams.get(link)
             if stream is None:
                 return
-            way, metadata = self._channels.take(link.endpoint), self._credentials.metadata
+            pooled, metadata = self._channels.acquire(link.endpoint), self._credentials.metadata
             self._was_used = True
             self._busy += 1  # until the stream has ended
         try:
-            call = way.channel.stream_stream(
+            call = pooled.channel.stream_stream(
                 methods.STREAM.path,
                 request_serializer=lockd_pb2.StreamRequest.SerializeToString,
-                response_deserializer=self._reader(link, way),
+                response_deserializer=self._reader(link, pooled),
             )(self._requests(stream), metadata=metadata)
-            self._threads.Thread(target=self._read, args=(link, way, call), name="lockd-stream", daemon=True).start()
+            self._threads.Thread(target=self._read, args=(link, pooled, call), name="lockd-stream", daemon=True).start()
         except (ValueError, RuntimeError) as error:
-            self._ended(link, way, channels.not_begun(way.endpoint, error))
+            self._ended(link, pooled, channels.failed_to_start(pooled.endpoint, error))
             return
         with self._mutex:
             stream.call = call
@@ -380,69 +382,69 @@ class Transport(Forkable):
                 if self._engine.alarm < self._wakes_at:
                     self._wake()
             if request is None:
-                stream.bell.acquire()
-                if len(self._asking) > FEW:
-                    self._gather(stream)
+                stream.wakeup.acquire()
+                if len(self._pending_calls) > BATCH_MIN_CALLERS:
+                    self._wait_for_batch(stream)
             else:
                 yield request
 
-    def _gather(self, stream: _Stream) -> None:
+    def _wait_for_batch(self, stream: _Stream) -> None:
         """Threads that were answered together ask again one after the other. What they want then goes in one message,
         which costs the nodes much less. Few threads do not wait for each other.
         """
-        asking = [operation for operation in list(self._asking.values()) if not operation.is_parked]
+        pending = [operation for operation in list(self._pending_calls.values()) if not operation.is_parked]
         found = 0
-        while len(asking) > FEW and found < len(stream.link.outbox) < OPERATIONS_MAX:
+        while len(pending) > BATCH_MIN_CALLERS and found < len(stream.link.outbox) < OPERATIONS_MAX:
             found = len(stream.link.outbox)
-            stream.bell.acquire(timeout=GATHER_S)  # nobody rings while this thread is awake
+            stream.wakeup.acquire(timeout=BATCH_WAIT_S)  # nobody rings while this thread is awake
 
-    def _reader(self, link: Link, way: Way) -> Callable[[bytes], lockd_pb2.StreamResponse]:
+    def _reader(self, link: Link, pooled: PooledChannel) -> Callable[[bytes], lockd_pb2.StreamResponse]:
         def read(data: bytes) -> lockd_pb2.StreamResponse:
             """Run by gRPC's thread, which holds a lock of the call's."""
             response = lockd_pb2.StreamResponse.FromString(data)
             with self._mutex:
-                way.was_heard = True
+                pooled.has_responded = True
                 self._engine.received(link, response, now())
-                self._tidy()
+                self._process_actions()
                 if self._todo:
                     self._wake()  # nothing of gRPC may be called here
             return response
 
         return read
 
-    def _read(self, link: Link, way: Way, call: Any) -> None:
+    def _read(self, link: Link, pooled: PooledChannel, call: Any) -> None:
         failure = channels.ended(link.endpoint)
         try:
             for _ in call:
                 pass
         except grpc.RpcError as error:
-            failure = channels.failure_of(link.endpoint, error, way.pem)
-        self._ended(link, way, failure)
+            failure = channels.failure_of(link.endpoint, error, pooled.pem)
+        self._ended(link, pooled, failure)
 
-    def _ended(self, link: Link, way: Way, failure: Failure) -> None:
-        self._channels.left(way)
+    def _ended(self, link: Link, pooled: PooledChannel, failure: Failure) -> None:
+        self._channels.release(pooled)
         with self.inside() as engine:
-            self._channels.heed(way, failure)
+            self._channels.record_failure(pooled, failure)
             engine.broken(link, failure, now())
         self._leave()
 
-    def _ask(self, ask: Ask) -> None:
+    def _ask(self, ask: UnaryCall) -> None:
         def ended(future: Any) -> None:
             """Run by gRPC's thread."""
             try:
                 result = future.result()
             except grpc.RpcError as error:
-                result = channels.failure_of(ask.endpoint, error, way.pem)
+                result = channels.failure_of(ask.endpoint, error, pooled.pem)
             except grpc.FutureCancelledError:
                 result = channels.closed(ask.endpoint, sent=True)
-            self._returned(ask.key, way, result)
+            self._returned(ask.key, pooled, result)
 
         with self._mutex:
-            way, metadata = self._channels.take(ask.endpoint), self._credentials.metadata
+            pooled, metadata = self._channels.acquire(ask.endpoint), self._credentials.metadata
             self._was_used = True
             self._busy += 1  # until the call has ended
         try:
-            future = way.channel.unary_unary(
+            future = pooled.channel.unary_unary(
                 ask.method.path,
                 request_serializer=ask.method.request.SerializeToString,
                 response_deserializer=ask.method.answer.FromString,
@@ -450,7 +452,7 @@ class Transport(Forkable):
                 ask.message, timeout=grpc_timeout(ask.timeout), metadata=channels.for_cluster(metadata, ask.cluster_id)
             )
         except (ValueError, RuntimeError) as error:
-            self._returned(ask.key, way, channels.not_begun(way.endpoint, error))
+            self._returned(ask.key, pooled, channels.failed_to_start(pooled.endpoint, error))
             return
         with self._mutex:
             is_wanted = ask.key in self._unary
@@ -460,17 +462,17 @@ class Transport(Forkable):
             future.cancel()
         future.add_done_callback(ended)
 
-    def _returned(self, key: int, way: Way, result: Any) -> None:
-        self._channels.left(way)
+    def _returned(self, key: int, pooled: PooledChannel, result: Any) -> None:
+        self._channels.release(pooled)
         with self._mutex:
             if isinstance(result, Failure):
-                self._channels.heed(way, result)
+                self._channels.record_failure(pooled, result)
             else:
-                way.was_heard = True
+                pooled.has_responded = True
             self._busy -= 1
             self._unary.pop(key, None)
             self._engine.returned(key, result, now())
-            self._tidy()
+            self._process_actions()
             if self._todo:
                 self._wake()  # nothing of gRPC may be called here
 

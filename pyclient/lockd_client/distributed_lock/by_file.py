@@ -23,7 +23,7 @@ from typing import Any, Self
 import fasteners  # type: ignore[import-untyped]  # fasteners ships no types
 
 from lockd_client._rpc.arguments import acquire_timeout
-from lockd_client._runtime.signals import put_off
+from lockd_client._runtime.signals import defer_signals
 from lockd_client.distributed_lock.servers import Hold
 from lockd_client.errors import LockLost, NotOwned
 
@@ -64,16 +64,16 @@ def make_lock_file(path: str, protected: str) -> None:
         os.close(file)
 
 
-class Gate:
+class SharedFile:
     """All holders of one lock file in this process."""
 
     def __init__(self, path: str) -> None:
         self.path = path
         self._lock: Any = None
-        self._start_over()
+        self._reset()
 
-    def _start_over(self) -> None:
-        self._inside = threading.Lock()
+    def _reset(self) -> None:
+        self._mutex = threading.Lock()
         self._holders: set[object] = set()
         self._is_shared = False
 
@@ -84,11 +84,11 @@ class Gate:
         if self._lock is not None:
             self._lock.release_write_lock()
             self._lock = None
-        self._start_over()
+        self._reset()
 
     def enter(self, protected: str, shared: bool) -> object | None:
         """At once: what leave() takes, or None."""
-        with self._inside:
+        with self._mutex:
             if not self._holders:
                 if not self._take(protected, shared):
                     return None
@@ -102,7 +102,7 @@ class Gate:
 
     def leave(self, holder: object) -> None:
         """Raises LockLost."""
-        with self._inside:
+        with self._mutex:
             if holder not in self._holders:
                 raise LockLost(f"{self.path}: it is held by the parent process")
             self._holders.remove(holder)
@@ -129,24 +129,24 @@ class Gate:
             return False
 
 
-_gates: weakref.WeakValueDictionary[str, Gate] = weakref.WeakValueDictionary()
-_held: set[Gate] = set()  # a lock whose object is forgotten stays held: its file must not be closed
-_finding = threading.Lock()
+_shared_files: weakref.WeakValueDictionary[str, SharedFile] = weakref.WeakValueDictionary()
+_held: set[SharedFile] = set()  # a lock whose object is forgotten stays held: its file must not be closed
+_registry_mutex = threading.Lock()
 
 
-def gate_of(path: str) -> Gate:
-    with _finding:
-        gate = _gates.get(path)
-        if gate is None:
-            _gates[path] = gate = Gate(path)
-        return gate
+def shared_file(path: str) -> SharedFile:
+    with _registry_mutex:
+        shared_lock = _shared_files.get(path)
+        if shared_lock is None:
+            _shared_files[path] = shared_lock = SharedFile(path)
+        return shared_lock
 
 
 def _after_fork() -> None:
-    global _finding
-    _finding = threading.Lock()
-    for gate in list(_gates.values()):
-        gate.after_fork()
+    global _registry_mutex
+    _registry_mutex = threading.Lock()
+    for shared_lock in list(_shared_files.values()):
+        shared_lock.after_fork()
     _held.clear()
 
 
@@ -186,12 +186,12 @@ class InterProcessLockNoWritePermission:
 
     def release(self) -> None:
         """Raises NotOwned where this object holds nothing, LockLost in a forked child."""
-        with put_off:
+        with defer_signals:
             try:
-                give_back = self._held.pop()
+                roll_back = self._held.pop()
             except IndexError:
                 raise NotOwned(self.path) from None
-            give_back()
+            roll_back()
 
     def __enter__(self) -> Self:
         taken: list[Callable[[], None]] = []
@@ -209,7 +209,7 @@ class InterProcessLockNoWritePermission:
 
     def _take(self, wait: float, taken: list[Callable[[], None]]) -> bool:
         """taken: gets what gives it back."""
-        with put_off:
+        with defer_signals:
             return _poll(self._attempt(taken), wait)
 
     def _attempt(self, taken: list[Callable[[], None]]) -> Callable[[], bool]:
@@ -217,12 +217,12 @@ class InterProcessLockNoWritePermission:
             taken.append(_nothing)
             self._held.append(_nothing)
             return lambda: True
-        gate = gate_of(lock_file_of(self.path))
+        shared_lock = shared_file(lock_file_of(self.path))
 
         def attempt() -> bool:
-            holder = gate.enter(self.path, self.shared)
+            holder = shared_lock.enter(self.path, self.shared)
             if holder is not None:
-                taken.append(partial(gate.leave, holder))
+                taken.append(partial(shared_lock.leave, holder))
                 self._held += taken
             return holder is not None
 
@@ -230,10 +230,10 @@ class InterProcessLockNoWritePermission:
 
     def _undo(self, taken: list[Callable[[], None]]) -> None:
         """After a signal's handler raised, perhaps once it was acquired."""
-        with put_off:
-            for give_back in taken:
-                self._held.remove(give_back)
-                give_back()
+        with defer_signals:
+            for roll_back in taken:
+                self._held.remove(roll_back)
+                roll_back()
 
 
 def _nothing() -> None:
@@ -247,7 +247,7 @@ def _poll(ask: Callable[[], bool], wait: float) -> bool:
         left = end - time.monotonic()
         if answer or left <= 0:
             return answer
-        put_off.wait(partial(time.sleep, min(pause, left)))
+        defer_signals.wait(partial(time.sleep, min(pause, left)))
         pause = min(pause + POLL_FIRST_S, POLL_LAST_S)
 
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from lockd_client.client import LockdClient
-from lockd_client.distributed_lock.probing import speaks_tls
+from lockd_client.distributed_lock.probing import uses_tls
 from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused, Unreachable
 from lockd_client.errors import InvalidArgument, LockdError, OutcomeUnknown, Unavailable
 from lockd_client.locks import Lock
@@ -72,10 +72,10 @@ def _probe(client: LockdClient) -> None:
 
 def _refusal(endpoint: str, error: LockdError) -> str:
     """What a node said that answered and refuses; empty where none answered."""
-    said = error.last_error or str(error)
-    if not isinstance(error, Unavailable | OutcomeUnknown) or _HANDSHAKE in said:
-        return said
+    details = error.last_error or str(error)
+    if not isinstance(error, Unavailable | OutcomeUnknown) or _HANDSHAKE in details:
+        return details
     host, _, port = endpoint.rpartition(":")
-    if _CLOSED in said and speaks_tls(host.strip("[]"), int(port)):
+    if _CLOSED in details and uses_tls(host.strip("[]"), int(port)):
         return f"{endpoint} requires TLS, but the entry has no cacert"
     return ""

@@ -16,7 +16,7 @@ from redis.exceptions import AuthenticationError, LockError, LockNotOwnedError, 
 from redis.lock import Lock
 from redis.retry import Retry
 
-from lockd_client.distributed_lock.probing import CLOSED_IN_TLS, speaks_tls
+from lockd_client.distributed_lock.probing import CLOSED_IN_TLS, uses_tls
 from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
 
@@ -65,7 +65,7 @@ class RedisHold:
         self._lock = _Lock(client, name, timeout=ttl, sleep=POLL_S, thread_local=False)
         self._name, self._ttl = name, ttl
         self._id = uuid.uuid4().hex  # the value of the key; known before it is set, whatever becomes of that
-        self._is_over = threading.Event()
+        self._stopped = threading.Event()
 
     def acquire(self, wait: float) -> bool:
         longest = None if math.isinf(wait) else wait
@@ -76,7 +76,7 @@ class RedisHold:
 
     def release(self) -> None:
         """Looks first: what is gone when it is to be deleted was deleted by an attempt whose answer was lost."""
-        self._is_over.set()
+        self._stopped.set()
         try:
             self._lock.extend(self._ttl, replace_ttl=True)
             with suppress(LockNotOwnedError):
@@ -88,7 +88,7 @@ class RedisHold:
             raise
 
     def abandon(self) -> None:
-        self._is_over.set()
+        self._stopped.set()
         threading.Thread(target=self._delete, name=f"release {self._name}", daemon=True).start()
 
     def _delete(self) -> None:
@@ -107,7 +107,7 @@ class RedisHold:
 
     def _renew(self) -> None:
         pause = self._ttl / 3
-        while not self._is_over.wait(pause):
+        while not self._stopped.wait(pause):
             try:
                 self._lock.extend(self._ttl, replace_ttl=True)
             except LockError:  # it is another's now, or nobody's; release() says so
@@ -144,11 +144,11 @@ def _probe(arguments: Mapping[str, Any]) -> None:
             is_tls = isinstance(error.__context__, ssl.SSLError) and not isinstance(error.__context__, CLOSED_IN_TLS)
             if is_tls or "max number of clients" in str(error):
                 raise Refused(str(error)) from error
-            if not arguments.get("ssl") and "closed" in str(error).lower() and _speaks_tls(client):
+            if not arguments.get("ssl") and "closed" in str(error).lower() and _uses_tls(client):
                 raise Refused("it requires TLS, but the entry does not set `ssl: true`") from error
             raise Unreachable(str(error)) from error
 
 
-def _speaks_tls(client: redis.Redis) -> bool:
+def _uses_tls(client: redis.Redis) -> bool:
     address = client.connection_pool.connection_kwargs
-    return "host" in address and speaks_tls(address["host"], int(address["port"]))
+    return "host" in address and uses_tls(address["host"], int(address["port"]))

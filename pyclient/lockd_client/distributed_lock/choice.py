@@ -7,7 +7,7 @@ import threading
 from dataclasses import dataclass
 from typing import Any
 
-from lockd_client._runtime.signals import put_off
+from lockd_client._runtime.signals import defer_signals
 from lockd_client.distributed_lock.config import Entry, entries_of, read_config
 from lockd_client.distributed_lock.servers import Refused, Server, Unreachable
 from lockd_client.errors import LockdError, Unavailable
@@ -36,9 +36,9 @@ class Choice:
         self._updated: list[Entry] | None = None
         self._opened: list[Chosen] = []
         self._inherited: list[Chosen] = []  # by a fork; kept, so that nothing of the parent's is torn down here
-        self._start_over()
+        self._reset()
 
-    def _start_over(self) -> None:
+    def _reset(self) -> None:
         self._choosing = threading.Lock()
         self._chosen: Chosen | None = None
 
@@ -47,11 +47,11 @@ class Choice:
             atexit.unregister(each.server.close)
         self._inherited += self._opened
         self._opened = []
-        self._start_over()
+        self._reset()
 
     def get(self) -> Chosen:
         """Raises BadLockingConfig, NoLockingServer; it is looked for again at the next call then."""
-        with put_off, self._choosing:
+        with defer_signals, self._choosing:
             if self._chosen is None:
                 entries = read_config() if self._updated is None else self._updated
                 self._chosen = first_reachable(entries)
@@ -62,12 +62,12 @@ class Choice:
     def update(self, given: object) -> None:
         """Raises BadLockingConfig, and then nothing is changed."""
         entries = entries_of(given, "the list given to update_config")
-        with put_off, self._choosing:
+        with defer_signals, self._choosing:
             self._updated, self._chosen = entries, None
 
     def forget(self) -> None:
         """All of it, as if the process had just begun; what was opened is closed."""
-        with put_off, self._choosing:
+        with defer_signals, self._choosing:
             opened, self._opened = self._opened, []
             self._updated, self._chosen = None, None
         for each in opened:

@@ -42,23 +42,23 @@ class Kind:
 
     fields: frozenset[str]
     open: Opening
-    truths: frozenset[str] = frozenset()
+    boolean_fields: frozenset[str] = frozenset()
 
 
-def _truths(client: type) -> frozenset[str]:
+def _boolean_fields(client: type) -> frozenset[str]:
     arguments = inspect.signature(client).parameters.values()
     return frozenset(each.name for each in arguments if isinstance(each.default, bool))
 
 
 KINDS = {
-    "lockd": Kind(by_lockd.FIELDS, by_lockd.LockdServer, _truths(LockdClient)),
-    "redis": Kind(by_redis.FIELDS, by_redis.RedisServer, _truths(Redis)),
-    "zookeeper": Kind(by_zookeeper.FIELDS, by_zookeeper.ZookeeperServer, _truths(KazooClient)),
+    "lockd": Kind(by_lockd.FIELDS, by_lockd.LockdServer, _boolean_fields(LockdClient)),
+    "redis": Kind(by_redis.FIELDS, by_redis.RedisServer, _boolean_fields(Redis)),
+    "zookeeper": Kind(by_zookeeper.FIELDS, by_zookeeper.ZookeeperServer, _boolean_fields(KazooClient)),
     "file": Kind(by_file.FIELDS, by_file.FileServer),
 }
 
 _NUMBER, _SECONDS, _TEXT, _TEXTS = "an integer", "a positive number of seconds", "a string", "a list of strings"
-_TRUTH = "true or false"
+_BOOLEAN = "true or false"
 _VALUES = {
     "host": _TEXT,
     "hosts": _TEXT,
@@ -123,8 +123,8 @@ def _entry(given: object, place: str) -> Entry:
     _check_known(given, frozenset({"type", "config"}), place)
     kind = KINDS.get(given["type"]) if isinstance(given.get("type"), str) else None
     if kind is None:
-        said = f"the type is {native(given['type'])!r}" if "type" in given else "there is no type"
-        raise BadLockingConfig(f"{place}: {said}; it must be one of {', '.join(KINDS)}")
+        problem = f"the type is {native(given['type'])!r}" if "type" in given else "there is no type"
+        raise BadLockingConfig(f"{place}: {problem}; it must be one of {', '.join(KINDS)}")
     place = f"{place} ({given['type']})"
     config = given.get("config")
     if config is None:
@@ -147,7 +147,7 @@ def _check_known(given: Mapping[Any, object], fields: frozenset[str], place: str
 
 def _value(field: str, value: Any, kind: Kind, place: str) -> Any:
     """As the server's library takes it. Raises BadLockingConfig."""
-    what = _TRUTH if field in kind.truths else _VALUES.get(field)
+    what = _BOOLEAN if field in kind.boolean_fields else _VALUES.get(field)
     if what is None:
         return str(value) if isinstance(value, Plain) and _AS_WRITTEN.search(field) else native(value)
     found = _READ[what](value)
@@ -156,7 +156,7 @@ def _value(field: str, value: Any, kind: Kind, place: str) -> Any:
     return found
 
 
-def _truth(value: Any) -> bool | None:
+def _boolean(value: Any) -> bool | None:
     return bool(whole(value)) if whole(value) in (0, 1) else truth(value)
 
 
@@ -180,5 +180,5 @@ _READ: Mapping[str, Callable[[Any], Any]] = {
     _SECONDS: _seconds,
     _TEXT: _text,
     _TEXTS: _texts,
-    _TRUTH: _truth,
+    _BOOLEAN: _boolean,
 }

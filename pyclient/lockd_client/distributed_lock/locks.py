@@ -10,8 +10,8 @@ from types import TracebackType
 from typing import Self
 
 from lockd_client._rpc.arguments import acquire_timeout
-from lockd_client._runtime.signals import put_off
-from lockd_client._sync.fifo_mutex import Turns
+from lockd_client._runtime.signals import defer_signals
+from lockd_client._sync.fifo_mutex import FifoMutex
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.distributed_lock.servers import Hold
 from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwned
@@ -40,11 +40,11 @@ class DistributedLock:
         self.name, self.shared = os.fspath(name), shared
         if not isinstance(self.name, str) or not self.name:
             raise InvalidArgument(f"name must be a non-empty path, not {name!r}")
-        self._start_over()
+        self._reset()
 
-    def _start_over(self) -> None:
+    def _reset(self) -> None:
         self._process = os.getpid()
-        self._turns = Turns()  # it is the turn of who holds the lock, or is about to
+        self._mutex = FifoMutex()  # it is the turn of who holds the lock, or is about to
         self._hold: Hold | None = None
         self._trying: Hold | None = None  # the newest that was asked for, by whoever has the turn
 
@@ -56,33 +56,33 @@ class DistributedLock:
         library raises; then nothing is held.
         """
         wait = acquire_timeout(blocking, timeout)
-        had_turn = self._has_turn
+        held_mutex = self._holds_mutex
         try:
-            with put_off:
+            with defer_signals:
                 return self._acquire(wait)
         except BaseException:  # an error, or what a signal's handler raised: either way nothing is to be held
-            self._undo(had_turn)
+            self._undo(held_mutex)
             raise
 
     def release(self) -> None:
         """Raises NotOwned where this object holds nothing, LockLost where the lock was lost before, so that another may
         have held it since. Once it is called this object holds nothing, whatever it raises.
         """
-        with put_off:
+        with defer_signals:
             hold, self._hold = self._hold, None
-            self._look_for_fork(hold)
+            self._check_fork(hold)
             if hold is None:
                 raise NotOwned(self.name)
             _held.discard(hold)
             try:
-                put_off.wait(hold.release)
+                defer_signals.wait(hold.release)
             except Exception:  # of whichever library: release() has done what it can
                 raise
             except BaseException:  # what a signal's handler raised, nobody knows where in release()
                 hold.abandon()
                 raise
             finally:
-                self._end_turn()
+                self._unlock_mutex()
 
     @property
     def token(self) -> int:
@@ -92,18 +92,18 @@ class DistributedLock:
         return self._hold.token if self._hold is not None and self._process == os.getpid() else 0
 
     def __enter__(self) -> Self:
-        had_turn = self._has_turn
+        held_mutex = self._holds_mutex
         try:
             self.acquire()
             return self
         except BaseException:  # a signal's handler may raise once it is acquired, and then there is no body
-            self._undo(had_turn)
+            self._undo(held_mutex)
             raise
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        with put_off:
+        with defer_signals:
             try:
                 self.release()
             except Exception as failure:  # of whichever library the server has
@@ -117,57 +117,57 @@ class DistributedLock:
 
     # ---- inside
 
-    def _look_for_fork(self, hold: Hold | None = None) -> None:
+    def _check_fork(self, hold: Hold | None = None) -> None:
         """hold: what this object held. Raises LockLost."""
         if self._process != os.getpid():
-            self._start_over()
+            self._reset()
             if hold is not None:
                 raise LockLost(f"{self.name}: it is held by the parent process")
 
     def _acquire(self, wait: float) -> bool:
         end = time.monotonic() + wait
-        self._look_for_fork()
-        if not self._take_turn(wait):
+        self._check_fork()
+        if not self._lock_mutex(wait):
             return False
         self._trying = hold = CHOICE.get().server.hold(self.name, shared=self.shared)
         left = wait if wait in (0, math.inf) else max(0.0, end - time.monotonic())
-        acquired = put_off.wait(partial(hold.acquire, left))
+        acquired = defer_signals.wait(partial(hold.acquire, left))
         if acquired:
             self._hold = hold
             _held.add(hold)
         else:
-            self._end_turn()
+            self._unlock_mutex()
         return acquired
 
     @property
-    def _has_turn(self) -> bool:
+    def _holds_mutex(self) -> bool:
         """Whether this thread has it."""
-        return self._turns.agent == _thread() and self._process == os.getpid()
+        return self._mutex.agent == _thread() and self._process == os.getpid()
 
-    def _undo(self, had_turn: bool) -> None:
+    def _undo(self, held_mutex: bool) -> None:
         """An acquisition by this thread that failed, or that a signal's handler broke off at whatever point."""
-        with put_off:
-            if self._has_turn and not had_turn:
-                self._give_back()
+        with defer_signals:
+            if self._holds_mutex and not held_mutex:
+                self._roll_back()
 
-    def _give_back(self) -> None:
+    def _roll_back(self) -> None:
         hold, self._hold, self._trying = self._trying, None, None
         try:
             if hold is not None:
                 _held.discard(hold)
                 hold.abandon()
         finally:
-            self._end_turn()
+            self._unlock_mutex()
 
-    def _take_turn(self, wait: float) -> bool:
-        if wait and self._has_turn:
+    def _lock_mutex(self, wait: float) -> bool:
+        if wait and self._holds_mutex:
             own = CycleLink(owner="", session_id=0, agent="", name=self.name)
             raise DeadlockError("This thread already holds the lock through the same object.", cycle=[own])
-        return self._turns.take(_thread(), wait)
+        return self._mutex.acquire(_thread(), wait)
 
-    def _end_turn(self) -> None:
+    def _unlock_mutex(self) -> None:
         self._trying = None
-        self._turns.end()
+        self._mutex.release()
 
 
 def _thread() -> str:

@@ -9,7 +9,7 @@ CLOSED_IN_TLS = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
 """For a connection that ends before the handshake does. Python 3.11.2 raises the second."""
 
 
-def speaks_tls(host: str, port: int) -> bool:
+def uses_tls(host: str, port: int) -> bool:
     """It is not asked for more than its first words: what it proves itself with does not count here."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

@@ -46,31 +46,31 @@ class FenceMiddleware:
             await self._app(scope, receive, send)
             return
         fences: tuple[Fence, ...] = ()
-        held_back: list[Message] = []
+        buffered: list[Message] = []
         has_begun = False
 
-        async def noting(message: Message) -> None:
+        async def guarded_send(message: Message) -> None:
             nonlocal has_begun
-            if fences and not has_begun and not held_back and message["type"] == _HEAD:
-                held_back.append(message)
+            if fences and not has_begun and not buffered and message["type"] == _HEAD:
+                buffered.append(message)
                 return
             has_begun = True
-            await let_go()
+            await flush()
             await send(message)
 
-        async def let_go() -> None:
-            while held_back:
-                await send(held_back.pop())
+        async def flush() -> None:
+            while buffered:
+                await send(buffered.pop())
 
         try:
             fences = await self._checked(scope)
-            await self._app({**scope, KEY: fences}, receive, noting)
+            await self._app({**scope, KEY: fences}, receive, guarded_send)
         except REFUSALS as error:
             if has_begun:
                 raise
             await _refuse(send, error)
         else:
-            await let_go()
+            await flush()
 
     async def _checked(self, scope: Scope) -> tuple[Fence, ...]:
         lines = [value.decode("latin-1") for name, value in scope["headers"] if name.lower() == _HEADER]

@@ -26,7 +26,7 @@ from lockd_client._rpc.arguments import time_left
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence.errors import FenceBusy
 from lockd_client.fence.mark_file import MarkFile
-from lockd_client.fence.values import checked_name, checked_token, refuse_below
+from lockd_client.fence.values import check_not_stale, checked_name, checked_token
 
 POLL_S = 0.01  # between two looks at a flock, which itself knows no bound
 
@@ -61,7 +61,7 @@ class FileFence:
         checked_token(token)
         with self._locked(fcntl.LOCK_EX, wait):
             highest = self._mark.highest()
-            refuse_below(highest, self._name, token)
+            check_not_stale(highest, self._name, token)
             if token > highest:
                 self._mark.replace(token)
             yield self.path
@@ -73,7 +73,7 @@ class FileFence:
         """
         checked_token(token)
         with self._locked(fcntl.LOCK_SH, wait):
-            refuse_below(self._mark.highest(), self._name, token)
+            check_not_stale(self._mark.highest(), self._name, token)
             yield self.path
 
     def check(self, token: int, *, shared: bool = False, wait: float | timedelta | None = None) -> None:

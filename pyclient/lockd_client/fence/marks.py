@@ -4,7 +4,7 @@ import threading
 from typing import Protocol
 
 from lockd_client.fence.errors import TooManyNames
-from lockd_client.fence.values import checked_name, checked_token, refuse_below
+from lockd_client.fence.values import check_not_stale, checked_name, checked_token
 
 NAMES_MAX = 100_000
 
@@ -37,7 +37,7 @@ class MemoryMarks:
         checked_name(name)
         checked_token(token)
         with self._mutex:
-            refuse_below(self._highest.get(name, 0), name, token)
+            check_not_stale(self._highest.get(name, 0), name, token)
             if shared:
                 return
             if name not in self._highest and len(self._highest) >= self._names_max:

@@ -22,7 +22,7 @@ from typing import Any
 
 from lockd_client._config.extras import install
 from lockd_client.errors import InvalidArgument
-from lockd_client.fence.values import checked_name, checked_token, refuse_below
+from lockd_client.fence.values import check_not_stale, checked_name, checked_token
 
 try:
     from sqlalchemy import BigInteger, Column, Connection, Engine, MetaData, String, Table, case, select
@@ -87,7 +87,7 @@ class SqlFence:
         else:
             _refuse_autocommit(connection, dialect)
             highest = self._raised(connection, dialect, key, token)
-        refuse_below(highest, name, token)
+        check_not_stale(highest, name, token)
 
     def _raised(self, connection: Connection, dialect: str, key: str | bytes, token: int) -> int:
         """The highest token, this one included, with its row locked."""
@@ -123,12 +123,12 @@ def _refuse_autocommit(connection: Connection, dialect: str) -> None:
     """
     driver: Any = connection.connection.driver_connection
     if dialect == "sqlite":
-        commits_each = getattr(driver, "isolation_level", "") is None or getattr(driver, "autocommit", None) is True
-        if commits_each:
+        is_autocommit = getattr(driver, "isolation_level", "") is None or getattr(driver, "autocommit", None) is True
+        if is_autocommit:
             connection.scalar(select(1))  # SQLAlchemy has a transaction begun before the first statement
             if not driver.in_transaction:
                 raise InvalidArgument(_AUTOCOMMIT)
-    elif _commits_each(driver) is not False:
+    elif _is_autocommit(driver) is not False:
         try:  # outside of a transaction PostgreSQL refuses the first, and MySQL has forgotten it at the second
             connection.exec_driver_sql("SAVEPOINT lockd_fence")
             connection.exec_driver_sql("RELEASE SAVEPOINT lockd_fence")
@@ -136,7 +136,7 @@ def _refuse_autocommit(connection: Connection, dialect: str) -> None:
             raise InvalidArgument(f"{_AUTOCOMMIT} ({error.orig})") from error
 
 
-def _commits_each(driver: Any) -> bool | None:
+def _is_autocommit(driver: Any) -> bool | None:
     """None: the driver does not say."""
     if hasattr(driver, "get_autocommit"):  # of MySQL's
         return bool(driver.get_autocommit())

@@ -47,7 +47,7 @@ def checked_token(token: int) -> int:
     return token
 
 
-def refuse_below(highest: int, name: str, token: int) -> None:
+def check_not_stale(highest: int, name: str, token: int) -> None:
     """The rule. An equal token passes: its holder comes more than once. Raises StaleToken."""
     if token < highest:
         raise StaleToken(name, token, highest)

@@ -41,7 +41,7 @@ class FenceMiddleware:
     def __call__(self, environ: "WSGIEnvironment", start_response: "StartResponse") -> Iterable[bytes]:
         begun: list[str] = []
 
-        def noting(status: str, *rest: Any) -> Any:
+        def guarded_start(status: str, *rest: Any) -> Any:
             begun.append(status)
             return start_response(status, *rest)
 
@@ -54,10 +54,10 @@ class FenceMiddleware:
 
         try:
             environ[KEY] = self._checked(environ)
-            answer = self._app(environ, noting)
+            answer = self._app(environ, guarded_start)
         except REFUSALS as error:
             return [refuse(error)]
-        return answer if _is_made(answer, environ) else _Parts(answer, refuse)
+        return answer if _is_complete(answer, environ) else _StreamedBody(answer, refuse)
 
     def _checked(self, environ: "WSGIEnvironment") -> tuple[Fence, ...]:
         lines = [environ[_HEADER]] if _HEADER in environ else []
@@ -70,13 +70,13 @@ class FenceMiddleware:
         return fences
 
 
-def _is_made(answer: Iterable[bytes], environ: "WSGIEnvironment") -> bool:
+def _is_complete(answer: Iterable[bytes], environ: "WSGIEnvironment") -> bool:
     """Whether nothing of the application runs any more. Servers know lists, and files of their own kind."""
     wrapper = environ.get("wsgi.file_wrapper")
     return isinstance(answer, list | tuple) or (isinstance(wrapper, type) and isinstance(answer, wrapper))
 
 
-class _Parts:
+class _StreamedBody:
     """An answer that the application makes while it is sent."""
 
     def __init__(self, answer: Iterable[bytes], refuse: Callable[[FenceError], bytes]) -> None:

@@ -3,8 +3,8 @@
 import pytest
 
 from lockd_client import CallFailed, LockdError, OutcomeUnknown, RequestTooOld, SessionLost, Unavailable
-from lockd_client._core.endpoint_picker import BACKOFF_MAX_S, MOVE_PAUSE_S, UNFIT_S, Route
-from lockd_client._core.retry import Doubt, Failure, Repeat
+from lockd_client._core.endpoint_picker import AVOID_S, BACKOFF_MAX_S, MOVE_PAUSE_S, EndpointPicker
+from lockd_client._core.retry import AttemptLog, Failure, Repeat
 
 NODES = ("a:1", "b:1", "c:1")
 
@@ -13,8 +13,8 @@ def failure(code: str, reason: str = "", *, sent: bool = True) -> Failure:
     return Failure(endpoint="a:1", code=code, reason=reason, details="", sent=sent)
 
 
-def route() -> Route:
-    return Route(NODES, chance=lambda: 1.0)
+def route() -> EndpointPicker:
+    return EndpointPicker(NODES, rng=lambda: 1.0)
 
 
 def test_a_round_is_without_pauses_and_rounds_are_apart() -> None:
@@ -57,9 +57,9 @@ def test_moves_to_the_leader_are_apart() -> None:
 def test_an_address_of_the_leader_that_does_not_answer_is_left_alone_for_a_while() -> None:
     campaign = route()
     assert campaign.leader("10.0.0.9:2080", 0.0) == "10.0.0.9:2080"
-    campaign.unfit("10.0.0.9:2080", 1.0)
+    campaign.avoid("10.0.0.9:2080", 1.0)
     assert campaign.leader("10.0.0.9:2080", 5.0) is None
-    assert campaign.leader("10.0.0.9:2080", 1.0 + UNFIT_S) == "10.0.0.9:2080"
+    assert campaign.leader("10.0.0.9:2080", 1.0 + AVOID_S) == "10.0.0.9:2080"
     assert campaign.endpoint == "a:1"
 
 
@@ -68,22 +68,22 @@ def test_what_is_no_address_is_no_leader() -> None:
 
 
 def test_no_attempt_at_all() -> None:
-    error = Doubt(Repeat.SAFE).exhausted()
+    error = AttemptLog(Repeat.SAFE).exhausted()
     assert isinstance(error, Unavailable)
     assert "before the first attempt" in str(error)
 
 
 @pytest.mark.parametrize(("sent", "kind"), [(True, OutcomeUnknown), (False, Unavailable)])
 def test_only_what_may_have_been_sent_is_in_doubt(sent: bool, kind: type[LockdError]) -> None:
-    doubt = Doubt(Repeat.SAFE)
-    assert doubt.failed(failure("UNAVAILABLE", sent=sent)) is None
-    assert isinstance(doubt.exhausted(), kind)
-    assert doubt.exhausted().endpoints == ("a:1",)
+    attempt_log = AttemptLog(Repeat.SAFE)
+    assert attempt_log.failed(failure("UNAVAILABLE", sent=sent)) is None
+    assert isinstance(attempt_log.exhausted(), kind)
+    assert attempt_log.exhausted().endpoints == ("a:1",)
 
 
 def test_who_asks_again_is_in_doubt_from_the_start() -> None:
     """A refusal now says nothing of the call before, which may hold the lock."""
-    asked_again = Doubt(Repeat.SAFE, in_doubt=True)
+    asked_again = AttemptLog(Repeat.SAFE, in_doubt=True)
     assert isinstance(asked_again.failed(failure("RESOURCE_EXHAUSTED", "LIMIT_REACHED")), OutcomeUnknown)
     assert isinstance(asked_again.exhausted(), OutcomeUnknown)
 
@@ -98,12 +98,12 @@ def test_who_asks_again_is_in_doubt_from_the_start() -> None:
     ],
 )
 def test_answers_that_settle_a_request_whatever_went_before(code: str, reason: str, kind: type[LockdError]) -> None:
-    doubt = Doubt(Repeat.SAFE)
-    assert doubt.failed(failure("UNAVAILABLE")) is None
-    error = doubt.failed(failure(code, reason))
+    attempt_log = AttemptLog(Repeat.SAFE)
+    assert attempt_log.failed(failure("UNAVAILABLE")) is None
+    error = attempt_log.failed(failure(code, reason))
     assert type(error) is kind
     assert error.reason == reason
 
 
 def test_a_superseded_attempt_is_made_again() -> None:
-    assert Doubt(Repeat.SAFE).failed(failure("ABORTED", "SUPERSEDED")) is None
+    assert AttemptLog(Repeat.SAFE).failed(failure("ABORTED", "SUPERSEDED")) is None

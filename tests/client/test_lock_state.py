@@ -9,14 +9,14 @@ from lockd_client import SessionLost
 from lockd_client._config.credentials import Credentials
 from lockd_client._config.settings import Settings
 from lockd_client._core.engine import Engine
-from lockd_client._core.lock_state import Grant, Holding, Wants
-from lockd_client._core.session_state import SessionHold
+from lockd_client._core.lock_state import Grant, LockSpec, LockState
+from lockd_client._core.session_state import SessionState
 from lockd_client._rpc.translate import Opened
 from lockd_client.clock import now
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RenewAnswer
 
-WANTS = Wants(names=(("a", False),), ttl=0)
+WANTS = LockSpec(names=(("a", False),), ttl=0)
 
 
 class Driver:
@@ -24,7 +24,7 @@ class Driver:
 
     def __init__(self) -> None:
         settings = Settings(endpoints=("a:1",))
-        self.engine = Engine(settings.endpoints, Credentials(settings), timeout=10, chance=lambda: 1.0)
+        self.engine = Engine(settings.endpoints, Credentials(settings), timeout=10, rng=lambda: 1.0)
         self.before: list[Callable[[], object]] = []
 
     @contextmanager
@@ -43,8 +43,8 @@ class Driver:
         return [message.token for message in messages if isinstance(message, lockd_pb2.UnlockRequest)]
 
 
-def opened(driver: Driver) -> SessionHold:
-    session = SessionHold(driver, 30, None, lambda _: None)
+def opened(driver: Driver) -> SessionState:
+    session = SessionState(driver, 30, None, lambda _: None)
     flow = session.open()
     next(flow)
     time = now()
@@ -57,8 +57,8 @@ def test_a_grant_in_a_session_that_is_lost_meanwhile_is_given_back() -> None:
     """The lease is looked at, lost by the background thread, and only then would the lock be in its books."""
     driver = Driver()
     session = opened(driver)
-    lease = session.present()
-    holding = Holding(driver, WANTS, auto_renew=True, signal=lambda _: None, session=session.get)
+    lease = session.require_open()
+    holding = LockState(driver, WANTS, auto_renew=True, signal=lambda _: None, session=session.get)
     flow = holding.acquire("agent", 0)
     next(flow)
     granted = Grant(token=7, deadline=0, sent=0)

@@ -1,21 +1,21 @@
 """How long a watch goes on without a node."""
 
-from lockd_client._core.endpoint_picker import Route
+from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.retry import Failure
-from lockd_client._core.watch_cursor import Watching
+from lockd_client._core.watch_cursor import WatchCursor
 from lockd_client.errors import Unavailable
 from lockd_client.proto import lockd_pb2
 
 BROKE = Failure(endpoint="a:1", code="UNAVAILABLE")
 
 
-def watching() -> Watching:
-    return Watching("", 0, Route(("a:1",), lambda: 1.0), timeout=10, time=0)
+def cursor() -> WatchCursor:
+    return WatchCursor("", 0, EndpointPicker(("a:1",), lambda: 1.0), timeout=10, time=0)
 
 
 def test_patience_counts_from_the_break_however_long_nothing_happened_before() -> None:
-    watch = watching()
-    watch.took(lockd_pb2.WatchResponse(revision=4), "a:1")
+    watch = cursor()
+    watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")
     assert watch.failed(BROKE, 3600) is None
     assert watch.request().from_revision == 5
     assert watch.failed(BROKE, 3609) is None
@@ -23,13 +23,13 @@ def test_patience_counts_from_the_break_however_long_nothing_happened_before() -
 
 
 def test_a_watch_that_never_found_a_node_fails_after_its_patience() -> None:
-    watch = watching()
+    watch = cursor()
     assert watch.failed(BROKE, 9) is None
     assert isinstance(watch.failed(BROKE, 10), Unavailable)
 
 
 def test_a_connection_that_works_again_begins_its_patience_anew() -> None:
-    watch = watching()
+    watch = cursor()
     for moment in range(9, 900, 9):
         assert watch.failed(BROKE, moment) is None
-        watch.took(lockd_pb2.WatchResponse(revision=4), "a:1")
+        watch.new_events(lockd_pb2.WatchResponse(revision=4), "a:1")
