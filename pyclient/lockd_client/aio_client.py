@@ -26,6 +26,7 @@ from lockd_client._core.session_state import ManagedSessions
 from lockd_client._core.watch_cursor import WatchCursor
 from lockd_client._rpc import calls, explain, methods
 from lockd_client._rpc.arguments import check_type, lock_names, seconds
+from lockd_client._runtime.agents import TaskAgents
 from lockd_client.clock import now
 from lockd_client.errors import Compacted
 from lockd_client.values import (
@@ -60,8 +61,9 @@ class AsyncLockdClient(_Administration):
     If the endpoints lead to more than one cluster, the client logs a warning and uses only one of them, or raises
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
 
-    Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. Create a new
-    client after a fork: the parent keeps its locks, and the child sees them as lost.
+    Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. A forked
+    child can use an inherited client, except an asyncio client that the parent has used. The parent keeps its locks,
+    and the child sees them as lost.
 
     Every duration argument takes a number of seconds or a `datetime.timedelta`.
 
@@ -121,7 +123,7 @@ class AsyncLockdClient(_Administration):
         self._endpoints = settings.endpoints
         self._credentials = Credentials(settings)
         self._transport = AioTransport(self._endpoints, self._credentials, self._timeout)
-        self._agents = aio_locks.TaskAgents()
+        self._agents = TaskAgents()
         self._sessions = ManagedSessions(self._transport)
 
     @property

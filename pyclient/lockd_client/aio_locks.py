@@ -2,12 +2,10 @@
 
 import asyncio
 import math
-import os
 import weakref
 from collections.abc import Callable
 from datetime import timedelta
 from functools import cached_property
-from itertools import count
 from types import TracebackType
 from typing import Self
 
@@ -17,29 +15,10 @@ from lockd_client._core.lock_state import LockSpec, LockState
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.session_state import SessionState
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
-from lockd_client._rpc.calls import AGENT_BYTES, Flow
+from lockd_client._rpc.calls import Flow
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, NotOwned
 from lockd_client.values import CycleLink
-
-
-class TaskAgents:
-    """One label for each asyncio task, by which re-entrancy and the detection of deadlocks go."""
-
-    def __init__(self) -> None:
-        self._prefix = os.urandom(AGENT_BYTES).hex()
-        self._numbers = count(1)
-        self._labels: weakref.WeakKeyDictionary[asyncio.Task[object], str] = weakref.WeakKeyDictionary()
-
-    def label(self) -> str:
-        """The running task's."""
-        task = asyncio.current_task()
-        if task is None:
-            return f"{self._prefix}/no-task"
-        label = self._labels.get(task)
-        if label is None:
-            label = self._labels[task] = f"{self._prefix}/task-{next(self._numbers)}"
-        return label
 
 
 class _Loss:

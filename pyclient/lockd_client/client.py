@@ -25,6 +25,7 @@ from lockd_client._core.session_state import ManagedSessions
 from lockd_client._core.watch_cursor import WatchCursor
 from lockd_client._rpc import calls, explain, methods
 from lockd_client._rpc.arguments import check_type, lock_names, seconds
+from lockd_client._runtime.agents import ThreadAgents
 from lockd_client._sync.admin import _Administration
 from lockd_client._sync.transport import Transport
 from lockd_client._sync.watch import stream_events
@@ -62,8 +63,9 @@ class LockdClient(_Administration):
     If the endpoints lead to more than one cluster, the client logs a warning and uses only one of them, or raises
     `ClusterMismatch`. It follows a restored cluster, and reports its locks as lost if a new cluster replaces its own.
 
-    Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. Create a new
-    client after a fork: the parent keeps its locks, and the child sees them as lost.
+    Threads can share a blocking client. An asyncio client belongs to the event loop of its first call. A forked
+    child can use an inherited client, except an asyncio client that the parent has used. The parent keeps its locks,
+    and the child sees them as lost.
 
     Every duration argument takes a number of seconds or a `datetime.timedelta`.
 
@@ -123,7 +125,7 @@ class LockdClient(_Administration):
         self._endpoints = settings.endpoints
         self._credentials = Credentials(settings)
         self._transport = Transport(self._endpoints, self._credentials, self._timeout)
-        self._agents = locks.ThreadAgents()
+        self._agents = ThreadAgents()
         self._sessions = ManagedSessions(self._transport)
 
     @property

@@ -1,6 +1,5 @@
 """The blocking client's locks and sessions."""
 
-import itertools
 import math
 import os
 import threading
@@ -15,7 +14,7 @@ from lockd_client._core.lock_state import LockSpec, LockState
 from lockd_client._core.lock_timeout import lock_timeout
 from lockd_client._core.session_state import SessionState
 from lockd_client._rpc.arguments import acquire_timeout, time_limit
-from lockd_client._rpc.calls import AGENT_BYTES, Flow
+from lockd_client._rpc.calls import Flow
 from lockd_client._runtime import greenlets
 from lockd_client._runtime.signals import defer_signals
 from lockd_client._sync.fifo_mutex import FifoMutex
@@ -23,30 +22,6 @@ from lockd_client._sync.transport import Transport
 from lockd_client.clock import now
 from lockd_client.errors import DeadlockError, LockdError, NotOwned
 from lockd_client.values import CycleLink
-
-
-class ThreadAgents:
-    """One label for each thread, by which re-entrancy and the detection of deadlocks go. Unlike a thread's ident, it is
-    never used again for another thread.
-    """
-
-    def __init__(self) -> None:
-        self._begin()
-
-    def _begin(self) -> None:
-        self._process = os.getpid()
-        self._prefix = os.urandom(AGENT_BYTES).hex()
-        self._numbers = itertools.count(1)
-        self._local = threading.local()
-
-    def label(self) -> str:
-        """The calling thread's."""
-        if self._process != os.getpid():
-            self._begin()
-        label: str | None = getattr(self._local, "label", None)
-        if label is None:
-            label = self._local.label = f"{self._prefix}/thread-{next(self._numbers)}"
-        return label
 
 
 class _LostEvent(threading.Event):

@@ -266,3 +266,52 @@ def test_children_of_a_client_that_was_not_used_yet_are_different_clients(node: 
     )
     assert out.split() == ["True", "False"]
     assert len({call.request.client for call in node.calls(lockd_pb2.LockRequest)}) == 2
+
+
+def test_forked_children_of_an_asyncio_client_have_different_agents(node: FakeNode) -> None:
+    out = run(
+        """
+        import asyncio, os
+        from lockd_client import AsyncLockdClient
+        lock = AsyncLockdClient().lock("a")
+
+        async def show():
+            print(lock.agent, flush=True)
+
+        for _ in range(2):
+            if (child := os.fork()) == 0:
+                asyncio.run(show())
+                os._exit(0)
+            os.waitpid(child, 0)
+        asyncio.run(show())
+        """,
+        node,
+    )
+    assert len(set(out.split())) == 3
+
+
+def test_threads_that_start_together_in_a_child_have_different_agents(node: FakeNode) -> None:
+    out = run(
+        """
+        import os, threading
+        from lockd_client import LockdClient
+        lock = LockdClient().lock("a")
+        labels = [lock.agent]
+        if (child := os.fork()) == 0:
+            # Other threads run while one waits for random bytes. This makes that happen every time.
+            urandom, switched = os.urandom, threading.Event()
+            os.urandom = lambda size: switched.wait(0.2) or urandom(size)
+            threads = [threading.Thread(target=lambda: labels.extend([lock.agent, lock.agent])) for _ in range(4)]
+            for thread in threads:
+                thread.start()
+            for thread in threads:
+                thread.join()
+            print(*labels, lock.agent, flush=True)
+            os._exit(0)
+        os.waitpid(child, 0)
+        """,
+        node,
+    )
+    parent, *in_child = out.split()
+    assert len(set(in_child)) == 5
+    assert parent.split("/")[0] not in {label.split("/")[0] for label in in_child}

@@ -32,7 +32,6 @@ from lockd_client.values import (
 )
 
 PAGE = 1000  # the least that a node may be configured to allow
-AGENT_BYTES = 6  # of chance in the labels of a client's threads or tasks
 
 T = TypeVar("T")
 
