@@ -1,16 +1,16 @@
-"""Client of lockd, a distributed lock service.
+"""This package is the Python client for lockd, a distributed lock service.
 
     from lockd_client import LockdClient
 
     client = LockdClient()
     with client.lock("nightly-report", ttl=30) as lock:
         ...
-        lock.check()  # raises LockLost if it is not held any more
+        lock.check()  # raises LockLost if the lock has been lost
 
-AsyncLockdClient has the same for asyncio.
+AsyncLockdClient has the same methods for asyncio.
 
-What is offered here is loaded when it is first asked for: the daemon imports `lockd_client.proto`, and needs neither
-the client nor what loading it sets up for processes that fork (_sync/transport.py).
+The public names are imported on first use. The server imports `lockd_client.proto`, and should not load the client or
+install its fork hooks.
 """
 
 from importlib import import_module
@@ -141,6 +141,7 @@ _ELSEWHERE = {
     "Session": "locks",
     "now": "clock",
 }
+"""The module of each public name that is not defined in `values` or `errors`."""
 
 
 def __getattr__(name: str) -> object:

@@ -1,4 +1,4 @@
-"""The client for asyncio."""
+"""Defines the client for asyncio, which is the entry point for all calls to a cluster."""
 
 import math
 import os
@@ -48,7 +48,8 @@ from lockd_client.values import (
 P = ParamSpec("P")
 T = TypeVar("T")
 
-LINGER_S = 1.0  # how long close() waits for what is still to be told to a node
+LINGER_S = 1.0
+"""The time for which `close()` waits for background calls to finish."""
 
 
 class AsyncLockdClient(_Administration):
@@ -168,7 +169,7 @@ class AsyncLockdClient(_Administration):
         """
         return await self._transport.ask(calls.is_locked_by_name(name))
 
-    # ---- locks that are looked after
+    # ---- locks that are renewed automatically
 
     def lock(
         self,
@@ -332,7 +333,7 @@ class AsyncLockdClient(_Administration):
             name: The name of the election.
         """
         while True:
-            status = await self.status()  # what is told after its revision, or was so before the leader is asked for
+            status = await self.status()  # read first, so that the watch misses no change
             leader = await self.leader(name)
             yield leader
             try:
@@ -567,7 +568,7 @@ class AsyncLockdClient(_Administration):
         cursor.request()
         return stream_events(self._transport, cursor)
 
-    # ---- the end
+    # ---- closing
 
     async def close(self) -> None:
         """Stop renewing locks and close the connections. It is safe to call this twice.
@@ -589,7 +590,7 @@ class AsyncLockdClient(_Administration):
     ) -> None:
         await self.close()
 
-    # ---- inside
+    # ---- internals
 
     def _lock(
         self,

@@ -1,4 +1,4 @@
-"""The asyncio client's locks and sessions."""
+"""Defines the lock and session objects of the asyncio client."""
 
 import asyncio
 import math
@@ -22,8 +22,9 @@ from lockd_client.values import CycleLink
 
 
 class _Loss:
-    """Whether something is lost. It has no reference to whose loss it is, which is to be collected as garbage when
-    nobody else has one. Few ask for an event, so that is made on demand.
+    """A flag that is set when a lock or session is lost, with an `asyncio.Event` that is created on demand.
+
+    The flag does not refer to the lock object, so the lock can be garbage-collected when the user drops it.
     """
 
     is_set = False
@@ -87,13 +88,13 @@ class AsyncLock(_Lock):
             session=session,
             progress_within=progress_within,
         )
-        self._taken_by = ""  # who holds the lock, or is about to
-        self._mutex: asyncio.Lock | None = None  # held by that one; made when a second task comes
+        self._taken_by = ""  # the task that holds or is acquiring the lock
+        self._mutex: asyncio.Lock | None = None  # held by that task; created when a second task arrives
         self.in_session: AsyncSession | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
 
     def __del__(self) -> None:
-        if hasattr(self, "_holding"):  # else its arguments were refused
+        if hasattr(self, "_holding"):  # it is missing if the constructor raised
             self._holding.abandon()
 
     @cached_property
@@ -101,7 +102,7 @@ class AsyncLock(_Lock):
         """An event that is set when the lock is lost, and cleared when it is acquired again."""
         return self._loss.event()
 
-    # ---- taking and giving back
+    # ---- acquiring and releasing
 
     async def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         """Acquire the lock, and return whether it was acquired.
@@ -157,7 +158,7 @@ class AsyncLock(_Lock):
             self._unlock_mutex(self._holding.count > 0)
 
     async def __aenter__(self) -> Self:
-        """Raises LockTimeout if the lock was not acquired within `wait`, and what acquire() raises."""
+        """Acquire the lock, or raise `LockTimeout` after `wait` seconds."""
         if not await self._acquire(self._wait, must_succeed=True):
             raise lock_timeout(self.names, None, "this lock object is already in use")
         return self
@@ -176,9 +177,10 @@ class AsyncLock(_Lock):
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return await self._transport.run(self._holding.locked())
 
-    # ---- turns
+    # ---- sharing the object between tasks
 
     async def _lock_mutex(self, agent: str, wait: float) -> bool:
+        """Waits until no other task is using this object. Returns False if `wait` seconds pass first."""
         if self._taken_by == agent:
             if self._reentrant:
                 return True
@@ -187,7 +189,7 @@ class AsyncLock(_Lock):
                 raise DeadlockError("This task already holds the lock through the same object.", cycle=[own])
         if self._mutex is None:
             self._mutex = asyncio.Lock()
-            await self._mutex.acquire()  # at once, for the task whose turn it is
+            await self._mutex.acquire()  # does not block; taken on behalf of the current user
         if not self._mutex.locked():
             await self._mutex.acquire()
         elif not wait:

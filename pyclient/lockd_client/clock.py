@@ -1,4 +1,4 @@
-"""The clock on which a client counts its leases down."""
+"""Provides the clock that the client uses to decide when a lease has expired."""
 
 import os
 import time
@@ -6,8 +6,10 @@ from typing import Protocol
 
 from lockd_client._runtime import greenlets
 
-CLOCK_RATE_BOUND = 0.01  # ρ: by how much two clocks may differ in rate
+CLOCK_RATE_BOUND = 0.01
+"""The assumed maximum difference between the rates of two clocks (ρ)."""
 MARGIN_S = 0.05
+"""A fixed safety margin that is subtracted from every lease."""
 
 
 _gettime = getattr(time, "clock_gettime", None)
@@ -15,7 +17,7 @@ _SOURCES = tuple(getattr(time, name) for name in ("CLOCK_BOOTTIME", "CLOCK_MONOT
 
 
 def _readings() -> tuple[float, ...]:
-    """Of the one or two sources that this system has."""
+    """Reads the system clocks that the lease clock combines."""
     if _gettime is None or not _SOURCES:
         return (time.monotonic(),)
     return _gettime(_SOURCES[0]), _gettime(_SOURCES[-1])
@@ -25,16 +27,18 @@ _LOCK = type(greenlets.threads().RLock())
 
 
 class Source(Protocol):
+    """A source of time, which tests can replace."""
+
     def read(self) -> float:
-        """Seconds. They never go back. Any thread may call this."""
+        """Returns the time in seconds. The value never decreases, and any thread may call this."""
 
 
 class _LeaseClock:
-    """Advances by whichever of its sources advanced further since the last reading.
+    """A monotonic clock that advances by whichever system clock advanced more since the last reading.
 
-    BOOTTIME counts the time that the machine slept and is slewed by NTP; MONOTONIC_RAW is the other way round. The
-    larger of the two readings would not do: where RAW is ahead by what NTP took off BOOTTIME since the machine
-    started, a sleep shorter than that would go uncounted.
+    BOOTTIME counts the time that the machine was suspended, but is slewed by NTP. MONOTONIC_RAW does neither. Taking
+    the larger of the two readings would not work: if RAW is ahead because NTP has slowed BOOTTIME since boot, a
+    suspension shorter than that lead would go uncounted.
     """
 
     def __init__(self) -> None:
@@ -47,7 +51,7 @@ class _LeaseClock:
             last, readings = self.last, _readings()
             one, other = readings[0] - last[0], readings[-1] - last[-1]
             advance = one if one > other else other
-            if advance > 0.0 and last is self.last:  # else there was a later reading inside this one
+            if advance > 0.0 and last is self.last:  # otherwise a signal handler took a later reading
                 self.last = readings
                 self.value += advance
             return self.value
@@ -58,34 +62,37 @@ class _LeaseClock:
             self.value = max(self.value, value)
 
     def new_lock(self) -> None:
-        self.lock = greenlets.threads().RLock()  # a handler of a signal may read it inside a reading
+        self.lock = greenlets.threads().RLock()  # a signal handler may read the clock during a reading
 
 
 _SYSTEM = _LeaseClock()
 _CLOCK: Source = _SYSTEM
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_SYSTEM.new_lock)  # another thread may have held it
+    os.register_at_fork(after_in_child=_SYSTEM.new_lock)  # another thread may have held the lock at the fork
 
 
 def now() -> float:
-    """Seconds on the clock that deadlines are given on. It never stands still; its zero means nothing.
+    """Return the time in seconds on the clock that deadlines refer to.
 
-    The same in all threads of a process. A forked child goes on from its parent's value.
+    The clock is monotonic, keeps counting while the machine is suspended, and has an arbitrary zero. All threads share
+    it, and a forked child continues from its parent's value.
     """
     return _CLOCK.read()
 
 
 def ensure_native_lock() -> None:
-    """Before other threads read the clock. eventlet puts locks of its own in the place of those that it finds, and they
-    know greenlets alone.
+    """Replaces the clock's lock if eventlet has patched it. Call this before other threads read the clock.
+
+    eventlet swaps existing locks for green ones, which do not work between native threads.
     """
     if not isinstance(_SYSTEM.lock, _LOCK):
         _SYSTEM.new_lock()
 
 
 def _follow(source: Source | None) -> None:
-    """For lockd.testing alone: from now on now() is what `source` reads, and nothing runs out but by it. None: the
-    system's clocks again, which go on from there.
+    """Makes `now()` read `source`, so that `lockd.testing` can control when leases expire.
+
+    With None, it returns to the system clocks, and continues from the current value.
     """
     global _CLOCK
     if source is None:
@@ -94,18 +101,19 @@ def _follow(source: Source | None) -> None:
 
 
 def grpc_timeout(seconds: float | None) -> float | None:
-    """What gRPC is told of a call's timeout, since it counts by a clock of its own: nothing while now() follows another
-    source; the engine then ends the call.
+    """Returns the timeout to pass to gRPC, which is None while a test controls the clock.
+
+    gRPC measures timeouts on its own clock, so in such tests the engine ends overdue calls itself.
     """
     return seconds if _CLOCK is _SYSTEM else None
 
 
 def deadline_of(sent: float, lease_remaining: float, waited: float = 0.0) -> float:
-    """When to call a lease lost that had `lease_remaining` seconds left when the request sent at `sent` was answered,
-    after it had waited for `waited` seconds of cluster time.
+    """Returns the local time at which the client must consider a lease lost.
 
-    Cluster time never outruns real time, so the answering entry was closed no earlier than `sent` + `waited`. The
-    margin covers a clock here that runs at another rate than the cluster's.
+    The request was sent at `sent`, waited for `waited` seconds of cluster time, and was answered with `lease_remaining`
+    seconds left. Cluster time never runs ahead of real time, so the log entry that answered the request was created no
+    earlier than `sent + waited`. The margin allows for a local clock that runs at a different rate from the cluster's.
     """
     span = lease_remaining + waited
     return sent + span - (2 * CLOCK_RATE_BOUND * span + MARGIN_S)

@@ -1,4 +1,4 @@
-"""The resource locks of Ensembl's production services, kept by lockd: its ResourceLocker with the same methods.
+"""Provides a drop-in replacement for the ResourceLocker of Ensembl's production services, backed by lockd.
 
     from lockd_client.ensembl import LockException, ResourceLocker
 
@@ -6,9 +6,9 @@
     lock = locker.lock("ProteinFeaturePipeline", "mysql://server:3306/mydb", "write")
     locker.unlock(lock)
 
-A lock is a hold without a time limit: it stays until somebody unlocks it by its id, which is its fencing token.
-Clients are the owners of holds, resources the names of locks; both have ids in the cluster's registry. What differs
-from the library with a database is in docs/resource-locker.md.
+A resource lock has no TTL, and is held until someone unlocks it by its id, which is its fencing token. Clients are the
+owners of holds and resources are lock names, and both have ids in the cluster's registry. docs/resource-locker.md lists
+the differences from the original library.
 """
 
 import os
@@ -39,29 +39,32 @@ _DATABASES = frozenset(
 T = TypeVar("T")
 
 for _known in (Client, LockException, Resource, ResourceLock):
-    _known.__module__ = __name__  # where programs find them, tracebacks name them, and pickles look for them
+    _known.__module__ = __name__  # so that tracebacks and pickles use the public module
 
 
 class ResourceLocker:
-    """Locks on resources: 'read', of which there may be many, or 'write', beside which there is no other.
+    """Takes advisory locks on resources. A resource can have many 'read' locks, or one 'write' lock.
 
-    They are advisory, do not wait and have no time limit. The same client is in its own way, except that it may have
-    many read locks, each with an id of its own. Whoever has the id unlocks; where the cluster asks who calls, it takes
-    the identity that locked. Thread-safe; a forked child may go on using it. Close it, or use it with `with`.
+    Locking never waits, and locks never expire. A client conflicts with its own locks too, except that it may hold
+    several read locks, each with its own id. Anyone who has the id can unlock, but a cluster with authentication
+    requires the identity that took the lock.
 
-    Besides what is named at each method, all of them raise LockdErrors, such as Unavailable, OutcomeUnknown and
-    PermissionDenied. InvalidArgument is a ValueError, too.
+    The object is thread-safe, and a forked child can keep using it. Close it, or use it as a context manager. Any
+    method can raise a LockdError, such as Unavailable, OutcomeUnknown or PermissionDenied.
     """
 
     def __init__(self, url: str | None = None, timeout: float | None = None) -> None:
-        """url: lockd://host:port, or several host:port separated by commas, with options behind a `?`: token_file,
-        cacert, cert and key, which are paths, and timeout, the seconds that a call may take. lockd:// may be left out.
-        None or empty: LOCK_URI of the environment. Without hosts, and for each option that is not given, it is what
-        LockdClient takes (LOCKD_ENDPOINTS, LOCKD_TOKEN_FILE, …, client.toml).
+        """Create a locker for the cluster at `url`.
 
-        timeout: not used. It is taken since it was how long to keep connections to a database.
+        Args:
+            url: `lockd://host:port`, with several hosts separated by commas. The scheme is optional. The query may set
+                the paths `token_file`, `cacert`, `cert` and `key`, and `timeout`, the seconds that a call may take. The
+                default is the environment variable LOCK_URI. Omitted hosts and options have the same defaults as in
+                LockdClient.
+            timeout: Ignored. The original library used it to recycle database connections.
 
-        Raises ValueError.
+        Raises:
+            ValueError: The URL is invalid.
         """
         self.url = url or os.environ.get(ENVIRONMENT, "")
         self._client = LockdClient(**options_of(self.url, "url" if url else ENVIRONMENT))
@@ -69,34 +72,39 @@ class ResourceLocker:
     # ---- locks
 
     def lock(self, client_name: str, resource_uri: str, lock_type: str) -> ResourceLock:
-        """Takes a lock, or says at once who is in the way. The client and the resource get ids if they have none.
+        """Lock a resource without waiting. The client and the resource are registered if necessary.
 
-        client_name: 1 to 64 characters; resource_uri: 1 to 512 bytes of UTF-8; both without control characters.
-        lock_type: 'read' or 'write'.
+        Args:
+            client_name: The holder's name, 1 to 64 characters without control characters.
+            resource_uri: The resource, 1 to 512 bytes of UTF-8 without control characters.
+            lock_type: 'read' or 'write'.
 
-        Raises LockException where others hold the resource, or wait for it, and ValueError.
+        Raises:
+            LockException: A conflicting lock is held or waited for. The message says by whom.
+            ValueError: An argument is invalid.
         """
         return self._run(resources.locking(client_name, resource_uri, lock_type, self._roll_back))
 
     def unlock(self, lock: ResourceLock | int) -> None:
-        """lock: or its id.
+        """Release a lock, given as an object or by its id.
 
-        Raises ValueError where there is no such lock (any more), and LockException where the cluster asks who calls and
-        another identity took it.
+        Raises ValueError if the lock does not exist, or LockException if another authenticated identity took it.
         """
         self._run(
             resources.unlocking(lock.resource_lock_id if isinstance(lock, ResourceLock) else _number("lock", lock))
         )
 
     def get_lock(self, lock_id: int) -> ResourceLock | None:
-        """None where there is no such lock (any more). Of a hold of several resources: the first."""
+        """Return the lock with this id, or None. For a hold on several resources, it returns the first."""
         return self._run(resources.lock_of(_number("lock_id", lock_id)))
 
     def get_locks(
         self, *, client_name: str | None = None, resource_uri: str | None = None, lock_type: str | None = None
     ) -> list[ResourceLock]:
-        """All that match what is given, in the order of their ids: every hold that would be in a lock's way, also those
-        that were taken otherwise; of one resource at most 1000. Read in pages: each is of one moment, not all together.
+        """Return the locks that match all the given filters, sorted by id.
+
+        This includes locks that were taken through other APIs. At most 1000 are returned for `resource_uri`. The locks
+        are read in pages, so the result is not one consistent snapshot.
         """
         return self._run(resources.locks_of(client_name, resource_uri, lock_type))
 
@@ -107,7 +115,7 @@ class ResourceLocker:
     @overload
     def get_client(self, name: int) -> Client | None: ...
     def get_client(self, name: str | int) -> Client | None:
-        """The client of this name, which is made if there is none; or by its id, None if there is none."""
+        """Return the client with this name, creating it if necessary. Given an id, return that client or None."""
         if not isinstance(name, str):
             return self.get_client_by_id(name)
         return _client(self._run(resources.entry_of(Kind.CLIENT, resources.client_name_of("name", name))))
@@ -117,13 +125,13 @@ class ResourceLocker:
         return _client(entry) if entry else None
 
     def get_clients(self) -> list[Client]:
-        """In the order of their ids."""
+        """Return all registered clients, sorted by id."""
         return [_client(entry) for entry in self._run(resources.entries(Kind.CLIENT))]
 
     def delete_client(self, client: Client | int | str) -> None:
-        """client: or its id, or its name.
+        """Delete a client, given as an object, an id or a name.
 
-        Raises ValueError where there is no such client, and LockException where it has active locks, or waits for one.
+        Raises ValueError if the client does not exist, or LockException if it holds or is waiting for a lock.
         """
         self._delete(Kind.CLIENT, client.client_id if isinstance(client, Client) else client)
 
@@ -134,7 +142,7 @@ class ResourceLocker:
     @overload
     def get_resource(self, uri: int) -> Resource | None: ...
     def get_resource(self, uri: str | int) -> Resource | None:
-        """The resource of this URI, which is made if there is none; or by its id, None if there is none."""
+        """Return the resource with this URI, creating it if necessary. Given an id, return that resource or None."""
         if not isinstance(uri, str):
             return self.get_resource_by_id(uri)
         return _resource(self._run(resources.entry_of(Kind.RESOURCE, resources.resource_uri_of("uri", uri))))
@@ -144,20 +152,20 @@ class ResourceLocker:
         return _resource(entry) if entry else None
 
     def get_resources(self) -> list[Resource]:
-        """In the order of their ids."""
+        """Return all registered resources, sorted by id."""
         return [_resource(entry) for entry in self._run(resources.entries(Kind.RESOURCE))]
 
     def delete_resource(self, resource: Resource | int | str) -> None:
-        """resource: or its id, or its URI.
+        """Delete a resource, given as an object, an id or a URI.
 
-        Raises ValueError where there is no such resource, and LockException where it is locked, or waited for.
+        Raises ValueError if the resource does not exist, or LockException if it is locked or waited for.
         """
         self._delete(Kind.RESOURCE, resource.resource_id if isinstance(resource, Resource) else resource)
 
-    # ---- the end
+    # ---- closing
 
     def close(self) -> None:
-        """Closes the connections; locks stay. May be called twice."""
+        """Close the connections. Locks stay held. It is safe to call this twice."""
         self._client.close()
 
     def __enter__(self) -> Self:
@@ -168,7 +176,7 @@ class ResourceLocker:
     ) -> None:
         self.close()
 
-    # ---- inside
+    # ---- internals
 
     def _run(self, flow: Flow[T]) -> T:
         return self._client._transport.run(flow)
@@ -189,11 +197,11 @@ def _resource(entry: Entry) -> Resource:
     return Resource(entry.id, entry.name)
 
 
-# ---- what is given, and what is said
+# ---- parsing arguments
 
 
 def options_of(url: str, source: str) -> dict[str, Any]:
-    """What LockdClient is made with. source: what messages call the url. Raises ValueError."""
+    """Converts a lockd:// URL to arguments for LockdClient, or raises a ValueError that calls the URL `source`."""
     scheme, separator, rest = url.partition("://")
     if not separator:
         scheme, rest = SCHEME, url
@@ -211,7 +219,7 @@ def options_of(url: str, source: str) -> dict[str, Any]:
 
 
 def _not_lockd(scheme: str, source: str) -> str:
-    """Nothing else of the URL, which may have a password in it."""
+    """Returns the error message for a URL with another scheme. It omits the rest, which may hold a password."""
     database = scheme.partition("+")[0].lower()
     what = "names a database" if database in _DATABASES else "is not a lockd URL"
     return (

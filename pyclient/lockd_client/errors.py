@@ -1,4 +1,7 @@
-"""What calls raise. The first paragraph of each docstring is what its message begins with, remedy included."""
+"""Defines the exceptions that the client raises.
+
+The first paragraph of each class's docstring is also the start of its message, so it includes the remedy.
+"""
 
 from collections.abc import Sequence
 from typing import ClassVar
@@ -47,6 +50,7 @@ class InvalidArgument(LockdError, ValueError):
 
     default_reason = "INVALID_ARGUMENT"
     _message = ""
+    """The node's explanation, restated with the caller's argument name and units. It may be empty."""
 
     def __str__(self) -> str:
         return (type(self) is InvalidArgument and (self._message or self.last_error)) or super().__str__()

@@ -1,4 +1,4 @@
-"""Tells the service `lockd event serve` that data has changed: the EventClient of Ensembl with the same methods.
+"""Provides a drop-in replacement for Ensembl's EventClient, which reports data changes to `lockd event serve`.
 
     from lockd_client.event import EventClient
 
@@ -7,7 +7,7 @@
     for each in started["processes"]:
         client.retrieve_job(each["process"], each["job"])["status"]
 
-A script of before changes this import and the URI. docs/ensembl-clients.md says what else differs.
+An existing script needs only this import and the new URI. docs/ensembl-clients.md lists the other differences.
 """
 
 import logging
@@ -29,7 +29,7 @@ _JOBS = "jobs"
 
 
 class EventClient:
-    """Thread-safe. Besides what is named at each method all of them raise LockdErrors, such as NoAnswer."""
+    """A client of the event service. It is thread-safe, and any method can raise a LockdError such as NoAnswer."""
 
     def __init__(
         self,
@@ -43,28 +43,32 @@ class EventClient:
         key: str | os.PathLike[str] | None = None,
         insecure: bool = False,
     ) -> None:
-        """uri: of the service. timeout: seconds for a call, in which it is tried again if there is no answer. The rest
-        is as for LockdClient: it says who you are, and whom to trust where uri is https://.
+        """Create a client for the event service at `uri`, or raise InvalidArgument if a setting is invalid.
 
-        Raises InvalidArgument, which is a ValueError.
+        `timeout` limits each call in seconds, including retries. The other arguments are the credentials and the
+        trusted CA, as in LockdClient.
         """
         access = Access(token=token, token_file=token_file, cacert=cacert, cert=cert, key=key, insecure=insecure)
         self._service = Service(uri, timeout, access)
         self.uri = self._service.uri
 
     def submit_job(self, event: Mapping[str, Any]) -> Any:
-        """Starts what follows an event, and returns the id of its first job. submit_event() tells of all of them."""
+        """Submit an event, and return the id of the first job that it starts. `submit_event()` returns all of them."""
         return self.submit_event(event)["job_id"]
 
     def submit_event(
         self, event: Mapping[str, Any], *, if_running: Literal["wait", "refuse"] = "wait", id: str | None = None
     ) -> dict[str, Any]:
-        """Starts all processes of an event, or none: {event, processes: [{process, job, task}], job_id}.
+        """Start all of an event's processes, or none, and return `{event, processes: [{process, job, task}], job_id}`.
 
-        event: type and genome, and whatever its processes need. if_running: where one of them runs for that genome.
-        id: with one of your own the same call can be made again later, such as after NoAnswer: it starts nothing twice.
+        Args:
+            event: The `type` and `genome`, and any fields that the processes need.
+            if_running: Whether to wait or to raise Conflict if one of the processes is running for that genome.
+            id: Your own id for the event. Repeating the call with it, as after NoAnswer, starts nothing twice.
 
-        Raises InvalidArgument for what the service does not take, and Conflict where a process runs (refuse).
+        Raises:
+            InvalidArgument: The service rejected the event.
+            Conflict: A process is running, and `if_running` is "refuse".
         """
         for field in ("type", "genome"):
             if not event.get(field):
@@ -80,20 +84,29 @@ class EventClient:
         return found
 
     def list_jobs(self, process: str) -> list[dict[str, Any]]:
-        """The newest first. In eHive, those that others made there follow, the newest 100. Raises NotFound."""
+        """Return the jobs of a process, newest first, or raise NotFound for an unknown process.
+
+        For an eHive process, the list ends with the 100 newest jobs that others created in the pipeline.
+        """
         found: list[dict[str, Any]] = self._service.get(_JOBS, process)
         return found
 
     def retrieve_job(self, process: str, job_id: int | str) -> dict[str, Any]:
-        """{id, input, status, …}. status: submitted, running, complete or failed. Raises NotFound."""
+        """Return a job as `{id, input, status, …}`, or raise NotFound.
+
+        The status is `submitted`, `running`, `complete` or `failed`.
+        """
         return self._job(process, job_id)
 
     def retrieve_job_failure(self, process: str, job_id: int | str) -> dict[str, Any]:
-        """{msg}: why it failed; empty if it has not. Raises NotFound."""
+        """Return why a job failed as `{msg}`, which is empty if it has not failed.
+
+        Raises NotFound for an unknown job.
+        """
         return self._job(process, job_id, format="failures")
 
     def retrieve_job_email(self, process: str, job_id: int | str, email: str | None = None) -> dict[str, Any]:
-        """As retrieve_job(), with that address in it. Raises NotFound."""
+        """Return a job as `retrieve_job()` does, with the given email address added."""
         return self._job(process, job_id, format="email", email=email)
 
     def retry_job(self, process: str, job_id: int | str) -> dict[str, Any]:
@@ -106,24 +119,24 @@ class EventClient:
         return found
 
     def delete_job(self, process: str, job_id: int | str, kill: bool = False) -> bool:
-        """Removes this job and nothing else. kill: makes no difference. The result is always True.
+        """Delete one job, and return True. `kill` is ignored.
 
-        Raises NotFound, and Conflict where a worker has the job in its hands.
+        Raises NotFound for an unknown job, or Conflict if a worker is running it.
         """
         self._service.delete(_JOBS, process, str(job_id))
         return True
 
     def print_job(self, job: Mapping[str, Any], **_options: Any) -> None:
-        """Writes it to the log."""
+        """Write a job to the log."""
         _log.info("%s", dict(job))
 
     def processes(self) -> list[str]:
-        """Their names."""
+        """Return the names of the configured processes."""
         found: list[str] = self._service.get("processes")
         return found
 
     def events(self) -> list[str]:
-        """The types of events that something follows."""
+        """Return the event types that start at least one process."""
         found: list[str] = self._service.get("events")
         return found
 

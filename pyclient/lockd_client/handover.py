@@ -1,4 +1,4 @@
-"""Hands databases over, by the service `lockd handover serve`: the HandoverClient of Ensembl with the same methods.
+"""Provides a drop-in replacement for Ensembl's HandoverClient, which submits databases to `lockd handover serve`.
 
     from lockd_client.handover import HandoverClient
 
@@ -10,7 +10,7 @@
     })
     client.retrieve_handover(token)[0]["message"]
 
-A script of before changes this import and the URI. docs/ensembl-clients.md says what else differs.
+An existing script needs only this import and the new URI. docs/ensembl-clients.md lists the other differences.
 """
 
 import logging
@@ -39,7 +39,7 @@ _FAILED = re.compile(r"failed|problems")
 
 
 class HandoverClient:
-    """Thread-safe. Besides what is named at each method all of them raise LockdErrors, such as NoAnswer."""
+    """A client of the handover service. It is thread-safe, and any method can raise a LockdError such as NoAnswer."""
 
     def __init__(
         self,
@@ -53,10 +53,10 @@ class HandoverClient:
         key: str | os.PathLike[str] | None = None,
         insecure: bool = False,
     ) -> None:
-        """uri: of the service. timeout: seconds for a call, in which it is tried again if there is no answer. The rest
-        is as for LockdClient: it says who you are, and whom to trust where uri is https://.
+        """Create a client for the handover service at `uri`, or raise InvalidArgument if a setting is invalid.
 
-        Raises InvalidArgument, which is a ValueError.
+        `timeout` limits each call in seconds, including retries. The other arguments are the credentials and the
+        trusted CA, as in LockdClient.
         """
         access = Access(token=token, token_file=token_file, cacert=cacert, cert=cert, key=key, insecure=insecure)
         self._service = Service(uri, timeout, access)
@@ -64,12 +64,12 @@ class HandoverClient:
         self.uri = self._service.uri
 
     def submit_handover(self, spec: Mapping[str, Any]) -> str:
-        """Gives a database to the service, and returns the token of its handover.
+        """Submit a database for handover, and return the handover ID, which Ensembl calls its token.
 
-        spec: src_uri, contact (a mail address) and comment; and, if you like, tgt_uri, and token. With a token of your
-        own the same call can be made again later, such as after NoAnswer: it submits nothing twice.
+        `spec` must have `src_uri`, `contact` (an email address) and `comment`, and may have `tgt_uri` and `token`. If
+        you choose the `token`, repeating the call, as after NoAnswer, submits nothing twice.
 
-        Raises InvalidArgument for what the service does not take: it says why.
+        Raises InvalidArgument, with the reason, if the service rejects the request.
         """
         _check(spec)
         body = {"token": str(uuid.uuid4()), **spec}
@@ -113,22 +113,28 @@ class HandoverClient:
         return str(handover_token)
 
     def list_handovers(self, release: int | None = None) -> list[dict[str, Any]]:
-        """The newest first. release: None: the service's own, or all."""
+        """Return the handovers of a release, newest first.
+
+        The default is the service's release if it has one, or all.
+        """
         found: list[dict[str, Any]] = self._service.get(_HANDOVERS, release=None if release is None else str(release))
         return found
 
     def retrieve_handover(self, handover_token: str) -> list[dict[str, Any]]:
-        """A list with one element: the last report of the handover, an error if there is any. Raises NotFound."""
+        """Return a list that holds the handover's latest report, or its error report if there is one.
+
+        Raises NotFound for an unknown handover.
+        """
         found: list[dict[str, Any]] = self._service.get(_HANDOVERS, str(handover_token))
         return found
 
     def delete_handover(self, handover_token: str) -> str:
-        """One that is under way is stopped first. Raises NotFound."""
+        """Delete a handover, stopping it first if it is running. Raises NotFound for an unknown handover."""
         self._service.delete(_HANDOVERS, str(handover_token))
         return str(handover_token)
 
     def print_handover_detail(self, handover: Mapping[str, Any]) -> None:
-        """Writes one element of the lists above to the log."""
+        """Log one item of the result of `list_handovers()` or `retrieve_handover()`."""
         message = handover.get("current_message", handover.get("message", ""))
         _log.info(
             "Handover %s (%s) submitted by (%s) - %s on %s",
@@ -138,10 +144,10 @@ class HandoverClient:
         )
 
     def handover_summary_email(self, handovers: Iterable[Mapping[str, Any]], email: str) -> dict[str, str]:
-        """How the last handover of each database went that this contact has submitted: `success`, `failed` or `in
-        progress`, by the name of the database. The log gets the same.
+        """Log and return the state of the latest handover of each database that the contact `email` submitted.
 
-        handovers: what list_handovers() returned.
+        `handovers` is the result of `list_handovers()`. Each database name maps to `success`, `failed` or `in
+        progress`.
         """
         summary: dict[str, str] = {}
         for handover in handovers:
@@ -157,7 +163,7 @@ class HandoverClient:
 
 
 def _check(spec: Mapping[str, Any]) -> None:
-    """What can be said without the service. Nothing repeats a URI, which may have a password in it."""
+    """Validates a handover request locally. The messages never quote a URI, which may hold a password."""
     for field in ("src_uri", "tgt_uri", "contact", "comment", "token"):
         if not isinstance(spec.get(field), str | None):
             raise InvalidArgument(f"{field} must be a string, not {type(spec[field]).__name__}")
@@ -174,12 +180,12 @@ def _check(spec: Mapping[str, Any]) -> None:
 
 
 def _without_password(uri: str) -> str:
-    scheme, _, rest = re.sub(r"(/[^/@?]*)\?\w+=.*", r"\1", uri).partition("://")  # the query may hold one, too
+    scheme, _, rest = re.sub(r"(/[^/@?]*)\?\w+=.*", r"\1", uri).partition("://")  # the query may hold a password too
     credentials, at, place = rest.rpartition("@")
     return f"{scheme}://{credentials.partition(':')[0]}{at}{place.partition('?')[0]}"
 
 
 def _name(uri: str) -> str:
-    """Of the database. A SQLite file's is without its ending."""
+    """Returns the name of the database in a URI. For SQLite, that is the file name without its extension."""
     name = urlsplit(uri).path.rpartition("/")[2]
     return os.path.splitext(name)[0] if uri.lower().startswith("sqlite") else name

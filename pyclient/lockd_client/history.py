@@ -1,4 +1,4 @@
-"""What a cluster remembers of its locks: who held one, when, and why that ended. A flow (_core/lock_state.py)."""
+"""Reads the history of a lock: who held it, when, and why each hold ended."""
 
 import math
 import time
@@ -76,7 +76,7 @@ class History:
 
 
 def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow[History]:
-    """Raises InvalidArgument."""
+    """Fetches pages of history until it has `limit` entries or there are no more."""
     if not isinstance(limit, SupportsFloat):
         raise wrong_type("limit", "an int", limit)
     if limit < 1:
@@ -110,7 +110,7 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
 
 
 def _milliseconds(moment: float, name: str) -> int:
-    """0: no bound."""
+    """Converts a Unix time argument to milliseconds. Infinity becomes 0, which means no limit."""
     try:
         return 0 if math.isinf(moment) else int(1000 * moment)
     except (TypeError, ValueError):
@@ -118,7 +118,11 @@ def _milliseconds(moment: float, name: str) -> int:
 
 
 def _lasted(each: lockd_pb2.HistoryEntry, clock_ms: int) -> float:
-    """Where nothing happens the cluster's clock stands, so that of a present hold this host's clock says more."""
+    """Returns the duration of a history entry in seconds.
+
+    The cluster clock does not advance while the cluster is idle, so for a current hold this also consults the local
+    clock.
+    """
     lasted = max(0, (each.ended_ms or clock_ms) - each.began_ms) / 1000
     return lasted if each.ended_ms or not each.began_unix_ms else max(lasted, time.time() - each.began_unix_ms / 1000)
 

@@ -1,4 +1,4 @@
-"""The blocking client's locks and sessions."""
+"""Defines the lock and session objects of the blocking client."""
 
 import math
 import os
@@ -25,14 +25,16 @@ from lockd_client.values import CycleLink
 
 
 class _LostEvent(threading.Event):
+    """An event that the client's background thread can set safely, even under eventlet or after a fork."""
+
     def __init__(self) -> None:
         super().__init__()
         self._run_callback = greenlets.callback_runner()
 
     def notify(self, in_child: bool) -> None:
-        """in_child: after a fork, where a thread that is not there may have held the event's own lock."""
+        """Sets the event. In a forked child, this first resets the event's lock, which another thread may have held."""
         if in_child:
-            self._at_fork_reinit()  # type: ignore[attr-defined]  # what threading itself does with its events
+            self._at_fork_reinit()  # type: ignore[attr-defined]  # threading does the same
             self.set()
         else:
             self._run_callback(self.set)
@@ -80,12 +82,12 @@ class Lock(_Lock):
             progress_within=progress_within,
         )
         weakref.finalize(self, self._holding.abandon).atexit = False
-        self._mutex = FifoMutex()  # it is the turn of who holds the lock, or is about to
+        self._mutex = FifoMutex()  # held by the thread that holds or is acquiring the lock
         self._process = os.getpid()
         self.in_session: Session | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
 
-    # ---- taking and giving back
+    # ---- acquiring and releasing
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         """Acquire the lock, and return whether it was acquired.
@@ -133,7 +135,7 @@ class Lock(_Lock):
             self._mutex.release()
 
     def __enter__(self) -> Self:
-        """Raises LockTimeout if the lock was not acquired within `wait`, and what acquire() raises."""
+        """Acquire the lock, or raise `LockTimeout` after `wait` seconds."""
         before: list[tuple[int, int]] = []
         try:
             with defer_signals:
@@ -159,10 +161,13 @@ class Lock(_Lock):
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return self._transport.run(self._holding.locked())
 
-    # ---- inside
+    # ---- internals
 
     def _acquire(self, wait: float, before: list[tuple[int, int]], *, must_succeed: bool = False) -> bool:
-        """before: gets the count before it and the token, once it has acquired."""
+        """Acquires the lock.
+
+        On success, it appends the previous count and the token to `before`, for `_roll_back()`.
+        """
         agent, holding = self._agent(), self._holding
         end = math.inf if wait == math.inf else now() + wait
         if not self._lock_mutex(agent, wait):
@@ -184,13 +189,16 @@ class Lock(_Lock):
         return acquired
 
     def _roll_back(self, before: list[tuple[int, int]]) -> None:
-        """What was acquired, where a signal's handler raised before the caller could know."""
+        """Releases a lock that was acquired just before a signal handler raised, since the caller never learns
+        of it.
+        """
         with defer_signals:
             for count, token in before:
                 if self._holding.roll_back(count, token):
                     self._mutex.release()
 
     def _lock_mutex(self, agent: str, wait: float) -> bool:
+        """Waits until no other thread is using this object. Returns False if `wait` seconds pass first."""
         if self._mutex.agent == agent:
             if self._reentrant:
                 self._mutex.reenter()

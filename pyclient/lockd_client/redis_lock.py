@@ -1,5 +1,4 @@
-"""redis.lock.Lock over lockd, from the extra `lockd-client[redis]`: the same shape, with a LockdClient in the place of
-the Redis client.
+"""Provides a drop-in replacement for `redis.lock.Lock`, which takes a LockdClient instead of a Redis client.
 
     from lockd_client.redis_lock import Lock
 
@@ -7,8 +6,9 @@ the Redis client.
         ...
         lock.extend(60)
 
-Where an application calls `redis.lock(...)` in many places, one line moves them all: `redis.lock = partial(Lock,
-LockdClient())`. AsyncLock is redis.asyncio.lock.Lock over an AsyncLockdClient. docs/adapters.md says what differs.
+If an application calls `redis.lock(...)` in many places, one line switches them all: `redis.lock = partial(Lock,
+LockdClient())`. AsyncLock replaces `redis.asyncio.lock.Lock`. The module requires the extra `lockd-client[redis]`, and
+docs/adapters.md lists the differences.
 """
 
 import logging
@@ -49,9 +49,10 @@ except ImportError as error:
 
 LOG = logging.getLogger(__name__)
 
-TTL_MIN_S = 2.0  # the least that a node takes, unless it is configured otherwise
+TTL_MIN_S = 2.0
+"""The shortest TTL that a node accepts by default."""
 
-_TOKEN = "token"  # noqa: S105  # of a hold's metadata: what acquire() was given, percent-encoded
+_TOKEN = "token"  # noqa: S105  # the metadata key for the token passed to acquire(), percent-encoded
 
 _ERRORS: Final = (
     (Unauthenticated, exceptions.AuthenticationError),
@@ -69,7 +70,7 @@ ClientT = TypeVar("ClientT", LockdClient, AsyncLockdClient)
 
 @contextmanager
 def _translated(name: object) -> Iterator[None]:
-    """Raises RedisError for each LockdError, which is its cause."""
+    """Re-raises a LockdError as the corresponding RedisError."""
     try:
         yield
     except (LockLost, NotOwned) as error:
@@ -80,12 +81,12 @@ def _translated(name: object) -> Iterator[None]:
 
 
 def _named(error: exceptions.LockError, name: Any) -> exceptions.LockError:
-    error.lock_name = name  # not by the constructor: it takes no such argument in redis 5.0
+    error.lock_name = name  # the constructor has no such argument in redis 5.0
     return error
 
 
 def _text(name: str | bytes | memoryview) -> str:
-    """Raises DataError."""
+    """Decodes a lock name, or raises DataError if it is not UTF-8."""
     try:
         return str(name, "utf-8") if isinstance(name, bytes | memoryview) else name
     except UnicodeDecodeError as error:
@@ -98,7 +99,7 @@ def _bytes(token: bytes | str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """What this object acquired under a token: `fencing` is the fencing token."""
+    """A hold that a lock object acquired. `token` is its redis-py token, and `fencing` its fencing token."""
 
     token: bytes
     fencing: int
@@ -106,12 +107,12 @@ class _Held:
 
 
 class _BaseLock(Generic[ClientT]):
-    """What both locks have: the arguments, what is remembered, and the flows of calls."""
+    """The state and logic that the blocking and asyncio replacements of redis-py's Lock share."""
 
     _client_type: ClassVar[type]
 
     renewed_ttl: ClassVar[float] = 30.0
-    """Seconds that a lock with timeout=None lives without being renewed."""
+    """The TTL in seconds of a lock without a timeout, which is renewed in the background."""
 
     def __init__(
         self,
@@ -124,14 +125,22 @@ class _BaseLock(Generic[ClientT]):
         thread_local: bool = True,
         raise_on_release_error: bool = True,
     ) -> None:
-        """name: as in LockdClient.lock(); bytes are UTF-8. timeout: seconds until the lock ends by itself, 2 to 86400
-        by default; None, or 0: it is renewed in the background until it is released, and ends `renewed_ttl` seconds
-        after its process or its client did. blocking, blocking_timeout: of acquire(), where it is not told otherwise;
-        None: as long as it takes. thread_local: whether a thread sees only the token that it acquired itself.
-        raise_on_release_error: False has the end of the `with` log a lock that was lost. sleep: not used, since nobody
-        polls.
+        """Create a lock object, with the same arguments as redis-py's Lock.
 
-        Raises redis.exceptions.DataError; TypeError for another client, as Redis.lock(lock_class=) gives it.
+        Args:
+            client: A LockdClient for Lock, or an AsyncLockdClient for AsyncLock.
+            name: The name of the lock. Bytes are decoded as UTF-8.
+            timeout: The seconds until the lock expires, by default 2 to 86400. With None or 0, it is renewed until it
+                is released, and expires `renewed_ttl` seconds after its process or its client ends.
+            sleep: Ignored, because waiting does not poll.
+            blocking: Whether `acquire()` waits by default.
+            blocking_timeout: How many seconds `acquire()` waits by default. None means indefinitely.
+            thread_local: Whether each thread sees only the token that it acquired itself.
+            raise_on_release_error: If False, a `with` block logs a lost lock instead of raising.
+
+        Raises:
+            DataError: The name is not UTF-8.
+            TypeError: The client has another type, as happens with `Redis.lock(lock_class=...)`.
         """
         if not isinstance(client, self._client_type):
             raise TypeError(
@@ -146,46 +155,50 @@ class _BaseLock(Generic[ClientT]):
         self.thread_local = bool(thread_local)
         self.raise_on_release_error = raise_on_release_error
         self.local: Any = threading.local() if self.thread_local else SimpleNamespace()
-        """local.token, bytes: what releases the lock, by any process that puts it there; None where nothing is held.
-        It is the fencing token in decimal, unless acquire() was given another.
+        """Holds `token`, the bytes that identify the current hold, or None if nothing is held.
+
+        The token is the fencing token in decimal, unless another was passed to `acquire()`. Any process that sets it
+        here can release the lock.
         """
         self.local.token = None
         self._key = _text(name)
 
     @property
     def fencing_token(self) -> int:
-        """Of what this object holds, and this thread if it is thread_local; 0 where that is nothing. It asks nobody."""
+        """The fencing token of the hold that this object (or this thread) acquired, or 0. It needs no network call."""
         held = self._held(self._token())
         return 0 if held is None else held.fencing
 
-    # ---- what is remembered
+    # ---- local state
 
     def _token(self) -> bytes | None:
-        token = getattr(self.local, "token", None)  # there is none in a thread that did not make the object
+        token = getattr(self.local, "token", None)  # only the creating thread starts with one
         return None if token is None else _bytes(token)
 
     def _require_token(self, to: str) -> bytes:
-        """Raises LockError."""
+        """Returns the current token, or raises a LockError which says that the lock cannot be `to`, such
+        as "released".
+        """
         token = self._token()
         if token is None:
             raise _named(exceptions.LockError(f"a lock that is not held cannot be {to}"), self.name)
         return token
 
     def _require_timeout(self, to: str) -> bytes:
-        """Raises LockError."""
+        """Returns the current token, or raises LockError if the lock is not held or has no timeout."""
         token = self._require_token(to)
         if not self.timeout:
             raise _named(exceptions.LockError(f"a lock without a timeout cannot be {to}"), self.name)
         return token
 
     def _held(self, token: bytes | None) -> _Held | None:
-        """None where the token is another's, who gave it to this object."""
+        """Returns the hold that this object acquired with `token`, or None if the token was set from outside."""
         held: _Held | None = getattr(self.local, "held", None)
         return held if held is not None and held.token == token else None
 
     def _forget(self, token: bytes) -> None:
-        """After its release, or its loss."""
-        if self._token() == token:  # else another thread or task has acquired it since
+        """Clears the token after its lock was released or lost."""
+        if self._token() == token:  # otherwise another thread or task has acquired it since
             self.local.token = None
 
     def _drop(self, held: _Held) -> None:
@@ -207,7 +220,9 @@ class _BaseLock(Generic[ClientT]):
         return _named(exceptions.LockNotOwnedError("the lock is no longer held with this token"), self.name)
 
     def _at_exit(self, failure: exceptions.RedisError, error: BaseException | None) -> None:
-        """A release failed at the end of a `with` whose body raised `error`."""
+        """Raises, logs or attaches a failure to release at the end of a `with` block, whose body raised `error`, if
+        any.
+        """
         if error is not None:
             error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
         elif self.raise_on_release_error or not isinstance(failure, exceptions.LockError):
@@ -218,7 +233,7 @@ class _BaseLock(Generic[ClientT]):
     # ---- flows
 
     def _acquisition(self, wait: float, given: bytes | str | None, taken: list[_Held]) -> Flow[bool]:
-        """taken: gets what was acquired."""
+        """Acquires the lock, and appends the hold to `taken`, so that an interrupted caller can roll it back."""
         metadata = {} if given is None else {_TOKEN: quote(_bytes(given), safe="")}
         ttl = seconds(self.timeout or self.renewed_ttl, "timeout")
         wants = LockSpec(names=((self._key, False),), ttl=ttl, metadata=metadata)
@@ -228,7 +243,7 @@ class _BaseLock(Generic[ClientT]):
         if not (yield from holding.acquire("", now() + wait)):
             return False
         if self.timeout and holding.lease is not None:
-            with driver.inside() as engine:  # the cluster alone says when it ends: others may extend it by its token
+            with driver.inside() as engine:  # others may extend the lease, so only the cluster knows its end
                 engine.leases.forget(holding.lease)
                 holding.lease.deadline = NO_DEADLINE
         token = str(holding.token).encode() if given is None else _bytes(given)
@@ -243,7 +258,7 @@ class _BaseLock(Generic[ClientT]):
             holder = yield from self._holder(token)
             if holder is None or not (yield calls.unlock(holder.token, on_abandon=OnAbandon.FINISH)):
                 raise self._not_owned()
-        elif held.holding.lease is None:  # it was given up on before, and goes on in the background
+        elif held.holding.lease is None:  # an earlier release failed, and continues in the background
             yield calls.unlock(held.fencing, on_abandon=OnAbandon.FINISH)
             self._drop(held)
         else:
@@ -278,7 +293,7 @@ class _BaseLock(Generic[ClientT]):
         return locked
 
     def _holder(self, token: bytes) -> Flow[Holder | None]:
-        """Who holds it under this token, as of a moment after the call."""
+        """Asks the cluster for the hold that has this redis-py token, and returns it or None."""
         held = self._held(token)
         holders: tuple[Holder, ...] = yield calls.holders(self._key)
         for holder in holders:
@@ -292,15 +307,18 @@ def _token_of(holder: Holder) -> str:
 
 
 def _nothing(_is_inherited: bool) -> None:
-    """Nobody is told of a loss: the shape has no place for it."""
+    """Ignores the loss of a lease, because redis-py's interface has no way to report it."""
 
 
 class Lock(_BaseLock[LockdClient]):
-    """redis.lock.Lock over a LockdClient. It is not re-entrant. Those who wait get it in the order of their arrival.
+    """A replacement for `redis.lock.Lock` that uses a LockdClient. It is not re-entrant, and waiters are served in
+    order.
 
-    Besides LockError and LockNotOwnedError, all calls raise redis.exceptions' ConnectionError where no node answers (no
-    lock was acquired then), TimeoutError where one no longer does (and an acquisition is undone), AuthenticationError,
-    NoPermissionError, DataError for an argument out of its bounds, and RedisError.
+    Besides LockError and LockNotOwnedError, any method can raise these errors from `redis.exceptions`:
+
+    - ConnectionError if no node responds. Nothing was acquired.
+    - TimeoutError if the outcome of a call is unknown. An acquisition is then undone.
+    - AuthenticationError, NoPermissionError, DataError for an invalid argument, or RedisError.
     """
 
     _client_type = LockdClient
@@ -312,10 +330,10 @@ class Lock(_BaseLock[LockdClient]):
         blocking_timeout: float | timedelta | None = None,
         token: bytes | str | None = None,
     ) -> bool:
-        """True where it was acquired. Interrupted, as by Ctrl-C, it leaves no waiter and no hold behind.
+        """Acquire the lock, and return whether it was acquired. An interruption such as Ctrl-C leaves nothing behind.
 
-        blocking: False answers at once. blocking_timeout: seconds; both as the constructor was told where they are
-        None. token: for local.token, instead of the fencing token; at most some 4000 bytes. sleep: not used.
+        `blocking` and `blocking_timeout` default to the constructor's values. `token`, of up to about 4000 bytes, is
+        stored in `local.token` instead of the fencing token. `sleep` is ignored.
         """
         taken: list[_Held] = []
         try:
@@ -326,11 +344,11 @@ class Lock(_BaseLock[LockdClient]):
             raise
 
     def release(self) -> None:
-        """Where it fails or is interrupted the token is kept, so that it can be called again; the release of what this
-        object acquired goes on in the background in any case.
+        """Release the lock.
 
-        Raises LockError where this object, or this thread, holds nothing; LockNotOwnedError where the lock was lost, or
-        broken, before.
+        If the call fails or is interrupted, the token is kept so that you can try again. A hold that this object
+        acquired is also released in the background. Raises LockError if this object or thread holds nothing, or
+        LockNotOwnedError if the lock was lost or broken.
         """
         with defer_signals:
             token = self._require_token("released")
@@ -342,27 +360,30 @@ class Lock(_BaseLock[LockdClient]):
             self._forget(token)
 
     def extend(self, additional_time: float | timedelta, replace_ttl: bool = False) -> bool:
-        """Lets it live so many seconds longer, or with replace_ttl at least so many from now. It never lives shorter
-        than it would have. True.
+        """Add seconds to the lock's remaining time, and return True.
 
-        Raises LockError where nothing is held or there is no timeout; LockNotOwnedError.
+        With `replace_ttl`, the lock lasts at least that long from now. It is never shortened. Raises LockError if the
+        lock is not held or has no timeout, or LockNotOwnedError if it was lost.
         """
         return self._run(self._extending(self._require_timeout("extended"), additional_time, add=not replace_ttl))
 
     def reacquire(self) -> bool:
-        """Lets it live at least `timeout` seconds from now. True. Raises what extend() raises."""
+        """Make the lock last at least `timeout` seconds from now, and return True.
+
+        It raises the errors of `extend()`.
+        """
         return self._run(self._extending(self._require_timeout("reacquired"), self.timeout or 0.0, add=False))
 
     def locked(self) -> bool:
-        """Whether anybody holds it, as of a moment after the call."""
+        """Ask the cluster whether anyone holds the lock."""
         return self._run(self._locked())
 
     def owned(self) -> bool:
-        """Whether it is held under local.token, as of a moment after the call."""
+        """Ask the cluster whether the lock is held with `local.token`."""
         return self._run(self._owning())
 
     def __enter__(self) -> Self:
-        """Raises LockError where it was not acquired."""
+        """Acquire the lock, or raise LockError if it is not acquired in time."""
         taken: list[_Held] = []
         try:
             with defer_signals:
@@ -393,11 +414,13 @@ class Lock(_BaseLock[LockdClient]):
         return self._run(self._acquisition(self._wait(blocking, blocking_timeout), token, taken))
 
     def _roll_back(self, taken: list[_Held]) -> None:
-        """Where a signal's handler raised before the caller could know."""
+        """Releases a lock that was acquired just before a signal handler raised, since the caller never learns
+        of it.
+        """
         with defer_signals:
             for held in taken:
                 held.holding.roll_back(0, held.holding.token)
-                if self._held(self._token()) is held:  # else another thread has acquired it since
+                if self._held(self._token()) is held:  # otherwise another thread has acquired it since
                     self.local.token = None
                 self._drop(held)
 
@@ -407,9 +430,9 @@ class Lock(_BaseLock[LockdClient]):
 
 
 class AsyncLock(_BaseLock[AsyncLockdClient]):
-    """redis.asyncio.lock.Lock over an AsyncLockdClient. All else as Lock says.
+    """A replacement for `redis.asyncio.lock.Lock` that uses an AsyncLockdClient. It otherwise behaves like Lock.
 
-    As there, tasks that share an object share its token, thread_local or not: let each task make its own.
+    As in redis-py, tasks that share an object share its token regardless of `thread_local`, so give each task its own.
     """
 
     _client_type = AsyncLockdClient
@@ -422,11 +445,13 @@ class AsyncLock(_BaseLock[AsyncLockdClient]):
         *,
         sleep: float | None = None,
     ) -> bool:
-        """As Lock.acquire(). A task that is cancelled meanwhile leaves no waiter and no hold behind."""
+        """Acquire the lock, and return whether it was acquired. Cancelling the task leaves nothing held or queued."""
         return await self._run(self._acquisition(self._wait(blocking, blocking_timeout), token, []))
 
     async def release(self) -> None:
-        """As Lock.release(). A task that is cancelled meanwhile counts as interrupted."""
+        """Release the lock, as `Lock.release()` does. If the task is cancelled, the release continues in the
+        background.
+        """
         token = self._require_token("released")
         try:
             await self._run(self._releasing(token))
@@ -436,23 +461,23 @@ class AsyncLock(_BaseLock[AsyncLockdClient]):
         self._forget(token)
 
     async def extend(self, additional_time: float | timedelta, replace_ttl: bool = False) -> bool:
-        """As Lock.extend()."""
+        """Add seconds to the lock's remaining time, or replace that time, as `Lock.extend()` does."""
         return await self._run(self._extending(self._require_timeout("extended"), additional_time, add=not replace_ttl))
 
     async def reacquire(self) -> bool:
-        """As Lock.reacquire()."""
+        """Make the lock last at least `timeout` seconds from now, and return True."""
         return await self._run(self._extending(self._require_timeout("reacquired"), self.timeout or 0.0, add=False))
 
     async def locked(self) -> bool:
-        """As Lock.locked()."""
+        """Ask the cluster whether anyone holds the lock."""
         return await self._run(self._locked())
 
     async def owned(self) -> bool:
-        """As Lock.owned()."""
+        """Ask the cluster whether the lock is held with `local.token`."""
         return await self._run(self._owning())
 
     async def __aenter__(self) -> Self:
-        """Raises LockError where it was not acquired."""
+        """Acquire the lock, or raise LockError if it is not acquired in time."""
         if not await self.acquire():
             raise self._not_acquired()
         return self

@@ -1,12 +1,12 @@
-"""A coordination driver for tooz: locks and leader election, from the extra `lockd-client[tooz]`.
+"""Provides a tooz coordination driver with locks and leader election. It requires the extra `lockd-client[tooz]`.
 
     coordinator = tooz.coordination.get_coordinator("lockd://db1:2080,db2:2080,db3:2080", b"host-1")
     coordinator.start()
     with coordinator.get_lock(b"nightly-report"):
         ...
 
-docs/adapters.md lists its options and how it differs from other drivers. Groups are not implemented: an election
-needs none, since leading a group is holding a lock.
+docs/adapters.md lists the driver's options and its differences from other drivers. Groups are not implemented.
+Elections work without them, because leading a group just means holding a lock.
 """
 
 from __future__ import annotations  # older versions of tooz lack some of the names
@@ -39,14 +39,14 @@ DEFAULT_LOCK_TIMEOUT_S = 30.0
 BEATS_PER_LOCK_TIMEOUT = 3
 
 _LOCKS, _LEADERS = "locks", "leaders"
-_MEMBER_ID = "member_id"  # of a hold's metadata
+_MEMBER_ID = "member_id"  # a key in the hold's metadata
 _OWNER_BYTES = 256
 _HOLDERS_MAX = 1000
 _UNUSABLE = re.compile("[%\x00-\x1f\x7f-\x9f\udc80-\udcff]")
 
 _TEXTS = ("token", "token_file", "cacert", "cert", "key")
 _OPTIONS = {*_TEXTS, "hosts", "insecure", "timeout", "lock_timeout", "namespace", "executor"}
-_IGNORED_OPTIONS = {"membership_timeout", "leader_timeout"}  # other drivers' options, for what there is not here
+_IGNORED_OPTIONS = {"membership_timeout", "leader_timeout"}  # other drivers' options that do not apply here
 
 _ERRORS: Final = (
     (Unavailable, coordination.ToozConnectionError),
@@ -58,7 +58,7 @@ _ERRORS: Final = (
 
 @contextmanager
 def _translated() -> Iterator[None]:
-    """Raises ToozError for each LockdError, which is its cause."""
+    """Re-raises a LockdError as the corresponding ToozError."""
     try:
         yield
     except LockdError as error:
@@ -68,7 +68,7 @@ def _translated() -> Iterator[None]:
 
 
 def _text(data: bytes | str) -> str:
-    """As it may stand in a lock's name: what may not, and %, is percent-encoded. unquote_to_bytes() is the way back."""
+    """Percent-encodes `%` and the characters that a lock name may not contain. `unquote_to_bytes()` reverses this."""
     text = utils.to_binary(data, encoding="utf-8").decode("utf-8", "surrogateescape")
     return _UNUSABLE.sub(lambda found: quote(found[0].encode("utf-8", "surrogateescape"), safe=""), text)
 
@@ -81,7 +81,7 @@ class _Settings:
 
 
 def _settings(netloc: str, options: Mapping[str, Any]) -> _Settings:
-    """options: as tooz gives them, collapsed but for `hosts`. Raises ToozError."""
+    """Parses the hosts and options of a lockd:// URL, or raises ToozError. Only `hosts` has a list as its value."""
     if unknown := sorted(options.keys() - _OPTIONS - _IGNORED_OPTIONS):
         raise tooz.ToozError(f"lockd has no option {', '.join(unknown)}; the options are {', '.join(sorted(_OPTIONS))}")
     if "@" in netloc:
@@ -111,8 +111,10 @@ def _seconds(options: Mapping[str, Any], name: str, default: float) -> float:
 
 @dataclass(eq=False, slots=True)
 class _Hold:
-    """token: the fencing token, also after the release. was_lost: a heartbeat found so, maybe before the renewals
-    in the background did. was_told: the coordinator's heartbeat has raised for it.
+    """One acquisition of a tooz lock.
+
+    `token` is the fencing token, which stays set after the release. `was_lost` means that a heartbeat found the hold
+    lost, possibly before the background renewal did. `was_reported` means that a heartbeat has raised for that loss.
     """
 
     lock: Lock
@@ -127,29 +129,30 @@ class _Hold:
 
 
 class LockdLock(locking.Lock):
-    """A lock of the cluster, made by LockdDriver.get_lock(). Threads may share the object.
+    """A tooz lock, created by `LockdDriver.get_lock()`. Threads may share the object.
 
-    It is not re-entrant. Shared, it may be acquired several times, and is to be released as often. It is renewed in the
-    background until it is released or its coordinator stops.
+    The lock is not re-entrant, but in shared mode it can be acquired several times, and must be released as often. It
+    is renewed in the background until it is released or its coordinator stops.
     """
 
     def __init__(self, coord: LockdDriver, name: bytes, kind: str = _LOCKS) -> None:
         super().__init__(name)
         self._coord = coord
         self.key = coord.key(kind, name)
-        """The lock's name in the cluster."""
+        """The name of the lock in the cluster, including the namespace."""
         self._guard = threading.Lock()
         self._holds: list[_Hold] = []
 
     @_translated()
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
-        """True where it was acquired. Those who wait are served in the order of their arrival.
+        """Acquire the lock, and return whether it was acquired. Waiters are served in order of arrival.
 
-        blocking: False answers at once; a number is the same as `timeout`. timeout: seconds; None: as long as it takes.
+        `blocking` may be False to return immediately, or a number that acts as `timeout`. `timeout` is in seconds, and
+        None waits indefinitely.
 
-        Raises LockAcquireFailed where the wait would close a ring of threads that wait for each other, be it a thread
-        that waits for itself; ToozConnectionError where no node answers, OperationTimedOut where one no longer does,
-        and after both nothing is held; ToozError.
+        Raises LockAcquireFailed if waiting would cause a deadlock, even of a thread with itself. Raises
+        ToozConnectionError if no node responds, or OperationTimedOut if the outcome is unknown. After either, nothing
+        is held.
         """
         blocking, timeout = utils.convert_blocking(blocking, timeout)
         lock = self._coord.new_lock(self.key, shared)
@@ -163,9 +166,9 @@ class LockdLock(locking.Lock):
 
     @_translated()
     def release(self) -> bool:
-        """False where nothing is held, or where it was lost before. This thread's own hold goes first, then the newest.
+        """Release this thread's hold, or else the newest one. Return False if nothing is held or the lock was lost.
 
-        Raises ToozError; the lock counts as released nevertheless, and the release is repeated in the background.
+        If this raises ToozError, the lock still counts as released, and the release is retried in the background.
         """
         hold = self._take()
         if hold is None:
@@ -178,7 +181,10 @@ class LockdLock(locking.Lock):
 
     @_translated()
     def break_(self) -> bool:
-        """Frees it whoever has it. False where nobody did. Needs the admin role; raises ToozError without."""
+        """Release the lock by force, and return whether anyone held it.
+
+        This raises ToozError without the admin role.
+        """
         client = self._coord.client
         holders = client.get(self.key, limit=_HOLDERS_MAX).holders
         reason = f"broken through tooz by {self._coord.owner}"
@@ -187,18 +193,18 @@ class LockdLock(locking.Lock):
 
     @property
     def acquired(self) -> bool:
-        """Whether it is held, by this client's clock. It asks nobody."""
+        """Whether this object holds the lock, judged by the client's own clock without a network call."""
         return any(hold.is_owned for hold in self._current_holds())
 
     @_translated()
     def is_still_owner(self) -> bool:
-        """Whether it is held, as of a moment after the call."""
+        """Ask the cluster whether this object still holds the lock."""
         client = self._coord.client
         return any(hold.is_owned and client.check_token(self.key, hold.token) for hold in self._current_holds())
 
     @_translated()
     def heartbeat(self) -> bool:
-        """Renews it now, beside the renewals in the background. False where it is not held, or was lost."""
+        """Renew the lock now, in addition to the background renewals. Return False if it is not held or was lost."""
         holds = self._current_holds()
         for hold in holds:
             self._renew(hold)
@@ -206,13 +212,13 @@ class LockdLock(locking.Lock):
 
     @property
     def fencing_token(self) -> int:
-        """Of this thread's newest hold, else of the newest; 0 where nothing is held."""
+        """The fencing token of this thread's newest hold, or else of the newest hold, or 0 if nothing is held."""
         with self._guard:
             hold = self._preferred_hold()
         return hold.token if hold is not None and hold.is_owned else 0
 
     def take_losses(self) -> int:
-        """How many of its holds were lost and not released, of which this did not tell before."""
+        """Return the number of lost, unreleased holds that have not been reported yet, and mark them as reported."""
         lost = [hold for hold in self._current_holds() if hold.was_lost and not hold.was_reported]
         for hold in lost:
             hold.was_reported = True
@@ -220,7 +226,7 @@ class LockdLock(locking.Lock):
 
     def _renew(self, hold: _Hold) -> None:
         if not (hold.is_owned and self._coord.client.renew(hold.token, self._coord.lock_timeout)):
-            hold.was_lost = True  # or it was released meanwhile, and is not among the holds any more
+            hold.was_lost = True  # harmless if it was just released, since it has left the list
 
     def _current_holds(self) -> list[_Hold]:
         with self._guard:
@@ -241,10 +247,10 @@ class LockdLock(locking.Lock):
 
 
 class LockdDriver(coordination.CoordinationDriverWithExecutor):
-    """The driver of lockd://HOST[:PORT][,HOST[:PORT]...][?OPTION=VALUE[&...]].
+    """The tooz driver for URLs of the form `lockd://HOST[:PORT][,HOST[:PORT]...][?OPTION=VALUE[&...]]`.
 
-    Without a host, and for each option that is not given, the environment's LOCKD_… and client.toml count, as for
-    LockdClient. Hosts may also be given by the option `hosts`, once or several times.
+    Hosts can also be given with the `hosts` option, once or several times. Omitted hosts and options come from the
+    environment and client.toml, as in LockdClient.
     """
 
     CHARACTERISTICS = (
@@ -258,14 +264,16 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
         coordination.Characteristics.SAME_VIEW_UNDER_PARTITIONS,
         coordination.Characteristics.SAME_VIEW_ACROSS_CLIENTS,
     )
-    """Every call goes through one log, reads too, and a node that is cut off from the others answers none. Not
-    NON_TIMEOUT_BASED: what a process held that died is free when its lease has ended.
+    """The guarantees that this driver declares to tooz.
+
+    All calls, including reads, go through one Raft log, and a node that is cut off answers none. The driver is not
+    NON_TIMEOUT_BASED, because the locks of a dead process are freed only when their leases expire.
     """
 
     EXCLUDE_OPTIONS = frozenset({"hosts"})
 
     def __init__(self, member_id: bytes, parsed_url: Any, options: dict[str, Any]) -> None:
-        """Connects when it is started. Raises ToozError where an option is not known, or makes no sense."""
+        """Parse the options, or raise ToozError if one is unknown or invalid. The driver connects in `start()`."""
         super().__init__(member_id, parsed_url, options)
         self._settings = _settings(parsed_url.netloc, self._options)
         self.acquired_locks: set[LockdLock] = set()
@@ -275,12 +283,12 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
 
     @property
     def lock_timeout(self) -> float:
-        """Seconds that a hold lives without being renewed."""
+        """The number of seconds that a lock lasts without renewal."""
         return self._settings.ttl
 
     @property
     def owner(self) -> str:
-        """The member id, as far as it fits into what people read of a hold."""
+        """The owner label of this driver's locks, which is the member id, truncated to fit."""
         return _text(self._member_id).encode()[:_OWNER_BYTES].decode(errors="ignore")
 
     @property
@@ -290,7 +298,7 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
         return self._client
 
     def key(self, kind: str, name: bytes | str) -> str:
-        """The lock's name in the cluster."""
+        """Return the name in the cluster of a tooz lock or election."""
         return f"{self._settings.namespace}/{kind}/{_text(name)}"
 
     def new_lock(self, key: str, shared: bool) -> Lock:
@@ -304,13 +312,13 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
         client = LockdClient(**self._settings.client)
         try:
             client.status()
-        except BaseException:  # Ctrl-C, too: nobody has the client, to close it
+        except BaseException:  # includes Ctrl-C: nobody else could close the client
             client.close()
             raise
         self._client = client
 
     def stop(self) -> None:
-        self._is_stopping = True  # tooz waits for its heart, which goes on until a heartbeat does not raise
+        self._is_stopping = True  # stop() waits until a heartbeat does not raise
         try:
             super().stop()
         finally:
@@ -334,11 +342,10 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
 
     @_translated()
     def heartbeat(self) -> float:
-        """Renews what is held. Holds are renewed in the background, too: what a heartbeat adds is that it says what
-        became of them. Returns after how many seconds to call it again.
+        """Renew all held locks, and return the number of seconds until the next heartbeat.
 
-        Raises ToozError for what was lost, once for each loss; ToozConnectionError and OperationTimedOut where the
-        cluster does not answer.
+        Locks are also renewed in the background, so the purpose of a heartbeat is to report losses. It raises ToozError
+        once for each lost lock, and ToozConnectionError or OperationTimedOut if the cluster does not respond.
         """
         held = [] if self._is_stopping else list(self.acquired_locks)
         for lock in held:
@@ -347,7 +354,7 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
             raise tooz.ToozError(f"lost: {', '.join(lost)}")
         return self.lock_timeout / BEATS_PER_LOCK_TIMEOUT
 
-    # ---- groups: a callback that would never be called is refused, as the calls are
+    # ---- groups, which are not implemented, so their callbacks would never run
 
     def watch_join_group(
         self, group_id: bytes, callback: coordination.EventCallback[coordination.MemberJoinedGroup]
@@ -365,33 +372,33 @@ class LockdDriver(coordination.CoordinationDriverWithExecutor):
         return LockdLock(self, name)
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        """Runs for election. There are no groups whose members could be watched."""
+        """Run the pending elections. There are no group members to watch."""
         self.run_elect_coordinator()
         return []
 
     def run_elect_coordinator(self) -> None:
-        """Takes the lead of every watched group that has no leader, and calls back for each that was taken. A lead that
-        was lost is taken again in the same way.
+        """Become the leader of each watched group that has none, and run its callbacks. A lost leadership is retaken
+        too.
         """
         for group_id, hooks in list(self._hooks_elected_leader.items()):
             if hooks and self._is_elected_now(group_id):
                 hooks.run(coordination.LeaderElected(group_id, self._member_id))
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
-        """False where this member does not lead the group."""
+        """Give up the leadership of a group. Return False if this member is not its leader."""
         lock = self._leaders.get(group_id)
         return lock is not None and lock.release()
 
     def get_leader(self, group_id: bytes) -> coordination.CoordinatorResult[bytes]:
-        """The result is the member id of who leads, None where nobody does."""
+        """Return a future for the member id of a group's leader, which is None if there is no leader."""
         leader = self._executor.submit(self._leader_of, group_id)
-        return coordination.CoordinatorResult(leader)  # type: ignore[arg-type]  # None, as tooz's own drivers answer
+        return coordination.CoordinatorResult(leader)  # type: ignore[arg-type]  # tooz's own drivers return None too
 
     def _is_elected_now(self, group_id: bytes) -> bool:
         lock = self._leaders.setdefault(group_id, LockdLock(self, group_id, _LEADERS))
         if lock.acquired:
             return False
-        lock.release()  # a lead that was lost
+        lock.release()  # clears a lost leadership
         return lock.acquire(blocking=False)
 
     @_translated()

@@ -1,4 +1,7 @@
-"""What calls take and answer. Seconds are floats; what ends in `_ms` is milliseconds on the cluster's clock."""
+"""Defines the values that the client's methods take and return.
+
+Durations are float seconds. Fields that end in `_ms` are milliseconds on the cluster clock.
+"""
 
 import math
 from collections.abc import Mapping
@@ -7,24 +10,26 @@ from enum import StrEnum
 
 from lockd_client.clock import now
 
-NO_DEADLINE = math.inf  # a hold that lives until it is unlocked
-PASSED = -math.inf  # the deadline of what is not held
+NO_DEADLINE = math.inf
+"""The deadline of a lock that is held until it is released."""
+PASSED = -math.inf
+"""The deadline of a lock that is not held."""
 
 
 class Outcome(StrEnum):
     """The result of a request. `UNSPECIFIED` stands for an outcome that only a newer node knows."""
 
-    UNSPECIFIED = "UNSPECIFIED"  # a newer node's answer, for which this version has no name
+    UNSPECIFIED = "UNSPECIFIED"
     GRANTED = "GRANTED"
     HELD_BY_OTHER = "HELD_BY_OTHER"
-    LOST = "LOST"  # this request was granted once and the hold has ended since
+    LOST = "LOST"  # the request was granted, but the hold has since ended
     RELEASED = "RELEASED"
     NOT_HELD = "NOT_HELD"
     RENEWED = "RENEWED"
     QUEUED = "QUEUED"
     TIMED_OUT = "TIMED_OUT"
     DEADLOCK = "DEADLOCK"
-    UPGRADE_REFUSED = "UPGRADE_REFUSED"  # held shared, wanted re-entrantly exclusive
+    UPGRADE_REFUSED = "UPGRADE_REFUSED"  # a re-entrant exclusive request by a shared holder
     CANCELLED = "CANCELLED"
 
 
@@ -246,13 +251,13 @@ class TokenCheck:
 class EventKind(StrEnum):
     """The kind of an event. `LEFT` means that a waiter left the queue without getting the lock."""
 
-    UNSPECIFIED = "UNSPECIFIED"  # a newer node's, for which this version has no name
+    UNSPECIFIED = "UNSPECIFIED"  # a kind that only a newer node knows
     GRANTED = "GRANTED"
     RELEASED = "RELEASED"
     EXPIRED = "EXPIRED"
     BROKEN = "BROKEN"
     WAITING = "WAITING"
-    LEFT = "LEFT"  # a waiter, without a grant; `reason` says why
+    LEFT = "LEFT"
     DELAY_ENDED = "DELAY_ENDED"
 
 
@@ -320,7 +325,7 @@ class LockAnswer:
     delayed_until_ms: int = 0
     cycle: tuple[CycleLink, ...] = ()
     count: int = 0
-    sent: float = 0.0  # when the attempt that was answered was sent, as `deadline`
+    sent: float = 0.0
 
     def __bool__(self) -> bool:
         return self.acquired
@@ -562,9 +567,9 @@ class Role(StrEnum):
     them. An admin without prefixes can manage the cluster.
     """
 
-    READ = "read"  # look and watch
-    LOCK = "lock"  # and take, release, wait, open sessions
-    ADMIN = "admin"  # and break the holds of others; where it is for all names, also manage tokens
+    READ = "read"
+    LOCK = "lock"
+    ADMIN = "admin"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

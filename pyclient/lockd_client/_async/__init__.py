@@ -1,1 +1,1 @@
-"""The parts of the asyncio client that do I/O."""
+"""This package has the parts of the asyncio client that do I/O."""

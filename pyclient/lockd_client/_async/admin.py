@@ -1,4 +1,4 @@
-"""What the client for asyncio has for operators: tokens, members, quotas."""
+"""Defines the methods of the client for asyncio that manage access tokens, members and quotas."""
 
 from collections.abc import Iterable
 
@@ -10,12 +10,10 @@ from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, Requ
 
 
 class _Administration:
-    """A part of the client, which has the transport."""
+    """A base class of the client that adds the administrative methods. The client sets both attributes."""
 
     _transport: AioTransport
     _credentials: Credentials
-
-    # ---- who may do what: for admins whose own token is for all names
 
     async def create_token(
         self,

@@ -1,9 +1,9 @@
-"""Where the asyncio client meets gRPC: channels, streams, tasks. It drives an engine (_core/engine.py).
+"""Connects the engine (`_core/engine.py`) to grpc.aio, for the asyncio client.
 
-Everything happens on the loop of the first call. One task reads and one writes each stream. Renewals, deadlines and
-whatever nobody waits for are done by a timer of the loop: whoever cancels all tasks, as asyncio.run() does at its end,
-does not stop it. To the engine a stream whose task was cancelled is a connection that broke. grpc.aio does not survive
-forks: a child makes a client of its own.
+Everything runs on the event loop of the first call. Each stream has one reader task and one writer task. Renewals,
+deadlines and background calls are driven by a loop timer, so they continue if all tasks are cancelled, as at the end of
+`asyncio.run()`. The engine treats a stream whose task was cancelled as a broken connection. grpc.aio does not survive a
+fork, so a child cannot use a client that its parent has used.
 """
 
 import asyncio
@@ -33,7 +33,9 @@ from lockd_client.proto import lockd_pb2
 SLEEP_MAX_S = (
     1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
 )
-SHUTDOWN_S = 1.0  # what is under way when the loop is about to be closed is given so long
+"""The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
+SHUTDOWN_S = 1.0
+"""The time that calls in progress get to finish when the event loop shuts down."""
 
 T = TypeVar("T")
 
@@ -41,7 +43,7 @@ _log = logging.getLogger("lockd_client")
 
 
 class _Stream:
-    """The gRPC stream of a link."""
+    """The gRPC stream that implements one link, with its writer task."""
 
     def __init__(self, link: Link, pooled: PooledChannel) -> None:
         self.link = link
@@ -49,14 +51,16 @@ class _Stream:
         self.is_closed = False
         self.call: Any = None
         self.writer: asyncio.Task[None] | None = None
-        self.writable: asyncio.Future[None] | None = None  # what the writer waits for
+        self.writable: asyncio.Future[None] | None = None  # resolved when there is something to write
 
     def wake(self) -> None:
         if self.writable is not None and not self.writable.done():
             self.writable.set_result(None)
 
     def close(self) -> None:
-        """Cancels the writer too. grpc.aio would let it wait for ever if the call has not found a connection yet."""
+        """Cancels the call and the writer task, which would otherwise wait forever if the call has no
+        connection yet.
+        """
         self.is_closed = True
         self.call.cancel()
         if self.writer is not None:
@@ -64,13 +68,13 @@ class _Stream:
 
 
 class AioTransport:
-    """Does for one event loop what its engine asks for, and tells the engine what comes of it."""
+    """Performs the engine's network actions on one event loop, and reports the results back to the engine."""
 
     def __init__(self, endpoints: Sequence[str], credentials: Credentials, timeout: float) -> None:
         greenlets.check_asyncio_usable()
         self._credentials = credentials
         self._engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
-        self.loop: asyncio.AbstractEventLoop | None = None  # of its first call
+        self.loop: asyncio.AbstractEventLoop | None = None  # set by the first call
         self._shutdown_generator: AsyncGenerator[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
@@ -78,19 +82,19 @@ class AioTransport:
         self._channels = Channels(credentials, partial(channels.make, grpc.aio))
         self._streams: dict[Link, _Stream] = {}
         self._unary: dict[int, Any] = {}
-        self._pending_calls: dict[object, Operation] = {}  # by who asked, until it is done with the answer
+        self._pending_calls: dict[object, Operation] = {}  # by flow, until it has read the result
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._progress = asyncio.Event()  # told of every change while the client ends
+        self._progress = asyncio.Event()  # set on every change during shutdown
         _OPEN.add(self)
 
     # ---- calls
 
     async def ask(self, call: Call[T]) -> T:
-        """Raises LockdError. Cancelled, the call is given up in its own way (calls.Gone)."""
+        """Makes one call and returns its result. If the task is cancelled, `call.on_abandon` decides what happens."""
         return await self.run(alone(call))
 
     async def run(self, flow: Generator[Call[Any], Any, T]) -> T:
-        """Makes the calls of a flow, one after the other."""
+        """Makes the calls that a flow yields, in order, and returns the flow's result."""
         engine = self._engine
         try:
             call = next(flow)
@@ -110,7 +114,7 @@ class AioTransport:
                         assert result is not None
                         raise result
                     answer = call.decode(result.message, result.sent)
-                except BaseException as error:  # noqa: BLE001  # the flow gets it, and raises what it does not expect
+                except BaseException as error:  # noqa: BLE001  # the flow handles or re-raises it
                     call = flow.throw(error)
                 else:
                     call = flow.send(answer)
@@ -121,7 +125,7 @@ class AioTransport:
             self._pending_calls.pop(flow, None)
 
     def inside(self) -> AbstractContextManager[Engine]:
-        """The engine. When the block ends, the actions that it asked for are done."""
+        """Returns a context manager that yields the engine, and performs the engine's actions on exit."""
         return self
 
     def __enter__(self) -> Engine:
@@ -132,7 +136,7 @@ class AioTransport:
             self._process_actions()
 
     def _process_actions(self) -> None:
-        """Call this after anything was done with the engine."""
+        """Performs the engine's pending actions and resets the timer. Call this after every use of the engine."""
         engine = self._engine
         if engine.links.actions:
             for action in engine.take_actions():
@@ -147,7 +151,7 @@ class AioTransport:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no task has an answer to take, and no callback is to run."""
+        """Whether every result has been read by its task and no callback is pending."""
         has_result = any(operation.result is not None for operation in self._pending_calls.values())
         return not (has_result or self._fired)
 
@@ -157,8 +161,9 @@ class AioTransport:
 
     @contextmanager
     def channel_to(self, endpoint: str) -> Iterator[tuple[PooledChannel, int, Any]]:
-        """For one call: a channel, the edition of the credentials that go with it, and gRPC's metadata with the token.
-        Raises ClientClosed.
+        """Lends a channel for one call, with the version of the credentials and the call's metadata.
+
+        Raises ClientClosed if the client is closed.
         """
         self._begin()
         if self._engine.is_closed:
@@ -171,60 +176,62 @@ class AioTransport:
             self._channels.release(pooled)
 
     def classify(self, pooled: PooledChannel, version: int, failure: Failure) -> Failure:
-        """The failure of a call on this way, as seen in the light of the credentials that it was made with."""
+        """Records a failure on its channel, and makes it retryable if the call used outdated credentials."""
         self._channels.record_failure(pooled, failure)
         return self._credentials.classify(failure, version)
 
     def responses(self, call: Any) -> AsyncIterator[Any]:
-        """What a stream answers."""
+        """Iterates over the responses of a streaming call."""
         return aiter(call)
 
     async def linger(self, seconds: float) -> None:
-        """Waits until nothing goes on in the background, at most for so many seconds."""
+        """Waits up to `seconds` for background calls to finish."""
         engine = self._engine
         await self._wait_while(lambda: engine.has_background and engine.links.ready is not None, seconds)
 
     async def close(self) -> None:
-        """Calls in flight end with ClientClosed. May be called twice."""
+        """Closes all connections, and fails calls in progress with ClientClosed. It is safe to call this twice."""
         await self._end()
         if self._shutdown_generator is not None:
             await self._shutdown_generator.aclose()
 
     def in_child(self) -> None:
-        """After a fork: what the parent holds is lost here. The client goes on if the parent had not used it yet."""
+        """Marks the parent's leases as lost in a forked child, and closes the client if the parent has used it."""
         self._engine.reset_after_fork()
         self._engine.is_closed |= self.loop is not None
 
-    # ---- inside
+    # ---- internals
 
     def _begin(self) -> asyncio.AbstractEventLoop:
+        """Binds the transport to the running event loop on first use, and returns that loop."""
         loop = asyncio.get_running_loop()
         if self.loop is not loop:
             if self.loop is not None:
                 raise RuntimeError("an AsyncLockdClient belongs to the event loop of its first call")
             self.loop = loop
             self._shutdown_generator = self._shutdown_hook()
-            with suppress(StopIteration):  # it has begun, and waits
+            with suppress(StopIteration):  # runs the generator up to its yield
                 self._shutdown_generator.__anext__().send(None)
         return loop
 
     async def _shutdown_hook(self) -> AsyncGenerator[None]:
-        """A generator, since that is what asyncio.run() and its like end just before they close the loop. The client's
-        tasks are to be over by then.
+        """Shuts the client down before the event loop closes.
+
+        This is an asynchronous generator because `asyncio.run()` finalizes those just before it closes the loop.
         """
         try:
             yield
         finally:
             self._shutdown_generator = None
             if not self._engine.is_closed:
-                await asyncio.sleep(0)  # others that end now may have locks to release
+                await asyncio.sleep(0)  # other finalizers may have locks to release
                 await self._wait_while(lambda: bool(self._engine.unfinished), SHUTDOWN_S)
                 await self._end()
                 if tasks := _grpc_tasks():
                     await asyncio.wait(tasks, timeout=SHUTDOWN_S)
 
     async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Waits while this answers True, at most for so many seconds."""
+        """Waits up to `seconds` for `condition` to become false."""
         self._engine.is_ending = True
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -253,7 +260,7 @@ class AioTransport:
     # ---- in the background
 
     def _wake(self, moment: float) -> None:
-        """Has _tend() run at this moment, if not before."""
+        """Schedules `_on_timer()` for `moment`, unless it is already scheduled earlier."""
         if moment >= self._wakes_at or self.loop is None or self.loop.is_closed():
             return
         if self._engine.is_closed and not self._fired:
@@ -277,7 +284,7 @@ class AioTransport:
         for callback in fired:
             try:
                 callback()
-            except Exception as error:  # noqa: BLE001  # a user's; it must not end the renewals
+            except Exception as error:  # noqa: BLE001  # a user's callback must not stop the renewals
                 _report(self.loop, error)
 
     def _do(self, action: Action) -> None:
@@ -325,14 +332,14 @@ class AioTransport:
                     self._wake(self._engine.alarm)
                     await stream.call.write(request)
         except (grpc.RpcError, asyncio.InvalidStateError):
-            pass  # the reader learns why
+            pass  # the reader gets the cause
 
     def _written(self, stream: _Stream, writer: asyncio.Task[None]) -> None:
         if writer.cancelled():
             stream.call.cancel()
 
     async def _read(self, stream: _Stream) -> Failure:
-        """Reads the stream to its end. Returns why it ended."""
+        """Reads the stream until it ends, and returns the reason why it ended."""
         link = stream.link
         try:
             while (response := await stream.call.read()) is not grpc.aio.EOF:
@@ -353,7 +360,7 @@ class AioTransport:
     # ---- unary calls
 
     async def _ask(self, ask: UnaryCall) -> Any:
-        """Makes a unary call. Returns its answer, or a Failure."""
+        """Makes a unary call, and returns its response or a Failure."""
         try:
             with self.channel_to(ask.endpoint) as (pooled, _, metadata):
                 call = self._unary[ask.key] = pooled.channel.unary_unary(
@@ -389,8 +396,9 @@ def _notify(answered: "asyncio.Future[None]", _operation: Operation) -> None:
 
 
 def _grpc_tasks() -> list[asyncio.Task[Any]]:
-    """One for each stream, which ends a moment after the stream was cancelled. grpc.aio gives no other way to them than
-    their names.
+    """Returns grpc.aio's internal tasks, which outlive their cancelled streams by a moment.
+
+    grpc.aio does not expose them, so they are found by name.
     """
     return [task for task in asyncio.all_tasks() if "_AioCall." in getattr(task.get_coro(), "__qualname__", "")]
 

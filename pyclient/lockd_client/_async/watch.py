@@ -1,4 +1,4 @@
-"""watch() and observe() of the client for asyncio."""
+"""Implements `watch()` for the client for asyncio."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -15,10 +15,11 @@ from lockd_client.values import Event
 
 
 async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIterator[Event]:
+    """Yields lock events, and reconnects to another node whenever the stream fails."""
     route = cursor.route
     cluster_id = await _cluster_id(transport, asks=len(route.endpoints) > 1)
     while True:
-        await asyncio.sleep(max(0.0, route.not_before - now()))  # after a failure
+        await asyncio.sleep(max(0.0, route.not_before - now()))  # back off after a failure
         endpoint = route.endpoint
         failure: Failure = channels.ended(endpoint)
         with transport.channel_to(endpoint) as (pooled, version, metadata):
@@ -38,7 +39,7 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIt
                 continue
             except grpc.RpcError as error:
                 failure = channels.failure_of(endpoint, error, pooled.pem)
-            except ValueError:  # what gRPC raises for a closed channel
+            except ValueError:  # gRPC raises this for a closed channel
                 failure = channels.closed(endpoint)
             finally:
                 if call is not None:
@@ -52,7 +53,7 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor) -> AsyncIt
 
 
 async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:
-    """Return the ID of the client's cluster. `asks` makes a call first, which makes or checks the choice."""
+    """Returns the ID of the client's cluster. With `asks`, it first makes a call, so that the choice is up to date."""
     if asks:
         await transport.ask(calls.status())
     with transport.inside() as engine:

@@ -1,1 +1,1 @@
-"""Reads the client's settings, endpoints and credentials."""
+"""This package reads the client's settings, endpoints and credentials. The server shares its file readers."""

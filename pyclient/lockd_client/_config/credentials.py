@@ -1,8 +1,7 @@
-"""Who a client is and whom it believes: its token and its certificates, as they are in their files at the moment.
+"""Loads a client's access token and TLS certificates, and reloads them when their files change.
 
-Files may be replaced while a client runs. What stands in them is taken once it can be used as a whole; until then what
-was read before stays in use, so that a file that is half written, or a certificate whose key is still to come, harms
-nobody.
+New contents are used only once they are valid as a whole. Until then the old ones stay in use, so a half-written file,
+or a certificate whose key has not arrived yet, does no harm.
 """
 
 import os
@@ -18,7 +17,8 @@ from lockd_client._config.settings import Settings, checked_token
 from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client.errors import InvalidArgument
 
-RELOAD_S = 1.0  # between two looks at the files while there is a connection
+RELOAD_S = 1.0
+"""The interval at which the files are checked for changes while the client is connected."""
 FILE_BYTES_MAX = 1024 * 1024
 
 T = TypeVar("T")
@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Pem:
-    """Of a TLS connection. cert and key: of this client, both or neither."""
+    """The contents of a client's TLS files. `cert` and `key` are either both set or both None."""
 
     cacert: bytes
     cert: bytes | None = None
@@ -34,17 +34,16 @@ class Pem:
 
 
 class _Reloadable(Generic[T]):
-    """What is read from some files, together."""
+    """A value that is read from a group of files, and read again when any of them changes."""
 
     def __init__(self, paths: tuple[Path, ...], read: Callable[[], T]) -> None:
-        """Raises InvalidArgument."""
         self._paths = paths
         self._read = read
         self._seen = self._signatures()
         self.value = read()
 
     def renew(self) -> bool:
-        """Whether there is another value since."""
+        """Rereads the files if they have changed, and returns whether that produced a new, valid value."""
         stamps = self._signatures()
         if stamps == self._seen:
             return False
@@ -52,7 +51,7 @@ class _Reloadable(Generic[T]):
             value = self._read()
         except InvalidArgument:
             return False
-        if stamps != self._signatures():  # they change at this moment
+        if stamps != self._signatures():  # the files are being written right now
             return False
         self._seen = stamps
         if value == self.value:
@@ -65,10 +64,13 @@ class _Reloadable(Generic[T]):
 
 
 class Credentials:
-    """edition: counts what was read, rising with each change of the token or the certificates. Not thread-safe."""
+    """A client's current access token and TLS files. It is not thread-safe.
+
+    `edition` increases each time the token or a certificate changes. The constructor raises InvalidArgument if a file
+    is unusable, or if the token would be sent without TLS.
+    """
 
     def __init__(self, settings: Settings) -> None:
-        """Reads the files. Raises InvalidArgument."""
         self._settings = settings
         self._token: _Reloadable[str | None] = _Reloadable(_given(settings.token_file), self._read_token)
         paths = _given(settings.cacert, settings.cert, settings.key)
@@ -79,7 +81,7 @@ class Credentials:
             self.check(endpoint)
 
     def look(self) -> int:
-        """Reads files that changed. The present edition."""
+        """Reloads the files that have changed, and returns the current version of the credentials."""
         if self.has_files:
             changed = [self._token.renew(), self._pem.renew()]
             self.edition += any(changed)
@@ -87,23 +89,23 @@ class Credentials:
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...] | None:
-        """That calls carry."""
+        """The gRPC metadata that carries the access token, or None if there is no token."""
         token = self._token.value
         return None if token is None else (("authorization", f"Bearer {token}"),)
 
     @property
     def pem(self) -> Pem | None:
-        """None: connections are not encrypted."""
+        """The contents of the TLS files, or None if TLS is off."""
         return self._pem.value
 
     def may_send_to(self, endpoint: str) -> bool:
-        """Whether the token may travel there."""
+        """Returns whether the client may connect to an endpoint without exposing its access token."""
         return (
             self._pem.value is not None or self._token.value is None or self._settings.insecure or is_loopback(endpoint)
         )
 
     def check(self, endpoint: str) -> None:
-        """Raises InvalidArgument where suits() says no."""
+        """Raises InvalidArgument if connecting to an endpoint would send the access token in clear text."""
         if not self.may_send_to(endpoint):
             names = self._settings.names
             name = names["token" if self._settings.token is not None else "token_file"]
@@ -113,14 +115,15 @@ class Credentials:
             )
 
     def classify(self, failure: Failure, edition: int) -> Failure:
-        """edition: what the call, or its connection, was begun with. A node that does not know a caller whose
-        credentials are older than the present ones has done nothing, and may know the caller by these.
+        """Turns an authentication failure into a request to reconnect, if the credentials have changed since `edition`.
+
+        The rejected call had no effect, and the node may accept the new credentials.
         """
         if failure.code != "UNAUTHENTICATED" or self.look() <= edition:
             return failure
         return replace(failure, code="UNAVAILABLE", reason=RECONNECT)
 
-    # ---- inside
+    # ---- internals
 
     def _read_token(self) -> str | None:
         path = self._settings.token_file
@@ -164,7 +167,7 @@ def _given(*paths: Path | None) -> tuple[Path, ...]:
 
 
 def _signature(path: Path) -> tuple[int, int, int] | None:
-    """What changes when the file does."""
+    """Returns a file's modification time, size and inode, or None if the file cannot be examined."""
     try:
         found = os.stat(path)
     except OSError:

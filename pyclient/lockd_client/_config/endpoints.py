@@ -1,4 +1,4 @@
-"""Where nodes are: `host`, `host:port` or `[v6]:port`; written `host:port` ever after."""
+"""Parses node addresses (`host`, `host:port` or `[ipv6]:port`), and normalizes them to `host:port`."""
 
 import ipaddress
 import re
@@ -15,11 +15,11 @@ DEFAULT_PORT = 2080
 ENVIRONMENT = "LOCKD_ENDPOINTS"
 
 _PORT_MAX = 65535
-_HOST = re.compile(r"[A-Za-z0-9._:%-]+")  # names and addresses; what gRPC would read as a scheme or a path is neither
+_HOST = re.compile(r"[A-Za-z0-9._:%-]+")  # excludes what gRPC would read as a scheme or a path
 
 
 def endpoint_of(host: str, port: int) -> str:
-    """Raises InvalidArgument."""
+    """Joins a host and a port to an endpoint, or raises InvalidArgument if either is invalid."""
     check_type(host, str, "host")
     if not isinstance(port, SupportsIndex):
         raise wrong_type("port", "an int", port)
@@ -31,15 +31,15 @@ def endpoint_of(host: str, port: int) -> str:
 
 
 def _short(address: str) -> str:
-    """An IPv6 address as the C library writes it. gRPC looks for that text among the names of a certificate."""
+    """Returns the canonical form of an IPv6 address, which gRPC compares with the names in a certificate."""
     address, percent, zone = address.partition("%")
-    with suppress(OSError):  # it is none, and nothing will be found there
+    with suppress(OSError):  # not an IPv6 address, so connecting will fail later
         address = socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, address))
     return address + percent + zone
 
 
 def parse_endpoint(text: str) -> str:
-    """Raises InvalidArgument."""
+    """Normalizes an address and adds the default port, or raises InvalidArgument if it is malformed."""
     if not isinstance(text, str):
         raise wrong_type("an endpoint", "a str", text)
     text = text.strip()
@@ -58,7 +58,7 @@ def parse_endpoint(text: str) -> str:
 
 
 def is_loopback(endpoint: str) -> bool:
-    """Whether what is sent there stays on this machine. endpoint: as parse_endpoint gives it."""
+    """Returns whether a normalized endpoint is on this machine's loopback interface."""
     host = endpoint.rpartition(":")[0].strip("[]")
     if host.lower() == "localhost":
         return True
@@ -84,7 +84,9 @@ def choose_endpoints(
     environment: Mapping[str, str],
     in_file: Sequence[str] | None = None,
 ) -> tuple[str, ...]:
-    """Arguments over the environment over client.toml (in_file) over the default. Raises InvalidArgument."""
+    """Returns the endpoints from the arguments, the environment, client.toml (`in_file`) or the default, in
+    that order.
+    """
     if endpoints is not None and (host is not None or port is not None):
         raise InvalidArgument("pass either host and port, or endpoints")
     if isinstance(endpoints, str):

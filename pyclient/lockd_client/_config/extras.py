@@ -1,8 +1,12 @@
-"""How to install what some modules need beside grpcio and protobuf."""
+"""Tells users how to install the optional dependencies that some modules need."""
 
 
 def install(extra: str) -> str:
-    """The command. It names what brought this client, lockd-client or lockd: pip knows that one without an index."""
+    """Returns the pip command that installs an extra.
+
+    It names the distribution that is installed, lockd-client or lockd, because pip can resolve that one without an
+    index.
+    """
     from importlib.metadata import Distribution
 
     names = ("lockd-client", "lockd")

@@ -1,7 +1,8 @@
-"""Files as people save them: with a byte-order mark, in UTF-16, with the line ends of Windows, copied together.
+"""Reads settings, secrets and certificates from files that editors or copy and paste have altered.
 
-Every file of settings, secrets and certificates is read by these functions, in the client and in the daemon. Each gives
-what the clean file would give, or raises BadFile, whose message names the cause. It never quotes the file.
+It handles byte-order marks, UTF-16, Windows line endings and concatenated PEM blocks. The client and the server read
+all such files with these functions. Each returns what a clean file would give, or raises BadFile with the cause. The
+messages never quote the file, which may hold a secret.
 """
 
 import codecs
@@ -14,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _MARK = "\ufeff"
-_ENCODINGS = (  # the marks of UTF-32 begin with those of UTF-16
+_ENCODINGS = (  # UTF-32 comes first, because its byte-order mark starts with that of UTF-16
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -28,11 +29,11 @@ _QUOTED = re.compile(rb"""(["'])([!-~ ]*)\1""")
 
 
 class BadFile(ValueError):
-    """The message follows the file's name: `is not UTF-8 (line 3): save it as UTF-8`."""
+    """A file's contents are unusable. The message is meant to follow the file's name, as in `is not UTF-8 (line 3)`."""
 
 
 def text(content: bytes) -> str:
-    """Lines end with \\n. Raises BadFile."""
+    """Decodes a text file and normalizes its line endings, or raises BadFile if its encoding is not recognized."""
     marked = _marked(content)
     if not marked and b"\0" in content:
         raise BadFile("has NUL bytes, as UTF-16 without a byte-order mark: save it as UTF-8")
@@ -47,7 +48,7 @@ def text(content: bytes) -> str:
 
 
 def pasted(text: str) -> str:
-    """What a message adds about text that cannot be read: what web pages and word processors leave in it."""
+    """Returns a hint to append to a syntax error if the text has artifacts of a web page or a word processor."""
     if text.lstrip().startswith("```"):
         return "; remove the ``` around the text"
     if "\u00a0" in text:
@@ -68,9 +69,9 @@ def json_hint(text: str, position: int) -> str:
 
 
 def secret(content: bytes) -> bytes:
-    """Without blanks and quotes around it. It may be any bytes: what is no text stays as it is."""
+    """Strips whitespace and quotes from around a secret. A secret that is not text is otherwise left unchanged."""
     if _marked(content):
-        with suppress(ValueError):  # random bytes may begin like a mark
+        with suppress(ValueError):  # random bytes may happen to start with a byte-order mark
             content = text(content).encode("ascii")
     found = content.strip()
     quoted = _QUOTED.fullmatch(found)
@@ -78,13 +79,13 @@ def secret(content: bytes) -> bytes:
 
 
 def pem(content: bytes, kind: str) -> bytes:
-    """The blocks of a PEM file whose names end with kind, as OpenSSL and gRPC read them, and nothing around them.
+    """Extracts the PEM blocks whose labels end with `kind`, in a form that OpenSSL and gRPC accept.
 
-    Empty where there is none. Raises BadFile where a block is cut off, and where the file is DER.
+    The result is empty if there is no such block. Raises BadFile if a block is truncated or the file is in DER format.
     """
     if content[:2] in _DER:
         raise BadFile("is binary (DER): convert it to PEM with openssl")
-    found = content.decode(_marked(content) or "utf-8", "replace").replace(_MARK, "")  # comments may be anything
+    found = content.decode(_marked(content) or "utf-8", "replace").replace(_MARK, "")  # comments may hold any bytes
     lines: list[str] = []
     end = ""
     for line in map(str.strip, _GLUED.sub(r"\1\n", found).splitlines()):
@@ -102,23 +103,23 @@ def pem(content: bytes, kind: str) -> bytes:
 
 
 def _marked(content: bytes) -> str | None:
-    """The encoding that a byte-order mark names."""
+    """Returns the encoding that the content's byte-order mark indicates, or None if it has none."""
     return next((encoding for mark, encoding in _ENCODINGS if content.startswith(mark)), None)
 
 
 def load_chain(
     context: ssl.SSLContext, cert: bytes, key: bytes, password: Callable[[], str] | str | None = None
 ) -> None:
-    """SSLContext.load_cert_chain, which takes paths alone, for PEM in memory. Nothing is written to a file system.
+    """Loads a certificate and key from memory into an SSL context, without writing them to a file system.
 
-    Raises what load_cert_chain raises.
+    `SSLContext.load_cert_chain()` takes only paths. This function raises the same errors.
     """
     with _path_of(cert) as cert_path, _path_of(key) as key_path:
         context.load_cert_chain(cert_path, key_path, password)
 
 
 def how_to_close(path: Path) -> str:
-    """What to do about a file of secrets that others can read."""
+    """Returns advice on how to restrict the permissions of a secret file that other users can read."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return "it is mounted read-only: mount it with mode 0400, or 0440 for a group (Kubernetes: defaultMode)"
     return f"run: chmod 600 {path}"
@@ -126,7 +127,7 @@ def how_to_close(path: Path) -> str:
 
 @contextmanager
 def _path_of(content: bytes) -> Iterator[str]:
-    """It can be read once, by this process."""
+    """Provides a path under /dev/fd from which this process can read `content` once."""
     reader, writer = _descriptors()
     try:
         with open(writer, "wb") as file:
@@ -140,10 +141,10 @@ def _path_of(content: bytes) -> Iterator[str]:
 
 
 def _descriptors() -> tuple[int, int]:
-    """What is written to the second can be read from the first."""
-    with suppress(AttributeError, OSError):  # macOS has none, and a sandbox may forbid it
+    """Returns a reading and a writing descriptor for one anonymous in-memory file or pipe."""
+    with suppress(AttributeError, OSError):  # macOS has no memfd, and a sandbox may forbid it
         reader = os.memfd_create("lockd")
         return reader, os.dup(reader)
     reader, writer = os.pipe()
-    os.set_blocking(writer, False)  # what a pipe does not hold is an error, and no wait for ever
+    os.set_blocking(writer, False)  # fail instead of hanging if the content exceeds the pipe's buffer
     return reader, writer

@@ -1,8 +1,7 @@
-"""What a client is told about where to go and who it is: arguments over the environment over client.toml. It reads no
-file but that one.
+"""Resolves a client's endpoints and credentials from its arguments, the environment and client.toml, in that order.
 
-Each field is taken from the highest level that has it. What belongs together stays together: a token or a token_file
-hides both of the levels below, a cert or a key both of theirs.
+Each setting comes from the first source that has it. Related settings stay together: `token` or `token_file` hides both
+of them in later sources, and so does `cert` or `key`. This module reads no file except client.toml.
 """
 
 import difflib
@@ -18,7 +17,8 @@ from lockd_client._config import files
 from lockd_client._config.endpoints import ENVIRONMENT, choose_endpoints
 from lockd_client.errors import InvalidArgument
 
-CONFIG = "LOCKD_CONFIG"  # names another file than ~/.config/lockd/client.toml
+CONFIG = "LOCKD_CONFIG"
+"""The environment variable that overrides the path ~/.config/lockd/client.toml."""
 TOKEN_CHARACTERS_MIN = 32
 TOKEN_CHARACTERS_MAX = 512
 
@@ -31,7 +31,10 @@ _NO = frozenset({"", "0", "false", "no"})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """names: what messages call the fields that are given, by where they come from. Without cacert: no TLS."""
+    """A client's resolved settings. TLS is on if `cacert` is set.
+
+    `names` has the name by which error messages call each setting, such as `LOCKD_TOKEN`, which depends on its source.
+    """
 
     endpoints: tuple[str, ...]
     token: str | None = field(default=None, repr=False)
@@ -45,7 +48,7 @@ class Settings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Given:
-    """What LockdClient was called with; None: not given."""
+    """The connection arguments that the caller passed to the client. None means that an argument was omitted."""
 
     host: str | None = None
     port: int | None = None
@@ -60,14 +63,14 @@ class Given:
 
 @dataclass(frozen=True, slots=True)
 class _Layer:
-    """names: of the fields, as messages call them there."""
+    """The settings from one source, with the names by which error messages call them."""
 
     values: Mapping[str, Any] = field(repr=False)
     names: Mapping[str, str]
 
 
 def checked_token(token: object, name: str) -> str:
-    """Raises InvalidArgument, whose message does not show it."""
+    """Returns a well-formed access token, or raises InvalidArgument with a message that does not reveal it."""
     if not isinstance(token, str):
         raise InvalidArgument(f"{name} must be a string")
     if not all("!" <= character <= "~" for character in token):
@@ -79,7 +82,7 @@ def checked_token(token: object, name: str) -> str:
 
 
 def resolve(given: Given, environment: Mapping[str, str]) -> Settings:
-    """Raises InvalidArgument."""
+    """Combines the arguments, the environment and client.toml. Raises InvalidArgument if a setting is invalid."""
     has_endpoints = any(each is not None for each in (given.host, given.port, given.endpoints))
     has_endpoints |= bool(environment.get(ENVIRONMENT, "").strip())
     levels = (
@@ -131,7 +134,7 @@ def _from_environment(environment: Mapping[str, str]) -> _Layer:
     for name in _PATHS:
         if values[name] is not None:
             values[name] = _path(values[name], names[name])
-    if values["token"] is not None:  # $(cat FILE) has what stands around it there
+    if values["token"] is not None:  # $(cat FILE) keeps any quotes or byte-order mark
         values["token"] = files.secret(os.fsencode(values["token"])).decode("utf-8", "replace")
     return _Layer(values, names)
 
@@ -143,7 +146,7 @@ def _path(value: object, name: str, folder: Path = Path()) -> Path:
         raise InvalidArgument(f"{name} is empty; it must be a path")
     try:
         return folder / Path(value).expanduser()
-    except RuntimeError as error:  # ~somebody, who is not known
+    except RuntimeError as error:  # ~user names an unknown user
         raise InvalidArgument(f"{name}: {value}: {error}") from error
 
 
@@ -158,7 +161,10 @@ def _boolean(environment: Mapping[str, str], name: str) -> bool:
 
 
 def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
-    """Its paths are relative to its folder. is_needed: whether nothing else says where the nodes are."""
+    """Reads the settings in client.toml, whose paths are relative to its directory.
+
+    `is_needed` means that no other source has endpoints, so an unreadable default file is an error.
+    """
     named = environment.get(CONFIG)
     path = _path(named, CONFIG) if named else _default_file(environment)
     names = {name: f"{path}: {name}" for name in _FIELDS}
@@ -174,13 +180,13 @@ def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
             return _Layer({}, names)
         raise InvalidArgument(f"{CONFIG}: {path}: {error.strerror}") from error
     except PermissionError as error:
-        if not named and not (is_needed and _exists(path)):  # HOME may be another user's, as after sudo or su
+        if not named and not (is_needed and _exists(path)):  # after sudo or su, HOME may be another user's
             return _Layer({}, names)
         raise InvalidArgument(f"{path}: {error.strerror}; set {CONFIG} to use another file") from error
     except OSError as error:
         raise InvalidArgument(f"{path}: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
-        # The decoder's message may quote what it stumbled over, which may be a token.
+        # The decoder's message may quote the offending text, which could be an access token.
         raise InvalidArgument(f"{path}: is not TOML{_place(error)}{files.pasted(text)}") from None
     except files.BadFile as error:
         raise InvalidArgument(f"{path}: {error}") from None
@@ -188,7 +194,7 @@ def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
 
 
 def _exists(path: Path) -> bool:
-    """False also where this user may not know."""
+    """Returns whether a path exists. It returns False if the user lacks the permission to find out."""
     try:
         return path.exists()
     except PermissionError:
@@ -197,7 +203,7 @@ def _exists(path: Path) -> bool:
 
 def _default_file(environment: Mapping[str, str]) -> Path | None:
     folder = environment.get("XDG_CONFIG_HOME")
-    if folder and Path(folder).is_absolute():  # a relative one is to be ignored, as its specification says
+    if folder and Path(folder).is_absolute():  # the XDG specification says to ignore a relative path
         return Path(folder) / "lockd" / "client.toml"
     home = environment.get("HOME")
     return Path(home) / ".config" / "lockd" / "client.toml" if home else None

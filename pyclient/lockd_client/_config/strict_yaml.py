@@ -1,7 +1,7 @@
-"""YAML whose values stay as they are written, until a field says what it takes.
+"""Loads YAML without guessing types, so that each field can parse its own value.
 
-YAML 1.1 reads `02100` as 1088, `1:30` as 90 and `no` as false, also where a password is meant. Here a value is text.
-whole(), number() and truth() read it for fields that take such a thing; native() guesses, for fields that are unknown.
+YAML 1.1 reads `02100` as 1088, `1:30` as 90 and `no` as false, even in a password. Here every scalar stays a string.
+Fields of a known type parse it with `whole()`, `number()` or `truth()`, and `native()` guesses the type for the others.
 """
 
 import re
@@ -21,17 +21,21 @@ _NEEDS_QUOTES: Final = "here; text that begins with *, & or ! needs quotes"
 
 
 class Plain(str):
-    """A value that stands there without quotes."""
+    """A YAML scalar that was written without quotes."""
 
     __slots__ = ()
 
 
 class RepeatedKey(BadFile):
-    """The message follows the file's name and a colon: `line 4: type appears twice`."""
+    """A mapping has the same key twice. The message is meant to follow the file's name and a colon."""
 
 
 def load(text: str) -> Any:
-    """Scalars are text, or None. Raises BadFile, which names the line and does not quote it: it may hold a secret."""
+    """Parses a YAML document, leaving every scalar as a string or None.
+
+    Raises BadFile for invalid YAML. The message gives the line number but does not quote the line, which may hold a
+    secret.
+    """
     try:
         return yaml.load(text, _Loader)  # noqa: S506  # _Loader is a SafeLoader
     except yaml.MarkedYAMLError as error:
@@ -47,21 +51,24 @@ def load(text: str) -> Any:
 
 
 def refuse_repeated(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
-    """Otherwise the last one wins and nobody is told. lines: of the keys. Raises RepeatedKey."""
+    """Raises RepeatedKey if a key appears twice, because parsers silently keep the last one.
+
+    `lines` optionally has the line number of each key, for the message.
+    """
     for place, key in enumerate(keys):
         if key in keys[:place]:
             raise RepeatedKey(f"{f'line {lines[place]}: ' if lines else ''}{key} appears twice")
 
 
 def whole(value: object) -> int | None:
-    """None: it is no whole number in plain decimals."""
+    """Returns a YAML value as an integer, or None if it is not a plain decimal integer."""
     if isinstance(value, str):
         return int(value) if _INTEGER.fullmatch(value.strip()) else None
     return value if isinstance(value, int) and not isinstance(value, bool) else None
 
 
 def number(value: object) -> int | float | None:
-    """As whole(), with fractions."""
+    """Returns a YAML value as an integer or a float, or None if it is not a plain decimal number."""
     if isinstance(value, float):
         return value
     found = whole(value)
@@ -71,14 +78,14 @@ def number(value: object) -> int | float | None:
 
 
 def truth(value: object) -> bool | None:
-    """None: it is neither true nor false."""
+    """Returns a YAML value as a boolean, or None if it is not a word such as `true`, `no` or `on`."""
     return (
         _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else value if isinstance(value, bool) else None
     )
 
 
 def native(value: Any) -> Any:
-    """What is written without quotes becomes the number, true or false that it looks like."""
+    """Converts, recursively, each unquoted scalar that looks like a number or a boolean to that type."""
     if isinstance(value, dict):
         return {native(key): native(each) for key, each in value.items()}
     if isinstance(value, list):
@@ -90,7 +97,7 @@ def native(value: Any) -> Any:
 
 
 def _hint(text: str, mark: Any) -> str:
-    """The cause is in the line at which the parser gave up, or in the last one before it that says something."""
+    """Returns the likely cause of a syntax error, judging by the failing line and the last non-empty line before it."""
     lines = text.split("\n")[: mark.line + 1] if mark else [""]
     before = [line for line in lines[:-1] if line.lstrip(" ")[:1] not in ("", "#")]
     pasted = files.pasted("\n".join([*before[-1:], lines[-1]]))

@@ -1,4 +1,4 @@
-"""The part of the engine that keeps a client in one cluster. It runs surveys and does what clusters.py decides."""
+"""Keeps a client in one cluster, by running the surveys that `clusters.py` asks for and applying its decisions."""
 
 from abc import abstractmethod
 from typing import Any
@@ -20,13 +20,14 @@ _VOID_ANSWERS: dict[methods.Method[Any, Any], Any] = {
     methods.CLOSE_SESSION: lockd_pb2.CloseSessionResponse(),
     methods.CANCEL: lockd_pb2.CancelResponse(),
 }
-"""The answers to calls about something that was held in a cluster which has been replaced."""
+"""The responses that the client makes up for calls about a lock or session of a cluster that has been replaced."""
 
 
 class ClusterSurvey(Recovery):
-    """A base class of the engine, which initializes these fields.
+    """A base class of the engine that checks which cluster each node belongs to.
 
-    `_probes` are the Status calls of the running survey. `_replaced_at` is when the client last started afresh.
+    The engine initializes the fields. `_probes` are the Status calls of the running survey, and `_replaced_at` is when
+    the client last switched to an unrelated cluster.
     """
 
     clusters: Clusters
@@ -48,7 +49,7 @@ class ClusterSurvey(Recovery):
         self._alarm = min(self._alarm, self.clusters.survey_ends())
 
     def _admit(self, link: Link, status: lockd_pb2.StatusResponse, time: float) -> bool:
-        """Return whether the node belongs to the client's cluster. If it does not, its link is given up."""
+        """Returns whether a node belongs to the client's cluster, and drops its link if it does not."""
         report = Report.of(status)
         is_named_leader = link is self.links.standby and not self.clusters.id
         fit = self.clusters.judge(report, time, was_ours=link.state is not LinkState.OPENING or is_named_leader)
@@ -75,7 +76,7 @@ class ClusterSurvey(Recovery):
     # ---- surveys
 
     def _survey(self, known: dict[str, Report], time: float) -> None:
-        """Start a survey unless one is running."""
+        """Starts a survey of all endpoints, unless one is running."""
         if self.clusters.is_surveying:
             return
         for endpoint in self.clusters.start_survey(known, time):
@@ -123,7 +124,7 @@ class ClusterSurvey(Recovery):
         self._dispatch(time)
 
     def _stay_out(self, time: float) -> None:
-        """Leave the node that answered first, because no cluster could be chosen, and fail the calls that wait."""
+        """Disconnects from the first node and fails the waiting calls, because no cluster could be chosen."""
         self._clock = None
         if self.clusters.is_split:
             self._warn(self.clusters.conflict)
@@ -140,10 +141,10 @@ class ClusterSurvey(Recovery):
             self._warned = message
             self.links.actions.append(Warn(message))
 
-    # ---- what becomes of calls
+    # ---- effects on calls
 
     def _start_afresh(self, time: float) -> None:
-        """Give up everything of the old cluster. Its tokens and session IDs may be somebody else's in the new one."""
+        """Drops all leases and calls of the old cluster, because the new one may reuse their tokens and session IDs."""
         self._replaced_at = time
         for lease in self.leases.take_all():
             lease.lose()
@@ -158,13 +159,13 @@ class ClusterSurvey(Recovery):
                 operation.forget_request(self._requests)  # Its ID has a time limit by the old cluster's clock.
 
     def _end_void(self, operation: Operation, time: float) -> None:
-        """Answer a call about a lock or session of a replaced cluster without sending it."""
+        """Answers a call about a lock or session of a replaced cluster locally, without sending it."""
         answer = _VOID_ANSWERS.get(operation.call.method)
         lost = SessionLost("Its cluster was replaced by a new one.")
         self._finish(operation, lost if answer is None else Answer(answer, time), time)
 
     def _refuse_outvoted(self, operation: Operation, time: float) -> bool:
-        """Refuse to take a lock, because other clients with the same endpoints take theirs in another cluster.
+        """Rejects a lock request, because other clients with the same endpoints take their locks in another cluster.
 
         The mistake may have been corrected since the last survey. So the call first waits for a new one, in which case
         this returns False.
@@ -176,7 +177,7 @@ class ClusterSurvey(Recovery):
         return True
 
     def _explained(self, error: LockdError, operation: Operation) -> LockdError:
-        """Return ClusterMismatch for a call that found no node to use while another cluster answered."""
+        """Converts Unavailable to ClusterMismatch if a node of another cluster responded during the call."""
         if type(error) is not Unavailable or operation.call.endpoint:
             return error
         if conflict := self.clusters.conflict_since(operation.began):

@@ -17,10 +17,10 @@ from enum import Enum, auto
 from lockd_client.proto import lockd_pb2
 
 SHORT_WAIT_S = 0.1
-"""How long the first call waits for the remaining endpoints once their answers are unlikely to change the choice."""
+"""The first call waits this long for the remaining endpoints if their answers are unlikely to change the choice."""
 
 LONG_WAIT_S = 1.0
-"""How long the first call waits for them otherwise."""
+"""The first call waits this long for the remaining endpoints if their answers may change the choice of a cluster."""
 
 RECHECK_FIRST_S, RECHECK_MAX_S = 0.5, 60.0
 """Endpoints that did not confirm the choice are asked again at intervals that double between these values."""
@@ -28,7 +28,7 @@ RECHECK_FIRST_S, RECHECK_MAX_S = 0.5, 60.0
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a node says about its cluster.
+    """One node's description of its cluster, taken from its Status response.
 
     `id` is empty if the node has none. `lineage` has the ID and those of the clusters that it was restored from.
     `connected` and `disconnected` are the client addresses of its peers. `is_misplaced` means that the node has noticed
@@ -67,7 +67,7 @@ class Report:
 
 
 class Fit(Enum):
-    """How a node relates to the client's cluster."""
+    """The relation between a node and the cluster that the client has chosen."""
 
     OURS = auto()
     FOREIGN = auto()
@@ -75,7 +75,7 @@ class Fit(Enum):
 
 
 class Decision(Enum):
-    """The result of a survey."""
+    """The outcome of a survey, which asks all endpoints which cluster they belong to."""
 
     STAY = auto()
     MOVE = auto()  # The client has chosen another cluster, in which its tokens and sessions are still valid.
@@ -84,7 +84,7 @@ class Decision(Enum):
 
 
 class Clusters:
-    """A client's choice of a cluster, and the survey that may be running.
+    """Tracks which cluster a client has chosen, and the survey of endpoints that may be running.
 
     `conflict` describes the clusters that the last survey found, and is empty if it found only one. `is_outvoted`
     means that most endpoints lead to another cluster than the chosen one, so that other clients take their locks there.
@@ -128,13 +128,15 @@ class Clusters:
         return len({report.id for report in self._reports.values() if self._is_identified(report)}) > 1
 
     def conflict_since(self, time: float) -> str:
-        """Return the conflict if a survey has found it since that time."""
+        """Returns the description of the conflicting clusters if a survey found them since `time`, or an
+        empty string.
+        """
         return self.conflict if self._conflict_time >= time else ""
 
     # ---- connections
 
     def judge(self, report: Report, time: float, *, was_ours: bool) -> Fit:
-        """Say whether a node may be used.
+        """Decides whether a node belongs to the client's cluster and may be used.
 
         `was_ours` means that the node was accepted before on the same connection, or that such a node named it as its
         leader. That is how a client learns the ID that its cluster has just been given.
@@ -162,7 +164,9 @@ class Clusters:
             self._failed.add(endpoint)
 
     def wants_recheck(self, time: float) -> bool:
-        """Return whether it is time to ask again about what is not certain yet."""
+        """Returns whether it is time to ask again about unconfirmed endpoints, or about a cluster ID that
+        is expected.
+        """
         if time < self._recheck_at or (self._is_confirmed and not self.expects_id):
             return False
         self._recheck_s = min(2 * self._recheck_s, RECHECK_MAX_S)
@@ -171,7 +175,7 @@ class Clusters:
 
     @property
     def needs_survey(self) -> bool:
-        """Whether an endpoint has not been seen to lead to the chosen cluster."""
+        """Whether some endpoint has not yet been confirmed to belong to the chosen cluster."""
         return not self._is_confirmed
 
     # ---- surveys
@@ -216,7 +220,7 @@ class Clusters:
         return self._started + (min(SHORT_WAIT_S, self._long_wait_s) if is_likely else self._long_wait_s)
 
     def conclude(self, time: float, *, is_connected: bool) -> Decision:
-        """End the survey. `is_connected` means that the client has a working connection to its own cluster."""
+        """Ends the survey and returns its decision. `is_connected` means that the client can reach its own cluster."""
         self._started = math.inf
         self._waiting.clear()
         votes = self._votes()

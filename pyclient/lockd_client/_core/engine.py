@@ -1,12 +1,11 @@
-"""The client without its sockets: calls go in, answers come out, and what is to be done on the network is a list of
-actions. Pure: time and chance are arguments, nothing waits and nothing is sent here. Not thread-safe.
+"""Implements the client's protocol logic without I/O. Calls go in, and results and network actions come out.
 
-Here is the way of a call where all goes well; recovery.py has the rest, and surveying.py keeps the client in one
-cluster. What became of a call that was given up is
-asked, or undone, in the background.
+This module has the path of a successful call. `recovery.py` handles failures, and `cluster_survey.py` keeps the client
+in one cluster. A call that its caller abandons is completed or cancelled in the background.
 
-Who drives this does the actions in order; tells what happened (received, returned, broken); calls due() by the time
-that `alarm` says; and reads take_outbox() where a stream can be written to.
+A transport drives the engine. It performs the actions in order, reports events with `received()`, `returned()` and
+`broken()`, calls `due()` by the time in `alarm`, and writes the result of `take_outbox()` to each writable stream. Time
+and randomness are arguments, and nothing here blocks. The engine is not thread-safe.
 """
 
 import math
@@ -39,17 +38,24 @@ from lockd_client._rpc.calls import Call, OnAbandon
 from lockd_client.errors import ClientClosed, LockdError, OutcomeUnknown
 from lockd_client.proto import lockd_pb2
 
-CLOCK_FRESH_S = 60.0  # a clock_ms seen longer ago is read again: not_after_ms would leave too little
-BACKGROUND_S = 300.0  # how long a call goes on for which nobody waits
-OPERATIONS_MAX = 128  # in one message to a stream
-MESSAGE_BYTES = 256 * 1024  # above which no operation is added to it
+CLOCK_FRESH_S = 60.0
+"""A cluster time older than this is fetched again, or new request ids would expire too soon."""
+BACKGROUND_S = 300.0
+"""The default timeout of a call that nobody waits for."""
+OPERATIONS_MAX = 128
+"""The maximum number of operations in one stream message."""
+MESSAGE_BYTES = 256 * 1024
+"""No more operations are added to a stream message once it has reached this size."""
 
 _TAKING = (methods.LOCK, methods.LOCK_BY_NAME)
 
 
 class Engine(ClusterSurvey):
-    """endpoints: at least one. credentials: the one thing here that reads files. timeout: seconds, of a call that names
-    none. chance: 0 to 1. random_bytes: for this client's part of its request ids.
+    """Sends one client's calls to the cluster, retries them, and renews its leases.
+
+    `endpoints` must not be empty, and `timeout` is the default for each call, in seconds. `rng` returns a number from 0
+    to 1 for jitter, and `random_bytes` generates the client's part of its request ids. `credentials` is the only part
+    that reads files.
     """
 
     def __init__(
@@ -70,23 +76,23 @@ class Engine(ClusterSurvey):
         self._alarm = math.inf
         self.is_closed = False
         self.is_paused = False
-        self.is_ending = False  # it is about to be closed
+        self.is_ending = False  # the transport is waiting to close the engine
         self._random_bytes = random_bytes
         self._requests = RequestIds(random_bytes(CLIENT_BYTES))
-        self._clock: tuple[int, float] | None = None  # the last clock_ms, and when it was seen
-        self._operations: dict[Operation, None] = {}  # without a result, in the order of their making
-        self._queue: deque[Operation] = deque()  # until there is a link, or a clock, or their pause is over
-        self._unary_calls: dict[int, Operation] = {}  # by key, those in flight as unary calls
+        self._clock: tuple[int, float] | None = None  # the last cluster time, and when it was received
+        self._operations: dict[Operation, None] = {}  # unfinished, oldest first
+        self._queue: deque[Operation] = deque()  # waiting for a link, the cluster time or a backoff
+        self._unary_calls: dict[int, Operation] = {}  # in flight as unary calls, by key
 
     @property
     def alarm(self) -> float:
-        """When due() has to be called, if not somewhat later; infinite where something has to happen first."""
+        """The time by which the transport must call `due()`. It is infinite if no timer is running."""
         return self._alarm if self._alarm < self.leases.alarm else self.leases.alarm
 
     # ---- calls
 
     def submit(self, call: Call[Any], done: Done, time: float) -> Operation:
-        """done: called once, when operation.result is there, under whatever guards this."""
+        """Starts a call. `done` is called once, with the engine locked, when `operation.result` has been set."""
         timeout = self.timeout if call.timeout is None else call.timeout
         operation = Operation(call, done, time, timeout)
         if not self._operations and self.links.current is None:
@@ -106,7 +112,7 @@ class Engine(ClusterSurvey):
         return operation
 
     def background(self, call: Call[Any], time: float) -> Operation:
-        """A call for which nobody waits. Where it names no timeout, it is tried for BACKGROUND_S."""
+        """Starts a call that nobody waits for. Its default timeout is BACKGROUND_S."""
         if call.timeout is None:
             call.timeout = BACKGROUND_S
         operation = self.submit(call, ignore_result, time)
@@ -114,7 +120,7 @@ class Engine(ClusterSurvey):
         return operation
 
     def abandon(self, operation: Operation, time: float) -> None:
-        """The caller does not wait any more, or does not take the answer. What then happens is said by `call.gone`."""
+        """Drops, finishes or undoes a call whose caller has stopped waiting, as `call.on_abandon` specifies."""
         on_abandon, result = operation.call.on_abandon, operation.result
         if result is not None:
             if on_abandon is OnAbandon.CANCEL and isinstance(result, Answer) and result.message.acquired:
@@ -141,10 +147,10 @@ class Engine(ClusterSurvey):
 
     @property
     def has_background(self) -> bool:
-        """Whether there is a call for which nobody waits."""
+        """Whether any unfinished call has no caller waiting for it."""
         return any(operation.is_background for operation in self._operations)
 
-    # ---- what happened
+    # ---- the transport's interface
 
     def take_actions(self) -> list[Action]:
         actions = self.links.actions
@@ -153,8 +159,9 @@ class Engine(ClusterSurvey):
         return actions
 
     def take_outbox(self, link: Link, time: float) -> lockd_pb2.StreamRequest | None:
-        """What is to be written to a stream now: all that waits for that. None: nothing. time: not later than it
-        leaves.
+        """Returns the next batch of operations to write to a link's stream, or None if there is nothing to write.
+
+        `time` must not be later than the moment when the batch is sent, because leases are counted from it.
         """
         request = lockd_pb2.StreamRequest()
         if link.wants_ping:
@@ -170,7 +177,7 @@ class Engine(ClusterSurvey):
             message = getattr(wire, operation.call.method.field)
             operation.write_attempt(message, key, time, link.credentials_version, requests)
             if operation.request is not None:
-                requests = None  # once in a message is enough
+                requests = None  # one acknowledgement per message is enough
             if outbox and (size := size + message.ByteSize()) >= MESSAGE_BYTES:
                 break
         if not operations:
@@ -179,6 +186,7 @@ class Engine(ClusterSurvey):
         return request
 
     def received(self, link: Link, response: lockd_pb2.StreamResponse, time: float) -> None:
+        """Handles a message that arrived on a link's stream."""
         if link not in self.links.all:
             return
         link.last_response = time
@@ -193,7 +201,7 @@ class Engine(ClusterSurvey):
                 self._clock = (message.clock_ms, time)
                 operation.park()
                 self._alarm = min(self._alarm, time + PING_S)
-            elif is_first:  # the others of its message say the same of the clock and of the link
+            elif is_first:  # the clock and the link need only one update per message
                 is_first = False
                 self._answered(operation, message, time)
             else:
@@ -205,7 +213,7 @@ class Engine(ClusterSurvey):
             self.links.close_if_idle(link)
 
     def returned(self, key: int, result: Any, time: float) -> None:
-        """How a unary call ended: with its message, or a Failure."""
+        """Handles the end of a unary call. `result` is its response or a Failure."""
         operation = self._unary_calls.pop(key, None)
         if operation is None:
             link = self.links.by_ping_key(key)
@@ -217,14 +225,14 @@ class Engine(ClusterSurvey):
             self._answered(operation, result, time)
 
     def broken(self, link: Link, failure: Failure, time: float) -> None:
-        """A stream ended."""
+        """Handles the end of a link's stream."""
         if link in self.links.all:
             self._give_up(link, failure, time)
 
-    # ---- the whole
+    # ---- lifecycle
 
     def pause(self) -> None:
-        """Calls wait until it is resumed."""
+        """Stops sending calls until `resume()` is called."""
         self.is_paused = True
 
     def resume(self, time: float) -> None:
@@ -235,7 +243,7 @@ class Engine(ClusterSurvey):
         self._dispatch(time)
 
     def disconnect(self, time: float) -> None:
-        """All links break; calls go out again on others."""
+        """Drops all links. The calls that were on them are retried on new links."""
         self.clusters.abandon_survey()
         self._end_probes(time)
         for link in list(self.links.all):
@@ -244,7 +252,7 @@ class Engine(ClusterSurvey):
         self._dispatch(time)
 
     def close(self, time: float) -> None:
-        """All calls end with ClientClosed; no lease is looked after any more."""
+        """Fails all calls with ClientClosed, and stops renewing leases."""
         self.is_closed = True
         self.leases.take_all()
         self.clusters.abandon_survey()
@@ -254,7 +262,7 @@ class Engine(ClusterSurvey):
         self.disconnect(time)
 
     def reset_after_fork(self) -> None:
-        """In a child after a fork: the parent's leases are lost here, its calls and its links are not the child's."""
+        """Marks the parent's leases as lost in a forked child, and forgets the parent's calls and links."""
         for lease in self.leases.take_all():
             lease.is_inherited = True
             lease.lose()
@@ -271,9 +279,9 @@ class Engine(ClusterSurvey):
     # ---- sending
 
     def _dispatch(self, time: float) -> None:
-        """Sends what can be sent, and opens a link where one is needed."""
+        """Sends the queued calls that are ready, and opens a link if there is none."""
         while self._queue and self._queue[0].result is not None:
-            self._queue.popleft()  # nobody needs a link for it any more
+            self._queue.popleft()  # it finished while it was queued
         if self.is_paused or self.is_closed or not self._queue:
             return
         self.links.ensure_link(time)
@@ -287,7 +295,7 @@ class Engine(ClusterSurvey):
                 self._queue.append(operation)
 
     def _send(self, operation: Operation, time: float) -> bool:
-        """Sends a call. False if it has to wait, since there is no link or its pause is not over."""
+        """Sends a call. Returns False if it must wait for a link, for the cluster time or for its backoff."""
         link, call = self.links.current, operation.call
         if (
             link is None
@@ -300,7 +308,7 @@ class Engine(ClusterSurvey):
             return self._refuse_outvoted(operation, time)
         if call.identified and operation.request is None:
             if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
-                self.links.ask_status(link, time)  # which brings the cluster's clock
+                self.links.ask_status(link, time)  # the response has the cluster time
                 return False
             operation.request, operation.identified = self._requests.new(self._clock[0]), time
         operation.link = link
@@ -316,21 +324,21 @@ class Engine(ClusterSurvey):
         return True
 
     def _ask(self, operation: Operation, link: Link | None, time: float) -> None:
-        """Sends a call as a unary one. link: None where the call names the endpoint itself."""
+        """Sends a call as a unary RPC. `link` is None if the call is addressed to a specific endpoint."""
         call, credentials, key = operation.call, self.links.credentials, next(self.links.keys)
         self._unary_calls[key] = operation
         message = call.method.request()
         operation.write_attempt(message, key, time, credentials.edition if link else credentials.look(), self._requests)
         if call.wait:
-            operation.park()  # no word will tell that a node has queued it
+            operation.park()  # a unary call gets no notice that it was queued
         timeout = operation.unary_timeout(time, len(self.links.route.endpoints)) if link else operation.timeout
         endpoint, cluster_id = (link.endpoint, self.clusters.id) if link else (call.endpoint, "")
         self.links.actions.append(UnaryCall(key, endpoint, call.method, message, timeout, cluster_id))
 
-    # ---- answers
+    # ---- responses
 
     def _other_result(self, link: Link, result: lockd_pb2.Result, time: float) -> None:
-        """The answer to a ping, an error, or that of a call whose caller has gone."""
+        """Handles a stream result that is a ping response, an error, or the response to an abandoned call."""
         key, is_error = result.id, result.WhichOneof("what") == "error"
         if key == link.ping_key:
             self._on_status(link, link.failure(result.error) if is_error else result.status, time)
@@ -368,7 +376,7 @@ class Engine(ClusterSurvey):
         self._finish(operation, Answer(message, operation.sent), time)
 
     def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None:
-        """A call has ended, wherever it is."""
+        """Ends a call: removes it from its link, settles its request id, and notifies its caller."""
         self._operations.pop(operation, None)
         link, key, request = operation.link, operation.key, operation.request
         if self._unary_calls and self._unary_calls.pop(key, None) is not None:

@@ -1,9 +1,8 @@
-"""When a lease is to be renewed and when it is lost, by this client's own reckoning. Pure: time is an argument.
+"""Tracks when a lease must be renewed and when it is lost, by the client's own clock.
 
-A lease is lost at its deadline, with or without a network, and stays lost: whoever holds it looks at the deadline
-before it reads an answer. Answers move the deadline only forward: each that arrived in time is a bound of its own, and
-the latest holds. Where a third of the ttl is left, and a renewal has been due for as long, the holder's state becomes
-SUSPENDED.
+A lease is lost at its deadline, with or without a network, and stays lost: the deadline is checked before any response
+is read. Responses only move the deadline forward, because each one that arrived in time is a valid guarantee on its
+own. The state becomes SUSPENDED when a third of the TTL is left, by which time a renewal has been overdue for as long.
 """
 
 import math
@@ -20,11 +19,16 @@ Listener = Callable[[State], None]
 CleanupCalls = Callable[[], list[Call[Any]]]
 
 RENEWALS_PER_TTL = 3
-RETRIES_PER_TTL = 10  # after a renewal that failed, another this part of a ttl later
+RETRIES_PER_TTL = 10
+"""A failed renewal is retried after the TTL divided by this number."""
 
 
 class Lease:
-    """The lease of one hold (`token`) or of a session. ttl: seconds; 0: it has no deadline."""
+    """The lease of one hold, identified by `token`, or of one session. A `ttl` of 0 means that it never expires.
+
+    `sent` is when the request that created the lease was sent. If `renews` is False, only its deadline is watched.
+    Renewal stops when `progress()` has not been called for `progress_within` seconds.
+    """
 
     def __init__(
         self,
@@ -37,9 +41,6 @@ class Lease:
         renews: bool = True,
         progress_within: float = math.inf,
     ) -> None:
-        """sent: when the request that opened it was sent. renews: False where only its deadline is watched.
-        progress_within: seconds after the last progress() from which on it is not renewed.
-        """
         self.ttl = ttl
         self.opened = sent
         self.deadline = deadline
@@ -49,11 +50,11 @@ class Lease:
         self._third = ttl / RENEWALS_PER_TTL
         self.next_renewal = sent + self._third
         self.is_renewing = False
-        self.is_stalled = False  # a renewal was due, and no progress had been reported
+        self.is_stalled = False  # a renewal is due, but no progress has been reported
         self.is_lost = False
-        self.is_inherited = False  # it is the process's from which this one was forked
+        self.is_inherited = False  # it belongs to the parent of this forked process
         self._abandoned: deque[CleanupCalls] = deque()
-        self._ending: deque[tuple[float, CleanupCalls]] = deque()  # from when on
+        self._ending: deque[tuple[float, CleanupCalls]] = deque()  # each with the time when it is due
         self._progress_within = progress_within
         self._progressed = sent
         self._notified_state = State.CONNECTED
@@ -61,7 +62,7 @@ class Lease:
         self._listener_ids = count()
 
     def remaining(self, time: float) -> float:
-        """Seconds, never below 0; 0 where it is lost."""
+        """Returns the seconds until the deadline, or 0 if the lease is lost."""
         return 0.0 if self.is_lost else max(0.0, self.deadline - time)
 
     def has_expired(self, time: float) -> bool:
@@ -73,30 +74,33 @@ class Lease:
         return State.SUSPENDED if self.renews and time >= self.deadline - self._third else State.CONNECTED
 
     def is_expiring(self, time: float) -> bool:
-        """Whether it is to be renewed before anybody is told of it."""
+        """Returns whether less than a third of the TTL is left, which is too little to hand to a caller."""
         return self.is_lost or self.deadline - time < self._third
 
     def renewal(self, time: float) -> Call[RenewAnswer]:
-        """The call that renews it. After the deadline its answer is of no use."""
+        """Returns the call that renews this lease. It times out at the deadline, when a response would be useless."""
         timeout = max(0.0, self.deadline - time)
         if self.session_id:
             return calls.keep_alive(self.session_id, timeout).issued_at(self.opened)
         return calls.renew(self.token, self.ttl, timeout).issued_at(self.opened)
 
     def renewed(self, answer: RenewAnswer, time: float) -> bool:
-        """False where it is lost: the answer came too late, or says so."""
+        """Applies the response to a renewal.
+
+        Returns False if the renewal was rejected or the response came too late.
+        """
         if self.has_expired(time) or not answer.renewed:
             return False
         self.extend(answer)
         return True
 
     def extend(self, answer: RenewAnswer) -> None:
-        """Takes in an answer to a renewal. Works after the deadline too, for a lease that nobody was told of yet."""
+        """Moves the deadline forward. Unlike `renewed()`, this also revives a lease that no caller has seen yet."""
         self.deadline = max(self.deadline, answer.deadline)
         self.next_renewal = max(self.next_renewal, answer.sent + self._third)
 
     def progress(self, time: float) -> None:
-        """The work goes on, and with it the renewals."""
+        """Records that the holder's work is progressing, so that renewals continue."""
         self._progressed = time
         self.is_stalled = False
 
@@ -110,33 +114,37 @@ class Lease:
         self.next_renewal = time + self.ttl / RETRIES_PER_TTL
 
     def lose(self) -> None:
-        """Tells the listeners, once."""
+        """Marks the lease as lost, and notifies the listeners the first time."""
         if not self.is_lost:
             self.is_lost = True
             self._notify(State.LOST)
 
     def notify(self, time: float) -> None:
-        """Tells the listeners if the state has changed since they were told last. lose() tells them of a loss."""
+        """Notifies the listeners of a change between CONNECTED and SUSPENDED. A loss is reported by `lose()`."""
         state = self.state(time)
         if state not in (self._notified_state, State.LOST):
             self._notify(state)
 
     def listen(self, listener: Listener) -> Callable[[], None]:
-        """listener: called when the state changes, under whatever guards the lease; it must not block. Returns what
-        takes it off again.
+        """Registers a listener for state changes, and returns a function that removes it.
+
+        The listener is called with the engine locked, so it must not block.
         """
         key = next(self._listener_ids)
         self._listeners[key] = listener
         return lambda: self._listeners.pop(key, None) and None
 
     def abandon(self, ends: CleanupCalls) -> None:
-        """Of a session's: nobody has what `ends` ends any more, which from now on is as if it had a lease of its own
-        that is not renewed. At any moment, in any thread: inside a reading of the clock, too.
+        """Schedules the release of a hold in this session whose lock object was garbage-collected.
+
+        The calls that `ends` returns are made one TTL later, as if the hold had its own lease that is no longer
+        renewed. A finalizer calls this, so it must be safe in any thread and at any moment, and must not read the
+        clock.
         """
         self._abandoned.append(ends)
 
     def release_abandoned(self, time: float) -> list[Call[Any]]:
-        """The calls that release what was forsaken a ttl ago."""
+        """Returns the calls that release the holds which were abandoned at least one TTL ago."""
         found: list[Call[Any]] = []
         while self._ending and self._ending[0][0] <= time:
             found += self._ending.popleft()[1]()
@@ -145,7 +153,7 @@ class Lease:
         return found
 
     def due(self) -> float:
-        """When the lease has to be looked at again."""
+        """Returns the time of the lease's next renewal, state change or expiry."""
         due = self.deadline
         if self.renews:
             if not (self.is_renewing or self.is_stalled):

@@ -1,10 +1,12 @@
-"""A client's connections as data, and the rules by which it opens and leaves them. Pure.
+"""Decides when a client opens, switches and closes its connections to nodes, which are called links.
 
-One link at a time carries new calls: a stream to one node or, where a node has no Stream, unary calls to it. A link
-opens with a question (Status) that changes nothing, so that a host that is off leaves no call in doubt; its answer
-also brings the cluster's clock, which request ids need, and says who leads. The leader's link is opened beside the
-present one, which then drains: what is in flight on it ends there, and waiting calls keep their place. In the same way
-a link takes over that was opened with newer credentials, to the same node.
+One link at a time carries new calls. It is a stream to one node, or a series of unary calls if that node has no Stream
+method. A link starts with a Status call, which changes nothing, so an unreachable host leaves no call in doubt. The
+response also has the cluster time, which request ids need, and names the leader.
+
+A link to the leader is opened alongside the current one, which then drains: calls in flight finish there, and waiting
+calls keep their positions in the queue. After the credentials change, a new link to the same node takes over in the
+same way.
 """
 
 from collections.abc import Iterable
@@ -23,35 +25,41 @@ from lockd_client._rpc import methods
 from lockd_client._rpc.methods import Method
 from lockd_client.proto import lockd_pb2
 
-REFRESH_PAUSE_S = 5.0  # after a link with newer credentials failed, while the one with older ones goes on
-WARM_UP_PAUSE_S = 30.0  # at least this long passes before all endpoints are warmed up again
-LEADERLESS_MAX = 2  # answers in a row that name no leader, after which another node is asked
+REFRESH_PAUSE_S = 5.0
+"""If a link with new credentials fails, the old link stays in use for this long before the next try."""
+WARM_UP_PAUSE_S = 30.0
+"""The minimum time between two rounds of connecting to all endpoints in parallel."""
+LEADERLESS_MAX = 2
+"""The client tries another node after this many consecutive Status responses without a leader."""
 
 
 @dataclass(frozen=True, slots=True)
 class Open:
-    """Begin a stream."""
+    """An action that tells the transport to open a link's stream."""
 
     link: Link
 
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """End a stream."""
+    """An action that tells the transport to close a link's stream."""
 
     link: Link
 
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """The connection to this node went silent: what is begun from now on goes by another one."""
+    """An action that tells the transport to use a new channel for an endpoint whose connection is unresponsive."""
 
     endpoint: str
 
 
 @dataclass(frozen=True, slots=True)
 class UnaryCall:
-    """Begin a unary call. timeout: seconds; None: as long as it takes. cluster_id: empty if any cluster will do."""
+    """An action that tells the transport to start a unary call.
+
+    `timeout` is in seconds, or None for no limit. `cluster_id` is empty if a node of any cluster may respond.
+    """
 
     key: int
     endpoint: str
@@ -63,48 +71,48 @@ class UnaryCall:
 
 @dataclass(frozen=True, slots=True)
 class CancelCall:
-    """End a unary call that nobody waits for."""
+    """An action that tells the transport to cancel a unary call whose result is no longer needed."""
 
     key: int
 
 
 @dataclass(frozen=True, slots=True)
 class Warn:
-    """Log a warning."""
+    """An action that tells the transport to log a warning."""
 
     message: str
 
 
 Action = Link | Open | Close | Replace | UnaryCall | CancelCall | Warn
-"""What a transport has to do. A link: there is something to be written to its stream."""
+"""A request from the engine to its transport. A bare Link means that the link has operations to write."""
 
 
 class Links:
-    """Which links there are, and which of them takes new calls."""
+    """Tracks a client's links to nodes, and chooses the one that carries new calls."""
 
     def __init__(self, route: EndpointPicker, credentials: Credentials) -> None:
         self.route = route
         self.credentials = credentials
         self.actions: list[Action] = []
         self.current: Link | None = None
-        self.standby: Link | None = None  # to the leader, not answering yet
-        self.all: dict[Link, None] = {}  # all that are not broken, in the order of their opening
+        self.standby: Link | None = None  # a link that takes over as soon as its node responds
+        self.all: dict[Link, None] = {}  # the open links, oldest first
         self.keys = count(1)
         self.quorum_hint = QuorumHint()
         self._no_stream: set[str] = set()
-        self._reconnect_to = ""  # the endpoint of the next link, where it is not its turn
+        self._reconnect_to = ""  # overrides the picker for the next link
         self._reload_at = 0.0
         self._refresh_at = 0.0
         self._warm_up_at = 0.0
 
     @property
     def ready(self) -> Link | None:
-        """The link that takes new calls now."""
+        """The link that carries new calls, or None if it is not open yet."""
         link = self.current
         return link if link is not None and link.state is LinkState.OPEN else None
 
     def ensure_link(self, time: float) -> None:
-        """Opens a link if there is none, unless the pause after a failure is not over."""
+        """Opens a link if there is none and the backoff has ended."""
         if self.current is None and time >= self.route.not_before:
             endpoint, self._reconnect_to = self._reconnect_to or self.route.endpoint, ""
             if self.standby is not None and self.standby.endpoint == endpoint:
@@ -113,7 +121,7 @@ class Links:
                 self.current = self._open(endpoint, time)
 
     def refresh(self, time: float, *, may_open: bool) -> None:
-        """Sees to it that a link with the present credentials takes over. To be called from time to time."""
+        """Reloads the credential files, and opens a replacement link if they have changed. Call this periodically."""
         if not self.credentials.has_files or time < self._reload_at:
             return
         self._reload_at = time + RELOAD_S
@@ -129,6 +137,7 @@ class Links:
             self.standby = self._open(link.endpoint, time)
 
     def ask_status(self, link: Link, time: float) -> None:
+        """Pings a link with a Status call, unless a ping is already pending."""
         if link.ping_key or link.wants_ping or link.state is LinkState.BROKEN:
             return
         link.ping_sent = time
@@ -142,8 +151,9 @@ class Links:
             )
 
     def on_status(self, link: Link, status: lockd_pb2.StatusResponse | None, time: float) -> bool:
-        """None: the node answered that it knows no such question. False where the link is to be given up: its node has
-        been without a leader for a while.
+        """Handles a Status response. Returns False if the link should be dropped, because its node still has no leader.
+
+        `status` is None if the node does not implement the call.
         """
         link.ping_key = 0
         if link.state is LinkState.OPENING:
@@ -160,7 +170,7 @@ class Links:
         return link.leaderless < LEADERLESS_MAX or len(self.route.endpoints) == 1
 
     def prefer(self, link: Link, leader_address: str, time: float) -> None:
-        """A node said where the leader serves clients."""
+        """Opens a link to the leader, if the current link's node has reported that another node leads."""
         if link is not self.current or link.state is not LinkState.OPEN or self.standby is not None:
             return
         if leader_address in (link.endpoint, link.leader_address):
@@ -171,8 +181,10 @@ class Links:
             self.standby = self._open(endpoint, time)
 
     def on_failure(self, link: Link, failure: Failure, time: float) -> list[Operation]:
-        """Returns what was on it. The next link is another node's turn, or the same without Stream, or by another
-        connection.
+        """Drops a failed link, and returns the calls that were on it.
+
+        Depending on the failure, the next link goes to another node, to the same node without a stream, or to the same
+        node over a new connection.
         """
         if failure.is_unresponsive:
             self.actions.append(Replace(link.endpoint))
@@ -192,7 +204,7 @@ class Links:
         return self.drop(link)
 
     def _warm_up(self, time: float, but: tuple[str, ...]) -> None:
-        """Start connecting to the other endpoints, with Status calls whose answers are ignored.
+        """Starts connecting to the other endpoints, with Status calls whose responses are ignored.
 
         A link may have timed out because DNS is slow. Then each endpoint in turn would time out in its own lookup, and
         five of them would use up the default timeout. This lets the lookups run in parallel.
@@ -206,13 +218,13 @@ class Links:
                 self.actions.append(UnaryCall(next(self.keys), endpoint, methods.STATUS, request, CONNECT_S))
 
     def reconnect(self, link: Link, time: float) -> None:
-        """Has the next link go to the same node, if this is the link that takes new calls."""
+        """Makes the next link go to the same node, if `link` is the current link."""
         if link is self.current:
             self._reconnect_to = link.endpoint
             self.route.reconnecting(time)
 
     def drop(self, link: Link) -> list[Operation]:
-        """Ends a link. Returns the calls that were on it."""
+        """Closes a link, and returns the calls that were on it."""
         link.state = LinkState.BROKEN
         self.all.pop(link, None)
         if link is self.current:
@@ -227,22 +239,22 @@ class Links:
         return back
 
     def fail_over(self, link: Link, time: float) -> list[Operation]:
-        """From a node that failed a call, to the next; what is on its stream goes along. With one node there is
-        nowhere to go.
-        """
+        """Leaves a node that failed a call, and returns the calls to resend. With only one endpoint, the link stays."""
         self.route.failed(link.endpoint, time)
         if len(self.route.endpoints) == 1 and link.endpoint in self.route.endpoints:
             return []
         return self.drop(link)
 
     def close_if_idle(self, link: Link) -> None:
-        """A link that drains is closed once it has come to its end."""
+        """Closes a draining link once its last call has finished."""
         if link.is_idle:
             self.drop(link)
 
     def unanswered(self, link: Link | None, endpoint: str, sent: float, time: float) -> Failure | None:
-        """A call that was sent then ran out of time: by this link or, without one, to the endpoint. If nothing else has
-        come back since, the connection may be dead. Returns why the link is to be given up; None: it is not (yet).
+        """Handles a call that timed out after it was sent. Returns a Failure if its link should be dropped.
+
+        If nothing else has arrived since `sent`, the connection may be dead. `link` is None for a call that was
+        addressed to a specific endpoint.
         """
         is_long = time - sent >= CONNECT_S
         if link is None:
@@ -255,7 +267,7 @@ class Links:
         return None
 
     def by_ping_key(self, key: int) -> Link | None:
-        """The link that asked a question by this unary call."""
+        """Returns the link whose pending ping has this key, or None."""
         return next((link for link in self.all if key == link.ping_key), None)
 
     def due(self) -> Iterable[float]:

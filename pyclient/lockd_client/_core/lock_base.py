@@ -1,4 +1,6 @@
-"""What a program sees of its lock, or of its session, without asking a node: the same for threads and for asyncio."""
+"""Defines the parts of lock and session objects that need no network call, for both the blocking and
+asyncio clients.
+"""
 
 from collections.abc import Callable
 
@@ -23,14 +25,12 @@ class _Lock:
 
     @property
     def names(self) -> tuple[tuple[str, bool], ...]:
-        """The name of each lock in it, and whether that lock is shared."""
+        """The `(name, shared)` pair of each lock in this object."""
         return self._holding.wants.names
 
     @property
     def agent(self) -> str:
-        """The label under which the calling thread, or the running task, waits and holds: `Waiter.agent` and
-        `Holder.agent` have it.
-        """
+        """The label of the calling thread or task, as it appears in `Holder.agent` and `Waiter.agent`."""
         return self._agent()
 
     def remaining(self) -> float:

@@ -1,5 +1,7 @@
-"""How locks are asked for and held, without saying how calls are made: flows, which yield calls and are sent what they
-answer. Pure but for the clock. Blocking and asyncio objects (locks.py, aio_locks.py) run the same flows.
+"""Implements acquiring, holding and releasing a lock, for both the blocking and asyncio lock objects.
+
+The methods that need the network are flows: generators that yield calls and are sent their results. Each transport runs
+them in its own way.
 """
 
 import math
@@ -34,13 +36,19 @@ from lockd_client.errors import (
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import NO_DEADLINE, PASSED, LockAnswer, Outcome, RequestId, State
 
-TRIES_MAX = 3  # of an acquisition whose time is over and that was lost, or withdrawn, on its way
-FOREVER_MS = -1  # of a wait
+TRIES_MAX = 3
+"""After its wait has ended, a request that was lost or withdrawn is retried until it has had this many tries."""
+FOREVER_MS = -1
+"""The value of `wait_ms` that means no time limit."""
 WAIT_MS_MAX = 2**63 - 1
 
 
 class LockSpec:
-    """What a Lock asks for. names: with `shared` each. ttl: seconds; not used where a session carries the hold."""
+    """The validated arguments of a lock object, from which its requests are built.
+
+    `names` has `(name, shared)` pairs. `ttl` is ignored for a hold in a session. The constructor raises InvalidArgument
+    if an argument has the wrong type or sign.
+    """
 
     def __init__(
         self,
@@ -53,7 +61,6 @@ class LockSpec:
         lock_delay: float | timedelta = 0.0,
         reentrant: bool = False,
     ) -> None:
-        """Raises InvalidArgument."""
         self.names, self.ttl, self.reentrant = names, seconds(ttl, "ttl"), reentrant
         self.aliases: dict[str, str] = {}
         """The names by which errors call arguments that the user passed under another name."""
@@ -74,10 +81,10 @@ class LockSpec:
         if len(names) > 1:
             self._template.wants.extend(build(lockd_pb2.Want, name=n, mode=translate.mode_message(s)) for n, s in names)
         if metadata:
-            self.message()  # whoever makes a lock is told at once what cannot be sent
+            self.message()  # reports invalid metadata now, not at the first acquire
 
     def message(self, session_id: int = 0, agent: str = "", wait: float = 0.0) -> lockd_pb2.LockRequest:
-        """Raises InvalidArgument."""
+        """Builds the request for one attempt to acquire the lock, which may wait for `wait` seconds."""
         message = lockd_pb2.LockRequest()
         message.CopyFrom(self._template)
         if self._owner is None:
@@ -118,7 +125,7 @@ def lock(
 
 
 def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) -> LockAnswer:
-    """has_lease: whether the hold has one of its own."""
+    """Converts a Lock response. `has_lease` says whether the hold has a TTL of its own."""
     remaining, waited = message.lease_remaining_ms / 1000, message.waited_ms / 1000
     deadline = PASSED
     if message.acquired:
@@ -142,7 +149,7 @@ def _lock_answer(has_lease: bool, message: lockd_pb2.LockResponse, sent: float) 
 
 @dataclass(slots=True)
 class Grant:
-    """What a lock object needs of a LockAnswer. deadline: as if the hold had a lease of its own."""
+    """The part of a successful Lock response that a lock object needs. `deadline` assumes that the hold has a TTL."""
 
     token: int
     deadline: float
@@ -150,7 +157,7 @@ class Grant:
 
 
 def acquire_call(wants: LockSpec, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
-    """The Lock of a lock object. It has a LockAnswer only where it is not granted."""
+    """Returns the Lock call for a lock object. Its result is a Grant, or a LockAnswer if the lock was not granted."""
     message = wants.message(session_id, agent, wait)
     return Call(methods.LOCK, message, _grant, Repeat.SAFE, identified=True, wait=wait, on_abandon=OnAbandon.CANCEL)
 
@@ -162,7 +169,10 @@ def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
 
 
 def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flow[LockAnswer]:
-    """A lock that is taken, or not, without waiting. request: that of an earlier call, to learn what became of it."""
+    """Tries to acquire a lock without waiting.
+
+    Pass the `request` id of an earlier call to learn that call's outcome.
+    """
     tries = 1
     while True:
         try:
@@ -175,7 +185,7 @@ def try_lock_flow(wants: LockSpec, agent: str, request: RequestId | None) -> Flo
 
 
 def checked_progress(within: float | timedelta | None, *, renews: bool) -> float:
-    """renews: whether the lock has a lease of its own that is renewed. Raises InvalidArgument."""
+    """Validates `progress_within` and returns it in seconds. `renews` says whether the lock renews its own lease."""
     if within is None:
         return math.inf
     if not renews:
@@ -184,7 +194,10 @@ def checked_progress(within: float | timedelta | None, *, renews: bool) -> float
 
 
 class LockState(LeaseOwner):
-    """One hold at a time, of one lock or of a set."""
+    """The state of one lock object, which has at most one hold at a time.
+
+    `session` is a flow that returns the session in which to hold the lock. Without it, each hold has its own lease.
+    """
 
     def __init__(
         self,
@@ -196,31 +209,30 @@ class LockState(LeaseOwner):
         session: Callable[[], Flow[SessionState]] | None = None,
         progress_within: float = math.inf,
     ) -> None:
-        """session: a flow that answers the session to hold it in; None: a lease of its own."""
         super().__init__(driver, signal)
         self.wants = wants
         self.token = 0
-        self.count = 0  # re-entrant acquisitions that were not released yet
+        self.count = 0  # unreleased re-entrant acquisitions
         self.lease: Lease | None = None
         self._auto_renew = auto_renew
         self._progress_within = progress_within
         self._session = session
         self._in_managed_session = False
-        self._has_ended = False  # the hold ended, its session did not
-        self._unwatch: Callable[[], None]  # while something is held
+        self._has_ended = False  # the hold has ended, although its session may be alive
+        self._unwatch: Callable[[], None]  # removes the lease listener; set while the lock is held
 
     @property
     def is_owned(self) -> bool:
-        """Whether it is held, by this client's own clock."""
+        """Whether the lock is held, judged by the client's own clock."""
         return self.state() not in (None, State.LOST)
 
     @property
     def is_taken(self) -> bool:
-        """Whether something was acquired and not released. It may have been lost since."""
+        """Whether the lock was acquired and not yet released. It may have been lost since."""
         return self.lease is not None
 
     def leave_to_parent(self) -> None:
-        """In a child after a fork, before it acquires for itself."""
+        """Forgets the parent's hold in a forked child, so that the child can acquire the lock itself."""
         self._clear()
 
     def remaining(self) -> float:
@@ -232,11 +244,11 @@ class LockState(LeaseOwner):
         return State.LOST if self._has_ended else self.lease.state(now())
 
     def check(self) -> None:
-        """Raises LockLost, NotOwned."""
+        """Raises LockLost if the lock was lost, or NotOwned if it was not acquired."""
         self._require_held()
 
     def progress(self) -> None:
-        """Raises LockLost, NotOwned."""
+        """Records progress so that renewals continue, after making the same checks as `check()`."""
         lease = self._require_held()
         with self.driver.inside() as engine:
             lease.progress(now())
@@ -244,10 +256,10 @@ class LockState(LeaseOwner):
                 engine.leases.keep(lease)
 
     def acquire(self, agent: str, end: float, *, must_succeed: bool = False) -> Flow[bool]:
-        """end: the moment until which it may wait; infinite for as long as it takes. Raises LockLost where it holds it
-        already, and lost it.
+        """Acquires the lock, waiting until the time `end` at most, and returns whether it was acquired.
 
-        `must_succeed` is for `with` blocks, and raises LockTimeout instead of returning False.
+        `must_succeed` is for `with` blocks, and raises LockTimeout instead of returning False. A re-entrant acquisition
+        raises LockLost if the existing hold was lost.
         """
         if self.lease is not None:
             self._require_held()
@@ -276,16 +288,17 @@ class LockState(LeaseOwner):
         return False
 
     def release(self) -> Flow[None]:
-        """Raises NotOwned, LockLost: as often as it was acquired. What is interrupted, or fails, goes on in the
-        background.
+        """Releases one acquisition of the lock. If the call fails or is interrupted, it continues in the background.
+
+        Raises NotOwned if nothing is held. If the lock was lost, each outstanding acquisition raises LockLost.
         """
         lease, token = self.lease, self.token
         with self.driver.inside() as engine:
-            if lease is None or self.lease is not lease or self.token != token:  # another thread was quicker
+            if lease is None or self.lease is not lease or self.token != token:  # another thread released it first
                 raise NotOwned(self._names())
             was_lost = self._has_ended or lease.has_expired(now())
             if was_lost and not lease.is_inherited:
-                if lease.has_expired(now()):  # a session may live on, if only the hold has ended
+                if lease.has_expired(now()):  # if only the hold has ended, its session lives on
                     engine.leases.lose(lease, now())
                 engine.background(calls.unlock(token).issued_at(lease.opened), now())
             self.count -= 1
@@ -296,7 +309,7 @@ class LockState(LeaseOwner):
         try:
             answer = yield calls.unlock(token, on_abandon=OnAbandon.FINISH).issued_at(lease.opened)
         except LockdError as error:
-            # Under the same id where it may have been done: a new one would take a second count off.
+            # If the call may have taken effect, reuse its id. A new id could release a second acquisition.
             request = error.request if isinstance(error, OutcomeUnknown) else None
             self.in_background(calls.unlock(token, request=request).issued_at(lease.opened))
             raise
@@ -307,8 +320,9 @@ class LockState(LeaseOwner):
             raise LockLost(self._names())
 
     def abandon(self) -> None:
-        """Nobody has the lock object any more: its hold ends with its ttl, or with its session. At any moment, in any
-        thread.
+        """Lets the hold expire with its TTL or its session, because the lock object was garbage-collected.
+
+        A finalizer calls this, so it must be safe in any thread and at any moment.
         """
         lease = self.lease
         if lease is None:
@@ -319,8 +333,9 @@ class LockState(LeaseOwner):
             lease.abandon(self._release_calls)
 
     def roll_back(self, count: int, token: int) -> bool:
-        """Releases in the background what was acquired beyond `count`, of which nobody was told. False: nothing; it
-        was released, and it may be another's by now.
+        """Releases, in the background, an acquisition beyond `count` that the caller never learned of.
+
+        Returns False if there is none: the hold was released, and another thread may have acquired the object since.
         """
         lease = self.lease
         if lease is None or self.token != token or self.count <= count:
@@ -333,14 +348,14 @@ class LockState(LeaseOwner):
         return True
 
     def locked(self) -> Flow[bool]:
-        """Asks the cluster whether anybody holds the lock."""
+        """Asks the cluster whether anyone holds any of the locks."""
         for name, _ in self.wants.names:
             if (yield calls.is_locked(name)):
                 return True
         return False
 
     def _adopt_grant(self, answer: Grant, session: SessionState | None) -> Flow[bool]:
-        """False where the hold ended on the way, or too little of it would be left."""
+        """Starts holding a granted lock. Returns False if the hold has already ended or is about to expire."""
         try:
             if session is not None:
                 lease = session.require_open()
@@ -359,7 +374,7 @@ class LockState(LeaseOwner):
             with self.driver.inside() as engine:
                 if lease.is_lost:
                     raise SessionLost
-                if self.count and self.token != answer.token:  # what was held has ended, and nobody was told
+                if self.count and self.token != answer.token:  # the earlier hold ended unnoticed
                     self._mark_ended(lease)
                     raise LockLost(self._names())
                 self.token, self.count = answer.token, self.count + 1
@@ -386,13 +401,13 @@ class LockState(LeaseOwner):
         return lease
 
     def _mark_ended(self, lease: Lease) -> None:
-        """Inside. It has ended, its session may not have."""
+        """Reports the hold as lost, without ending its session. The engine must be locked."""
         if not self._has_ended:
             self._has_ended = True
             self.on_lease_state(lease, State.LOST)
 
     def _release_calls(self) -> list[Call[Any]]:
-        """Inside. The calls that end what was forsaken."""
+        """Reports an abandoned hold as lost, and returns the calls that release it. The engine must be locked."""
         lease, unlocks = self.lease, [calls.unlock(self.token) for _ in range(self.count)]
         if lease is None:
             return []
@@ -415,7 +430,10 @@ class LockState(LeaseOwner):
 
 
 def _should_retry(answer: LockAnswer) -> bool:
-    """Whether another request may be granted. Raises what a refusal means; otherwise somebody else holds the lock."""
+    """Returns whether a request that was not granted should be repeated, because its hold ended before the response.
+
+    It returns False if the lock is unavailable, and raises for a deadlock or a rejected upgrade.
+    """
     match answer.outcome:
         case Outcome.LOST:
             return True

@@ -1,4 +1,4 @@
-"""One call on its way: its request id, its attempts, its deadline. Pure."""
+"""Defines the state of a call in progress (Operation), and of the connection that carries such calls (Link)."""
 
 import math
 from collections import deque
@@ -15,27 +15,33 @@ from lockd_client.errors import LockdError
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
-CONNECT_S = 2.0  # what a host that is off costs of the timeout
-PING_S = 1.0  # a link on which calls wait in a queue, silent for so long, is asked whether it lives
+CONNECT_S = 2.0
+"""The time limit for opening a link, which is what an unreachable host costs a call."""
+PING_S = 1.0
+"""A link with calls waiting for locks is pinged after it has been silent for this long."""
 NODE_SHARE = 0.8
-RENEWAL_ATTEMPT_MIN_S = 1.0  # the least that an attempt at a renewal is given
-REQUESTS_PER_CALL_MAX = 3  # ids that one call uses up where nodes answer that they are too old
-RECONNECTS_MAX = 3  # of one call, to a node that refused it for the connection by which it came
+"""The fraction of an attempt's time that the node is given, so that its timeout arrives before the client's."""
+RENEWAL_ATTEMPT_MIN_S = 1.0
+"""The shortest time limit for one attempt to renew a lease."""
+REQUESTS_PER_CALL_MAX = 3
+"""The maximum number of request ids that one call uses if nodes reject them as too old."""
+RECONNECTS_MAX = 3
+"""The maximum number of times that one call obeys a node's request to reconnect."""
 
 
 @dataclass(slots=True)
 class Answer:
-    """sent: on the clock of clock.now(), not later than the attempt that was answered left."""
+    """A node's response. `sent` is a reading of `clock.now()` from no later than when the answered attempt was sent."""
 
     message: Any
     sent: float
 
 
 class Operation:
-    """A call from when it is made until `result` is there.
+    """The state of one call, from its submission until `result` is set.
 
-    While nothing was heard of it, it fails `timeout` seconds after it was made. A Lock that a node has queued may take
-    as long as its wait; once its link broke, the silence counts anew.
+    A call that gets no response fails after `timeout` seconds. A Lock call that a node has queued (a parked call) may
+    take as long as its wait. If its link breaks, the timeout starts again.
     """
 
     __slots__ = (
@@ -68,21 +74,21 @@ class Operation:
         self.done = done
         self.began = time
         self.timeout = timeout
-        self.last = self.deadline = time + timeout  # last: whatever is heard of it
+        self.last = self.deadline = time + timeout  # `last` is the hard limit, even for a parked call
         if call.wait:
             self.last = time + call.wait + ATTEMPT_S
             if self.last < self.deadline:
                 self.deadline = self.last
-        self.attempt_s = ATTEMPT_S  # how long an attempt on a stream may go unanswered
-        if call.method in KEEPING:  # there is to be time for another one
+        self.attempt_s = ATTEMPT_S  # the time limit of one attempt on a stream
+        if call.method in KEEPING:  # leave time for a second attempt
             self.attempt_s = min(ATTEMPT_S, max(RENEWAL_ATTEMPT_MIN_S, timeout / 2))
         self.request: RequestId | None = call.request
-        self.attempts = call.request.attempts if call.request else 0  # under this id
-        self.identified = time  # when its id was made
-        self.ids = 0  # that were used up
-        self.link: Link | None = None  # on which it is, or waits to be written
-        self.key = 0  # of this attempt; 0: it has not been written
-        self.credentials_version = 0  # of the credentials that this attempt was made with, or an older one
+        self.attempts = call.request.attempts if call.request else 0  # with the current request id
+        self.identified = time  # when the request id was created
+        self.ids = 0  # request ids that were rejected as too old
+        self.link: Link | None = None  # the link that carries or will carry it
+        self.key = 0  # identifies the current attempt; 0 until it is written
+        self.credentials_version = 0  # the attempt used this version or a newer one
         self.reconnects = 0
         self.sent = 0.0
         self.is_parked = False
@@ -94,7 +100,7 @@ class Operation:
 
     @property
     def attempt_log(self) -> AttemptLog:
-        """What its failed attempts left open, and under which id its caller may ask again."""
+        """The record of this call's failed attempts, with the request id that the caller can use to retry."""
         if self._attempt_log is None:
             self._attempt_log = AttemptLog(self.call.repeat, in_doubt=self.call.request is not None)
         its = self.request
@@ -105,8 +111,9 @@ class Operation:
     def write_attempt(
         self, message: Any, key: int, time: float, credentials_version: int, requests: RequestIds | None
     ) -> None:
-        """An attempt is being written to the connection. message: an empty one, which becomes the attempt's. requests:
-        where it is to say what has been answered.
+        """Fills the empty `message` with a new attempt, which is about to be written to the connection.
+
+        If `requests` is given, the attempt also acknowledges the requests that have been answered.
         """
         self.key, self.sent, self.credentials_version = key, time, credentials_version
         message.CopyFrom(self.call.message)
@@ -121,12 +128,12 @@ class Operation:
                 message.attempt = self.attempts
 
     def park(self) -> None:
-        """A node has queued the call, which waits for its lock."""
+        """Records that a node has queued this Lock call, and extends the deadline to the end of its wait."""
         self.is_parked = True
         self.deadline = self.last
 
     def detach(self, time: float) -> None:
-        """The call is not on a link any more."""
+        """Takes the call off its link, so that it can be sent again."""
         if self.is_parked:
             self.is_parked = False
             self.deadline = min(time + self.timeout, self.last)
@@ -134,19 +141,21 @@ class Operation:
         self.key = 0
 
     def due(self) -> float:
-        """When its attempt, or its time, has run out."""
+        """Returns the time at which the current attempt or the whole call times out."""
         if self.key and not self.is_parked and self.link is not None and self.link.is_stream and self.call.method.field:
             return min(self.deadline, self.sent + self.attempt_s)
         return self.deadline
 
     def has_time(self, time: float) -> bool:
-        """Whether there is time for one more attempt."""
+        """Returns whether enough of the timeout is left for another attempt."""
         return self.attempt_log.is_untried or self.deadline - time >= ATTEMPT_MIN_S
 
     def discard_stale_id(self, requests: RequestIds, time: float) -> bool:
-        """An id made here is younger than any record's end, so TOO_OLD proves that no attempt under it was carried out
-        and none will be: the clock that it was made from lay behind (a node cut off from the others), and another id
-        is safe.
+        """Drops a request id that a node rejected as too old, and returns True, if it is safe to retry with a new one.
+
+        The cluster still has the record of any request whose id this client created recently. So TOO_OLD proves that no
+        attempt with this id took effect or ever will: the id was based on a cluster time that lagged, from a node that
+        was cut off from the others.
         """
         self.ids += 1
         is_young = time - self.identified < NOT_AFTER_MS / 1000
@@ -156,14 +165,14 @@ class Operation:
         return True
 
     def forget_request(self, requests: RequestIds) -> None:
-        """Drop the request ID that this client made, so that the next attempt gets a new one."""
+        """Drops the request id that this client created, so that the next attempt gets a new one."""
         if self.request is not None:
             requests.answered(self.request.sequence)
         self.request = self._attempt_log = None
         self.attempts = 0
 
     def may_reconnect(self) -> bool:
-        """Whether the call may go to the same node once more without a pause."""
+        """Counts a reconnect to the same node, and returns whether the call may make it."""
         self.reconnects += 1
         return self.reconnects <= RECONNECTS_MAX
 
@@ -178,8 +187,8 @@ class Operation:
         )
 
     def node_timeout_ms(self, time: float) -> int:
-        """What a node is given for an attempt: less than its time, so that the node says what became of it before it
-        is left.
+        """Returns the timeout to send with an attempt. It is shorter than the client's, so the node can report an
+        outcome.
         """
         left = self.deadline - time
         if left >= self.attempt_s:
@@ -187,8 +196,9 @@ class Operation:
         return max(1, int(1000 * NODE_SHARE * left))
 
     def unary_timeout(self, time: float, endpoints: int) -> float | None:
-        """Of a unary attempt. One that cannot be repeated after it timed out is given longer, and others still have
-        their turn.
+        """Returns the timeout of a unary attempt in seconds, or None for no limit.
+
+        A call that cannot be retried after a timeout gets longer, but leaves some time for the other endpoints.
         """
         if self.call.wait:
             return None if self.deadline == math.inf else max(0.0, self.deadline - time)
@@ -199,16 +209,18 @@ class Operation:
 
 
 class LinkState(Enum):
-    OPENING = auto()  # its question was not answered yet
+    OPENING = auto()  # waiting for the first Status response
     OPEN = auto()
-    DRAINING = auto()  # carries to its end what is in flight on it
+    DRAINING = auto()  # finishes the calls in flight, and takes no new ones
     BROKEN = auto()
 
 
 class Link:
-    """outbox: to be written to the stream. flying: what is on the stream, by the key of its attempt. Unary calls are
-    on their own: they end by themselves, whatever becomes of the link. credentials_version: of the credentials; it was opened with
-    these or newer ones.
+    """A logical connection to one node, which is either a stream or a series of unary calls.
+
+    `outbox` has the operations to write to the stream, and `flying` those that await a response, by attempt key. Unary
+    calls are in neither, because they finish whatever happens to the link. The link was opened with the credentials of
+    `credentials_version`, or newer ones.
     """
 
     def __init__(self, endpoint: str, *, is_stream: bool, time: float, credentials_version: int = 0) -> None:
@@ -220,27 +232,28 @@ class Link:
         self.flying: dict[int, Operation] = {}
         self.opened = time
         self.last_response = time
-        self.ping_key = 0  # of the question that is in flight
+        self.ping_key = 0  # the key of the pending Status call, or 0
         self.ping_sent = 0.0
         self.wants_ping = False
         self.leaderless = 0
-        self.leader_address = ""  # the leader's address, where this node said that it leads
+        self.leader_address = ""  # set if this node reported itself as the leader
 
     @property
     def is_idle(self) -> bool:
         return not self.flying and not self.outbox
 
     def failure(self, error: lockd_pb2.Error) -> Failure:
-        """The failure by which the node answered one call."""
+        """Converts the error that a node returned for one operation on the stream."""
         code = CODES.get(error.code, "UNKNOWN")
         return Failure(endpoint=self.endpoint, code=code, reason=error.reason, details=error.message)
 
     def timeout_failure(self, since: float, time: float) -> Failure:
-        """The failure that nothing has come back since something was sent."""
+        """Returns the failure for a link that has been silent from `since` until `time`."""
         details = f"no answer within {time - since:.1f} s"
         return Failure(endpoint=self.endpoint, code="DEADLINE_EXCEEDED", details=details, is_unresponsive=True)
 
     def due(self) -> float:
+        """Returns the time at which the link must be pinged or has timed out."""
         if self.state is LinkState.OPENING:
             return self.opened + CONNECT_S
         if self.ping_key or self.wants_ping:
@@ -251,4 +264,4 @@ class Link:
 
 
 def ignore_result(_operation: Operation) -> None:
-    """What is called at the end of a call for which nobody waits."""
+    """Does nothing. It is the completion callback of calls that nobody waits for."""

@@ -1,4 +1,4 @@
-"""The options of a lock, for calls that make locks themselves: synchronized() and elect()."""
+"""Supports `synchronized()` and `elect()`, which create lock objects on the caller's behalf."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class ElectionOptions(TypedDict, total=False):
-    """As in lock()."""
+    """The keyword arguments of `lock()` that `elect()` accepts."""
 
     wait: float | timedelta | None
     auto_renew: bool
@@ -22,7 +22,7 @@ class ElectionOptions(TypedDict, total=False):
 
 
 class LockOptions(ElectionOptions, total=False):
-    """As in lock()."""
+    """The keyword arguments of `lock()` that `synchronized()` accepts."""
 
     shared: bool
     metadata: dict[str, str] | None
@@ -30,12 +30,12 @@ class LockOptions(ElectionOptions, total=False):
 
 
 def name_of(name: str | Callable[..., str], arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
-    """The name of the lock for a call of a function with these arguments."""
+    """Returns the lock name for one call of a decorated function."""
     return name(*arguments, **keywords) if callable(name) else name
 
 
 def check_decorated(function: Callable[..., object], *, is_async: bool) -> None:
-    """Raises InvalidArgument for what would go on after the lock is released."""
+    """Raises InvalidArgument if a function cannot be decorated, because its body would run outside the lock."""
     what = getattr(function, "__qualname__", repr(function))
     if isgeneratorfunction(function) or isasyncgenfunction(function):
         raise InvalidArgument(f"{what} is a generator, which runs after the lock is released: take the lock inside it")
@@ -46,11 +46,14 @@ def check_decorated(function: Callable[..., object], *, is_async: bool) -> None:
 
 
 def checked_result(function: Callable[..., object], result: T, *, is_async: bool) -> T:
-    """Raises InvalidArgument for what only now would begin, as a coroutine that a plain function returns."""
+    """Returns a decorated function's result, or raises InvalidArgument if it is a coroutine or a generator.
+
+    Such a result would start to run only after the lock is released.
+    """
     if not is_async and (isawaitable(result) or isgenerator(result) or isasyncgen(result)):
         what = getattr(function, "__qualname__", repr(function))
         if hasattr(result, "close"):
-            result.close()  # a coroutine that is never awaited warns of that
+            result.close()  # avoids the warning about a coroutine that was never awaited
         kind = type(result).__name__
         raise InvalidArgument(
             f"{what} returned a {kind}, which runs after the lock is released: take the lock inside it"

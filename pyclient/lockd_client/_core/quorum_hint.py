@@ -1,4 +1,4 @@
-"""What the nodes that answer say of a cluster that has no leader. Pure."""
+"""Explains failed calls when the cluster has no leader, using the last Status response."""
 
 from lockd_client._core.retry import NO_LEADER
 from lockd_client.errors import LockdError, OutcomeUnknown, Unavailable
@@ -6,7 +6,7 @@ from lockd_client.proto import lockd_pb2
 
 
 class QuorumHint:
-    """By the last node that answered."""
+    """Remembers whether the last responding node had a leader, and how many nodes it could reach."""
 
     def __init__(self) -> None:
         self._has_leader = True
@@ -22,7 +22,9 @@ class QuorumHint:
         self._reachable = 1 + sum(peer.connected for peer in status.peers)
 
     def explain(self, error: LockdError, since: float) -> None:
-        """Has a call's error say that there is no leader, and why, if a node has said so since then."""
+        """Adds the number of reachable nodes to a call's error, if a node has reported no leader since the time
+        `since`.
+        """
         if self._has_leader or self._time < since or not isinstance(error, Unavailable | OutcomeUnknown):
             return
         what = "no quorum" if 2 * self._reachable <= self._members else "no leader yet"

@@ -1,6 +1,6 @@
-"""What becomes of calls where something fails: an attempt, a link, the time. engine.py has their way where all is well.
+"""Handles failed attempts, broken links and timeouts. `engine.py` has the path of a successful call.
 
-A link that broke gives its calls back; they go out again on the next one, under the same id, as further attempts.
+The calls on a broken link are sent again on the next link, with the same request ids.
 """
 
 import math
@@ -23,7 +23,7 @@ Done = Callable[[Operation], None]
 
 
 class Recovery(ABC):
-    """Of the engine, which says what its fields are."""
+    """A base class of the engine that retries or fails calls. The engine initializes the fields."""
 
     links: Links
     leases: LeaseRenewer
@@ -49,7 +49,7 @@ class Recovery(ABC):
     # ---- time
 
     def due(self, time: float) -> None:
-        """Does what is due: links and calls that ran out of time, renewals, losses."""
+        """Runs the timers that are due: link and call timeouts, renewals and lease expiries."""
         self._requests.give_up(time)
         self.links.refresh(time, may_open=not self.is_paused)
         for link in [link for link in self.links.all if link.due() <= time]:
@@ -79,7 +79,7 @@ class Recovery(ABC):
             return
         link = operation.link or self.links.current
         endpoint = operation.call.endpoint or (link.endpoint if link else "")
-        if time < operation.deadline:  # the attempt's time has run out, not the call's
+        if time < operation.deadline:  # only the attempt has timed out, not the call
             if operation.link is not None:
                 self._give_up(operation.link, operation.timeout_failure(endpoint, time), time)
             return
@@ -90,7 +90,7 @@ class Recovery(ABC):
             self._unanswered(operation, link, time)
 
     def _unanswered(self, operation: Operation, link: Link | None, time: float) -> None:
-        """A call ran out of time after it was sent. Its connection may be dead."""
+        """Checks the connection of a call that timed out after it was sent, and drops its link if it seems dead."""
         silence = self.links.unanswered(link, operation.call.endpoint, operation.sent, time)
         if link is not None and silence is not None:
             self._give_up(link, silence, time)
@@ -98,7 +98,9 @@ class Recovery(ABC):
     # ---- attempts and links
 
     def _failed(self, operation: Operation, failure: Failure, time: float) -> None:
-        """One attempt failed: by the node's word or, of a unary call, by the connection's end."""
+        """Retries or fails a call after a node rejected an attempt, or after the connection of a unary
+        attempt ended.
+        """
         link = operation.link
         operation.detach(time)
         if failure.code == "DEADLINE_EXCEEDED" and not failure.reason:
@@ -118,12 +120,12 @@ class Recovery(ABC):
             if link is not None and link is self.links.current:
                 self._requeue(self.links.fail_over(link, time), failure, time)
                 if failure.reason == NO_LEADER:
-                    self.links.ask_status(link, time)  # which other nodes it reaches
+                    self.links.ask_status(link, time)  # find out how many nodes it reaches
             self._retry(operation, time, self.links.route.not_before)
         self._dispatch(time)
 
     def _reconnect(self, operation: Operation, link: Link | None, failure: Failure, time: float) -> None:
-        """Sends a call to the same node by another connection, since the node asked for that."""
+        """Resends a call to the same node over a new connection, as the node requested."""
         if operation.call.endpoint:
             self._ask(operation, None, time)
             return
@@ -133,7 +135,7 @@ class Recovery(ABC):
         self._retry(operation, time, self.links.route.not_before)
 
     def _give_up(self, link: Link, failure: Failure, time: float) -> None:
-        """A link is of no use any more."""
+        """Drops a failed link, and retries or fails the calls that were on it."""
         was_current = link is self.links.current
         failure = self.links.credentials.classify(failure, link.credentials_version)
         self._requeue(self.links.on_failure(link, failure, time), failure, time)
@@ -142,7 +144,7 @@ class Recovery(ABC):
         self._dispatch(time)
 
     def _requeue(self, operations: Sequence[Operation], failure: Failure, time: float) -> None:
-        """Calls come back from a link that broke. Those that were not written to it were not carried out."""
+        """Retries or fails the calls from a dropped link. Those that were never written cannot have taken effect."""
         for operation in operations:
             was_sent = operation.key != 0
             operation.detach(time)
@@ -153,8 +155,9 @@ class Recovery(ABC):
                 self._retry(operation, time, 0.0)
 
     def _report_to_queue(self, failure: Failure, time: float) -> None:
-        """What waits for a link learns why there is none, or that a node rejects this client, or that none of them
-        can be reached at all.
+        """Records a link's failure in the calls that are waiting for a link.
+
+        Those calls fail now if the node rejected this client, or if no endpoint is usable.
         """
         unsent = replace(failure, sent=failure.is_refusal)
         is_hopeless = self.links.route.is_hopeless(time)
@@ -175,7 +178,7 @@ class Recovery(ABC):
             self._finish(operation, operation.attempt_log.exhausted(), time)
 
     def _undo(self, request: RequestId, time: float) -> None:
-        """Cancels a request, and goes on trying until a node has answered that."""
+        """Cancels a request in the background, and retries until a node has confirmed that."""
 
         def done(cancel: Operation) -> None:
             if request.client == self._requests.client and not isinstance(cancel.result, ClientClosed):

@@ -1,4 +1,4 @@
-"""The leases that a client looks after: renewals, and what is lost. Pure."""
+"""Renews a client's leases on schedule, and reports those that are lost."""
 
 import math
 from collections.abc import Callable
@@ -14,11 +14,15 @@ from lockd_client.errors import SessionLost
 
 Submit = Callable[[Call[Any], Callable[[Operation], None], float], Operation]
 
-CLEANUP_TIMEOUT_S = 300.0  # how long it is tried to tell a node that a lost session, or a forsaken hold, is to end
+CLEANUP_TIMEOUT_S = 300.0
+"""The client keeps trying for this long to close a lost session or to release an abandoned hold."""
 
 
 class LeaseSchedule:
-    """The leases that a client looks after, by when they are due. alarm: when the first is, or somewhat earlier."""
+    """A priority queue of leases, ordered by when each next needs attention.
+
+    `alarm` is never later than the time when the first lease is due.
+    """
 
     def __init__(self) -> None:
         self.alarm = math.inf
@@ -33,7 +37,7 @@ class LeaseSchedule:
         return len(self._leases)
 
     def keep(self, lease: Lease) -> None:
-        """Watches the lease, until it is forgotten. Call this again after the moment at which it is due has changed."""
+        """Adds or reschedules a lease. Call this again whenever the lease's due time has changed."""
         due = lease.due()
         if self._leases.get(lease) == due:
             return
@@ -55,7 +59,7 @@ class LeaseSchedule:
         return self.alarm
 
     def take_due(self, time: float) -> list[Lease]:
-        """The leases that are due. They are not watched any more, until keep() is called for them again."""
+        """Removes and returns the leases that are due. Call `keep()` to schedule them again."""
         found = []
         while self.next_due() <= time:
             lease = heappop(self._heap)[2]
@@ -64,20 +68,20 @@ class LeaseSchedule:
         return found
 
     def take_all(self) -> list[Lease]:
-        """They are not renewed or watched any more."""
+        """Removes and returns all leases, so that none is renewed any more."""
         leases, self._leases, self._heap = list(self._leases), {}, []
         return leases
 
 
 class LeaseRenewer(LeaseSchedule):
-    """submit: makes a call; its second argument is told of the end."""
+    """Renews the scheduled leases. `submit` starts a call, and takes a callback for its end."""
 
     def __init__(self, submit: Submit) -> None:
         super().__init__()
         self._submit = submit
 
     def lose(self, lease: Lease, time: float) -> None:
-        """A session that is lost is closed, so that nothing of it lives on."""
+        """Marks a lease as lost. A lost session is also closed, so that none of its holds survive in the cluster."""
         self.forget(lease)
         if not lease.is_lost:
             lease.lose()
@@ -85,7 +89,7 @@ class LeaseRenewer(LeaseSchedule):
                 self._in_background(calls.close_session(lease.session_id).issued_at(lease.opened), time)
 
     def process_due(self, time: float) -> None:
-        """Does what is due."""
+        """Renews, suspends or expires each lease that is due."""
         for lease in self.take_due(time):
             if lease.has_expired(time):
                 self.lose(lease, time)
@@ -113,7 +117,10 @@ class LeaseRenewer(LeaseSchedule):
         self._submit(lease.renewal(time), done, time)
 
     def _ended(self, lease: Lease, operation: Operation) -> None:
-        """The deadline is looked at before the answer is read."""
+        """Handles the end of a renewal call.
+
+        The deadline is checked first, so a late response cannot revive a lease.
+        """
         time, result = operation.ended, operation.result
         if lease.has_expired(time) or isinstance(result, SessionLost):
             self.lose(lease, time)

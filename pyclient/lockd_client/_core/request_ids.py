@@ -13,15 +13,19 @@ from lockd_client.proto import lockd_pb2
 from lockd_client.values import RequestId
 
 CLIENT_BYTES = 16
+"""The length of the random part that identifies a client in its request ids."""
 RANGES_MAX = 64
-NOT_AFTER_MS = 240_000  # from the last clock_ms seen to the last moment at which a new id is accepted
-GIVE_UP_S = 900.0  # an answer that nobody got for so long is not asked for any more
+"""The maximum number of ranges of answered requests that one message acknowledges."""
+NOT_AFTER_MS = 240_000
+"""A new request id expires this long after the last cluster time that the client saw."""
+GIVE_UP_S = 900.0
+"""A caller can ask for the outcome of an unanswered request for this long."""
 
 
 def write_id(
     message: Any, request: RequestId, answered_below: int = 0, answered: Iterable[tuple[int, int]] = ()
 ) -> None:
-    """Into the message's empty field `request`. answered_below, answered: only where the request has a client."""
+    """Writes a request id, and optionally the acknowledgements of answered requests, into `message.request`."""
     wire = message.request
     wire.not_after_ms = request.not_after_ms
     if request.id:
@@ -35,7 +39,7 @@ def write_id(
 
 
 def cancel(request: RequestId, timeout: float | None = None) -> Call[None]:
-    """The call that undoes the request of this id."""
+    """Returns the call that undoes the request with this id."""
     message = lockd_pb2.CancelRequest()
     try:
         write_id(message, request)
@@ -52,27 +56,27 @@ def cancel(request: RequestId, timeout: float | None = None) -> Call[None]:
 
 
 class RequestIds:
-    """The ids of one client's requests, and which of them have been answered.
+    """Issues one client's request ids, and tracks which of those requests have been answered.
 
-    The cluster keeps a record of each request so that a repeated one acts once. What the client says here as answered
-    is what lets those records go; a sequence that it names so is refused from then on.
+    The cluster keeps a record of each request, so that a retry takes effect only once. It drops the record when the
+    client acknowledges the answer, and rejects that sequence number from then on.
     """
 
     def __init__(self, client: bytes) -> None:
         self.client = client
         self._last = 0
         self._below = 1
-        self._firsts: list[int] = []  # ranges above _below, ascending, with a gap before each
+        self._firsts: list[int] = []  # answered ranges above _below, ascending and not adjacent
         self._lasts: list[int] = []
         self._doubtful: deque[tuple[float, int]] = deque()
 
     def new(self, clock_ms: int) -> RequestId:
-        """Sequences begin with 1. clock_ms: the last that the client saw."""
+        """Returns the next request id. `clock_ms` is the last cluster time that the client saw."""
         self._last += 1
         return RequestId(b"", clock_ms + NOT_AFTER_MS, self.client, self._last)
 
     def answered(self, sequence: int) -> None:
-        """Its answer has arrived, or nobody will ask for it again."""
+        """Marks a request as finished, because its response arrived or nobody will ask for it again."""
         if sequence == self._below and not self._firsts:
             self._below += 1
         elif sequence >= self._below:
@@ -102,15 +106,19 @@ class RequestIds:
             del self._firsts[0], self._lasts[0]
 
     def doubtful(self, sequence: int, time: float) -> None:
-        """Whoever asked may ask again for GIVE_UP_S; then it counts as answered."""
+        """Keeps a request with an unknown outcome open for GIVE_UP_S, so that its caller can retry it."""
         self._doubtful.append((time + GIVE_UP_S, sequence))
 
     def give_up(self, time: float) -> None:
+        """Marks as answered the requests whose outcome has been unknown for GIVE_UP_S."""
         while self._doubtful and self._doubtful[0][0] <= time:
             self.answered(self._doubtful.popleft()[1])
 
     def mark(self) -> tuple[int, tuple[tuple[int, int], ...]]:
-        """Below which sequence all are answered, and the lowest ranges above, both ends inclusive."""
+        """Returns the sequence number below which all requests are answered, and the lowest answered ranges above it.
+
+        Each range includes both of its ends.
+        """
         if not self._firsts:
             return self._below, ()
         return self._below, tuple(zip(self._firsts[:RANGES_MAX], self._lasts[:RANGES_MAX], strict=True))

@@ -1,8 +1,7 @@
-"""Which node to ask next, and what a failed attempt means. Pure: time and chance are arguments, nothing is sent here.
+"""Classifies failed attempts, and decides whether a call may be retried and which error it raises.
 
-An attempt that failed leaves one of two states behind: certainly nothing was done, or nobody knows. Whether the call
-may go out again depends on that and on the call (Repeat); what is raised in the end depends on whether any attempt
-left the second state.
+A failed attempt either certainly had no effect, or has an unknown outcome. Whether the call may be retried depends on
+that and on the kind of call (Repeat). The final error depends on whether any attempt had an unknown outcome.
 """
 
 import math
@@ -24,9 +23,12 @@ from lockd_client.errors import (
 )
 from lockd_client.values import RequestId
 
-ATTEMPT_S = 2.5  # a node that hangs costs this much of the timeout
-ATTEMPT_MIN_S = 0.1  # what is left of the timeout and less than this is not used: it would only leave doubt behind
-REFUSED_PAUSE_S = 2.0  # before what nobody waits for is asked again, where the caller was refused
+ATTEMPT_S = 2.5
+"""The time limit of one attempt, which is what a hanging node costs a call."""
+ATTEMPT_MIN_S = 0.1
+"""No attempt is made with less time than this, because it would probably end with an unknown outcome."""
+REFUSED_PAUSE_S = 2.0
+"""A background call that was rejected for its credentials or a limit is retried after this long."""
 
 CODES = dict(
     enumerate(
@@ -51,27 +53,37 @@ CODES = dict(
         )
     )
 )
-"""gRPC's codes by their numbers."""
+"""The name of each gRPC status code, by number."""
 
-WITHDRAWN = "WITHDRAWN"  # the reason of a wait that ended with its node, or with its call; nothing is held
-RECONNECT = "RECONNECT"  # the reason of a node that is to be asked again, by another connection
-NO_LEADER = "NO_LEADER"  # the reason of a node that reaches no leader
-MISMATCH = "CLUSTER_MISMATCH"  # the reason of a node that belongs to another cluster than the client
-_NO_EFFECT = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})  # by these a node says that nothing was done
+WITHDRAWN = "WITHDRAWN"  # the wait ended with its node or its call, and nothing is held
+RECONNECT = "RECONNECT"  # the node wants the call repeated over a new connection
+NO_LEADER = "NO_LEADER"  # the node cannot reach a leader
+MISMATCH = "CLUSTER_MISMATCH"  # the node belongs to another cluster than the client
+_NO_EFFECT = frozenset({NO_LEADER, "STOPPING", RECONNECT, MISMATCH})
+"""The reasons by which a node says that a call had no effect and may be retried."""
 
 
 class Repeat(Enum):
-    READ = auto()  # changes nothing
-    SAFE = auto()  # acts once however often it is sent: it carries an id, or is idempotent
-    ONCE = auto()  # sent again only where it certainly was not carried out
+    """The rule for when a call may be sent again."""
+
+    READ = auto()  # always, because it changes nothing
+    SAFE = auto()  # always, because it has a request id or is idempotent
+    ONCE = auto()  # only if the previous attempt certainly had no effect
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failure:
-    """code: gRPC's name for it. sent: False only where the call certainly never left this process. patience: seconds
-    after which the endpoint, if it goes on failing so, will not answer this client: 0 where it says at once that the
-    two do not fit together. spoilt: whether the connection is of no further use, whatever the node is. is_silence:
-    whether nothing at all came back by the connection, which may be dead while the node is well.
+    """Describes why one attempt or one connection failed.
+
+    Attributes:
+        endpoint: The node that was tried.
+        code: The name of the gRPC status code.
+        reason: The node's `lockd-reason`, if it sent one.
+        details: A message for people.
+        sent: False only if the call certainly never left this process.
+        patience: The seconds after which an endpoint that keeps failing in this way counts as permanently unusable.
+        is_unusable: Whether the channel must be discarded, whatever the state of the node.
+        is_unresponsive: Whether nothing at all arrived on the connection, which may be dead although the node is up.
     """
 
     endpoint: str
@@ -85,21 +97,21 @@ class Failure:
 
     @property
     def from_node(self) -> bool:
-        """False where the connection broke, or time ran out, before the node said anything."""
+        """Whether the node itself reported the failure, as opposed to a broken connection or a timeout."""
         return bool(self.reason) or self.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED")
 
     @property
     def is_refusal(self) -> bool:
-        """Whether the node would refuse the same call again."""
+        """Whether the node rejected the call and would reject an immediate retry too."""
         return _verdict(self) is _Verdict.REFUSED
 
     @property
     def may_clear_up(self) -> bool:
-        """Whether a refusal may end by itself: that of a limit, or of credentials. Who can wait asks again."""
+        """Whether this is a rejection for a limit or for credentials, so that a later retry may succeed."""
         return self.is_refusal and self.code in ("RESOURCE_EXHAUSTED", "UNAUTHENTICATED", "PERMISSION_DENIED")
 
     def for_calls_in_flight(self) -> "Failure":
-        """Of the calls that were in flight on a stream when it ended so, or was left."""
+        """Returns the failure of the calls that were in flight when their stream ended with this failure."""
         details = f"{self.reason or self.code}: {self.details}"
         return Failure(endpoint=self.endpoint, code="CANCELLED", details=details)
 
@@ -109,10 +121,10 @@ class Failure:
 
 
 class _Verdict(Enum):
-    NO_EFFECT = auto()  # nothing was done; ask again
-    UNKNOWN = auto()  # it may have been done; asking again may tell
-    REFUSED = auto()  # nothing was done; asking again gives the same
-    BROKEN = auto()  # it may have been done; asking again gives the same
+    NO_EFFECT = auto()  # it had no effect, and a retry may succeed
+    UNKNOWN = auto()  # it may have taken effect, and a retry may reveal that
+    REFUSED = auto()  # it had no effect, and a retry would fail too
+    BROKEN = auto()  # it may have taken effect, and a retry would fail too
 
 
 _KINDS: dict[str, type[LockdError]] = {
@@ -129,7 +141,7 @@ _REASONS: dict[str, type[LockdError]] = {
 }
 
 _FINAL = frozenset({*_REASONS, WITHDRAWN, "CANCELLED", "INVALID_ARGUMENT", "ID_REUSED", "QUOTA_REACHED"})
-"""Reasons that say, whatever the attempts before did, that this request holds nothing and never will."""
+"""The reasons which prove that a request holds nothing and never will, whatever its earlier attempts did."""
 
 
 def _verdict(failure: Failure) -> _Verdict:
@@ -141,7 +153,7 @@ def _verdict(failure: Failure) -> _Verdict:
         return _Verdict.REFUSED
     match failure.code:
         case "UNAVAILABLE" | "ABORTED":
-            # A node gives a reason; without one, gRPC itself says that a connection broke.
+            # A node always gives a reason. Without one, gRPC is reporting a broken connection.
             return _Verdict.NO_EFFECT if failure.reason in _NO_EFFECT else _Verdict.UNKNOWN
         case "DEADLINE_EXCEEDED" | "CANCELLED":
             return _Verdict.UNKNOWN
@@ -152,10 +164,13 @@ def _verdict(failure: Failure) -> _Verdict:
 
 
 class AttemptLog:
-    """Whether a call may have been carried out, as its failed attempts tell."""
+    """Records the failed attempts of one call, to tell whether the call may have taken effect.
+
+    `request` is the id to attach to OutcomeUnknown. Pass `in_doubt` if an earlier call with that id may have taken
+    effect.
+    """
 
     def __init__(self, repeat: Repeat, *, request: RequestId | None = None, in_doubt: bool = False) -> None:
-        """request: what OutcomeUnknown is to carry. in_doubt: a call before this one may have carried it out."""
         self.request = request
         self.in_doubt = in_doubt
         self._repeat = repeat
@@ -167,7 +182,7 @@ class AttemptLog:
         return self._last is None
 
     def failed(self, failure: Failure) -> LockdError | None:
-        """What to raise now; None to go on."""
+        """Records a failed attempt. Returns the error to raise, or None if the call may be retried."""
         self._last = failure
         if failure.endpoint not in self._tried:
             self._tried.append(failure.endpoint)
@@ -183,7 +198,7 @@ class AttemptLog:
         return None
 
     def exhausted(self) -> LockdError:
-        """What to raise when the time, or the nodes, have run out."""
+        """Returns the error to raise when there is no time or no endpoint left for another attempt."""
         if self.in_doubt:
             return self._outcome_unknown()
         reason = self._last.reason if self._last else ""
@@ -191,7 +206,7 @@ class AttemptLog:
 
     def _refusal(self, failure: Failure) -> LockdError:
         is_final = failure.reason in _FINAL or failure.code == "INVALID_ARGUMENT"
-        if self.in_doubt and not is_final:  # an attempt before may have been carried out all the same
+        if self.in_doubt and not is_final:  # an earlier attempt may still have taken effect
             return self._outcome_unknown()
         return self._error(_REASONS.get(failure.reason) or _KINDS.get(failure.code, CallFailed), failure)
 

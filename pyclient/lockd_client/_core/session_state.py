@@ -1,4 +1,4 @@
-"""What a session does, and what it has in common with a hold (holding.py): a lease that tells what becomes of it."""
+"""Implements sessions, and the lease callbacks that sessions and locks have in common."""
 
 import weakref
 from collections.abc import Callable
@@ -15,26 +15,28 @@ from lockd_client.clock import now
 from lockd_client.errors import LockdError, SessionLost
 from lockd_client.values import State
 
-RENEWALS_MAX = 3  # of a lease that is too short to be reported
+RENEWALS_MAX = 3
+"""The maximum number of immediate renewals of a new lease that is too short to hand to the caller."""
 
 
 class Driver(Protocol):
-    """What a flow needs from the transport that runs it."""
+    """The interface that locks and sessions need from a transport."""
 
     def inside(self) -> AbstractContextManager[Engine]:
-        """The engine. Nothing may be awaited in the block."""
+        """Returns a context manager that locks and yields the engine. The block must not wait or await."""
 
     def fire(self, callback: Callable[[], object]) -> None:
-        """Has `callback` called soon, outside the block of inside() in which this is called."""
+        """Schedules `callback` to run soon, after the engine has been unlocked."""
 
 
 class LeaseOwner:
-    """A lease that tells what becomes of it: where it is lost once `signal`, at once, and then each callback,
-    elsewhere.
+    """A base class of locks and sessions that reports the state changes of their lease.
+
+    When the lease is lost, `signal` is called immediately, and the user's callbacks are scheduled. `signal` must not
+    block. Its argument says whether the lease belongs to the parent of this forked process.
     """
 
     def __init__(self, driver: Driver, signal: Callable[[bool], object]) -> None:
-        """signal: must not block. Its argument: whether it is another process's lease (forks)."""
         self.driver = driver
         self._signal = signal
         self._callbacks: tuple[Callable[[], object], ...] = ()
@@ -52,12 +54,12 @@ class LeaseOwner:
             self._observers += (callback,)
 
     def in_background(self, call: Call[Any]) -> None:
-        """In the background, until a node has answered it."""
+        """Starts a call that nobody waits for, and that is retried in the background."""
         with self.driver.inside() as engine:
             engine.background(call, now())
 
     def on_lease_state(self, lease: Lease, state: State) -> None:
-        """The lease has a new state. To be called inside()."""
+        """Schedules the user's callbacks for a new state of the lease. The engine must be locked."""
         if state is State.LOST:
             self._was_lost = True
             self._signal(lease.is_inherited)
@@ -71,7 +73,11 @@ class LeaseOwner:
 
 
 class SessionState(LeaseOwner):
-    """A session of this client's. Its lease is looked after until it is closed or lost."""
+    """The state of one session, whose lease is renewed until the session is closed or lost.
+
+    `is_managed` marks a session that the client opened for re-entrant locks. Those locks are unrelated, so each is
+    released when its own object is garbage-collected.
+    """
 
     def __init__(
         self,
@@ -82,7 +88,6 @@ class SessionState(LeaseOwner):
         *,
         is_managed: bool = False,
     ) -> None:
-        """is_the_clients: not a user's. Its locks know nothing of each other; each ends with its own object."""
         super().__init__(driver, signal)
         self.ttl = ttl
         self.is_managed = is_managed
@@ -104,13 +109,13 @@ class SessionState(LeaseOwner):
             engine.leases.keep(lease)
 
     def get(self) -> Flow["SessionState"]:
-        """Itself. Raises SessionLost."""
+        """Returns this session as a flow without calls, or raises SessionLost if it has ended."""
         yield from ()
         self.require_open()
         return self
 
     def require_open(self) -> Lease:
-        """Raises SessionLost."""
+        """Returns the session's lease, or raises SessionLost if the session has ended."""
         lease = self.lease
         if lease is None or self.is_closed or lease.has_expired(now()):
             raise SessionLost("It was closed." if self.is_closed else "")
@@ -123,7 +128,10 @@ class SessionState(LeaseOwner):
         return None if self.lease is None or self.is_closed else self.lease.state(now())
 
     def abandon(self) -> None:
-        """The session's object is gone, so it ends with its ttl. Any thread may call this at any moment."""
+        """Stops renewing the session, because its object was garbage-collected.
+
+        Any thread may call this at any moment.
+        """
         if self.lease is not None:
             self.lease.renews = False
 
@@ -145,7 +153,7 @@ class SessionState(LeaseOwner):
 
 
 class ManagedSessions:
-    """A client's own sessions, one for each ttl, opened when they are first needed."""
+    """Holds the sessions that a client opens on demand for its re-entrant locks, one for each TTL."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -162,12 +170,12 @@ class ManagedSessions:
             session = self._open_session(ttl)
             if session is None:
                 self._sessions[ttl] = session = opened
-            else:  # another thread was quicker
+            else:  # another thread opened one first
                 self._end(engine, opened)
         return session
 
     def close(self) -> None:
-        """Closes them in the background."""
+        """Closes all managed sessions in the background."""
         with self._driver.inside() as engine:
             for session in self._sessions.values():
                 self._end(engine, session)
@@ -186,8 +194,10 @@ class ManagedSessions:
 
 
 def renew_if_short(lease: Lease) -> Flow[bool]:
-    """Renews a lease that is too short to be reported, as after a long wait: the margin grows with the wait. Nobody
-    was told of it yet, so that a deadline that has passed is no loss. False where the hold has ended.
+    """Renews a new lease that has too little time left to hand to the caller. Returns False if the hold has ended.
+
+    This happens after a long wait, because the safety margin grows with the wait. No caller has seen the lease yet, so
+    an expired deadline does not count as a loss.
     """
     for _ in range(RENEWALS_MAX):
         if not lease.is_expiring(now()):
@@ -201,10 +211,10 @@ def renew_if_short(lease: Lease) -> Flow[bool]:
 
 
 def _abandon_all(sessions: dict[float, SessionState]) -> None:
-    """The client and all the objects that it made are gone: its sessions end with their ttl."""
+    """Stops renewing the managed sessions of a client that was garbage-collected, so that they expire."""
     for session in list(sessions.values()):
         session.abandon()
 
 
 def _no_signal(_is_inherited: bool) -> None:
-    """The signal of a client's own session. Only the locks in that session need to know, and they watch it."""
+    """Ignores the loss of a managed session. The locks in that session listen to its lease themselves."""

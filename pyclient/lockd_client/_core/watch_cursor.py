@@ -1,4 +1,4 @@
-"""Following events through lost connections and other nodes. Pure: time is an argument."""
+"""Tracks the position of a watch, so that it can resume on another node without gaps or duplicates."""
 
 import math
 from dataclasses import replace
@@ -12,11 +12,11 @@ from lockd_client.proto import lockd_pb2
 from lockd_client.values import Event
 
 SILENCE_S = 5.0
-"""A watch moves on after this long without a message. A node that works sends one every 2 s."""
+"""A watch switches to another node after this long without a message. A working node sends one every 2 s."""
 
 
 def as_lost_connection(failure: Failure) -> Failure:
-    """Return the failure as UNAVAILABLE if it means that something between client and node has reset the stream.
+    """Returns the failure as UNAVAILABLE if it means that a proxy between the client and the node reset the stream.
 
     gRPC reports a proxy's reset as INTERNAL, UNKNOWN or CANCELLED. A node's own errors always carry a reason. This is
     only for streams that are safe to open again.
@@ -26,10 +26,13 @@ def as_lost_connection(failure: Failure) -> Failure:
 
 
 class WatchCursor:
-    """from_revision 0: from the first answer on; what happens while no node answers before that is not seen."""
+    """The state of one watch: the next revision to request, and the node to request it from.
+
+    If `from_revision` is 0, the watch starts at the first response, and misses the events before it. The watch fails
+    `timeout` seconds after its last working connection broke.
+    """
 
     def __init__(self, prefix: str, from_revision: int, route: EndpointPicker, timeout: float, time: float) -> None:
-        """timeout: seconds after which it fails, counted from when the last connection that worked broke."""
         self.route = route
         self._prefix = prefix
         self._next = from_revision
@@ -39,7 +42,7 @@ class WatchCursor:
         self._attempt_log = AttemptLog(Repeat.READ)
 
     def request(self) -> lockd_pb2.WatchRequest:
-        """Raises ValueError for text that is not UTF-8."""
+        """Returns the request that starts or resumes the watch. Raises InvalidArgument for an invalid argument."""
         return build(lockd_pb2.WatchRequest, prefix=self._prefix, from_revision=self._next, progress=True)
 
     def silence_limit(self) -> float:
@@ -55,7 +58,7 @@ class WatchCursor:
         self.route.failed(endpoint, time)
 
     def new_events(self, response: lockd_pb2.WatchResponse, endpoint: str) -> list[Event]:
-        """The events that are new."""
+        """Advances past a response, and returns those of its events that have not been seen before."""
         self.route.succeeded(endpoint)
         self._is_connected, self._expects_progress = True, response.progress
         self._attempt_log = AttemptLog(Repeat.READ)
@@ -65,8 +68,9 @@ class WatchCursor:
         return events
 
     def failed(self, failure: Failure, time: float) -> LockdError | None:
-        """The connection broke, or there was none. Returns what to raise; None: ask route.endpoint, not before
-        route.not_before.
+        """Records a failed connection, and returns the error to raise.
+
+        None means that the caller should connect to `route.endpoint`, no earlier than `route.not_before`.
         """
         if self._is_connected:
             self._is_connected, self._without_since = False, time

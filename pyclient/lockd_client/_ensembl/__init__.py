@@ -1,1 +1,1 @@
-"""Code that the clients of Ensembl's services share."""
+"""This package has the code behind the clients of Ensembl's services: resource locks, handovers and events."""

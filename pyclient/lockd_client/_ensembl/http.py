@@ -1,7 +1,7 @@
-"""Calls of a service over HTTP, for the clients of handovers and events. Needs the standard library alone.
+"""Calls the handover and event services over HTTP, using only the standard library.
 
-Whatever is asked may be asked again: what changes something carries an id, by which it acts once. So a call that gets
-no answer is repeated until its time is over.
+Every call is safe to repeat, because requests that change something carry an id. So a call that gets no response is
+retried until its timeout.
 """
 
 import http.client
@@ -26,10 +26,13 @@ from lockd_client._rpc.arguments import seconds
 from lockd_client.errors import InvalidArgument, LimitReached, LockdError, PermissionDenied, Unauthenticated
 
 TIMEOUT_S = 30.0
-TRIES = 3  # at least so many fit into the time-out, each with a third of it
-PAUSE_S = 0.2  # before the second attempt; twice as long before each further one
+TRIES = 3
+"""By default, at least this many attempts fit into the timeout."""
+PAUSE_S = 0.2
+"""The backoff before the second attempt, which doubles for each further one."""
 PAUSE_MAX_S = 5.0
-REASON_MAX = 1000  # characters of what a service says
+REASON_MAX = 1000
+"""The maximum number of characters that an exception quotes from the service's error message."""
 
 _TRANSIENT = frozenset({429, 502, 503, 504})
 
@@ -74,7 +77,7 @@ class NoAnswer(ServiceError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Who we are to a service, as LockdClient takes it: each comes from the environment or client.toml if not given."""
+    """The credentials for a service. As with LockdClient, omitted ones come from the environment or client.toml."""
 
     token: str | None = None
     token_file: str | os.PathLike[str] | None = None
@@ -85,10 +88,13 @@ class Access:
 
 
 class Service:
-    """Thread-safe; keeps no connections."""
+    """A JSON client for one HTTP service. It is thread-safe, and keeps no connections open.
+
+    At least `attempts` attempts fit into `timeout`. Failed calls raise LockdError, and the constructor raises
+    InvalidArgument for an invalid setting.
+    """
 
     def __init__(self, uri: str, timeout: float | timedelta, access: Access, *, attempts: int = TRIES) -> None:
-        """At least `attempts` attempts fit into the timeout. Raises InvalidArgument."""
         self._attempts = attempts
         self.uri = _checked_uri(uri)
         self._timeout = seconds(timeout, "timeout", allow_zero=False)
@@ -98,7 +104,7 @@ class Service:
         paths: dict[str, Any] = {name: _path(getattr(access, name)) for name in ("token_file", "cacert", "cert", "key")}
         given = Given(host="localhost", token=access.token, insecure=access.insecure, **paths)
         settings = resolve(given, os.environ)
-        if parts.scheme == "http":  # nothing is encrypted, whatever is set for lockd itself
+        if parts.scheme == "http":  # ignore the TLS settings, which may be meant for lockd itself
             settings = replace(settings, cacert=None, cert=None, key=None)
         endpoint = f"{parts.hostname}:{parts.port or 80}"
         self._is_local = is_loopback(endpoint)
@@ -110,15 +116,14 @@ class Service:
             )
 
     def get(self, *path: str, **query: str | None) -> Any:
-        """Raises LockdError."""
         return self._ask("GET", path, query, None)
 
     def post(self, *path: str, body: Mapping[str, Any], **query: str | None) -> Any:
-        """The body or the query has an id. Raises LockdError."""
+        """Sends a POST request. The body or the query must have an id, so that a retry takes effect only once."""
         return self._ask("POST", path, query, json.dumps(body).encode())
 
     def delete(self, *path: str, **query: str | None) -> Any:
-        """None: an earlier attempt of this call has done it, and its answer was lost. Raises LockdError."""
+        """Sends a DELETE request. Returns None if a retry finds that an earlier attempt has already succeeded."""
         return self._ask("DELETE", path, query, None)
 
     def _ask(self, method: str, path: tuple[str, ...], query: Mapping[str, str | None], body: bytes | None) -> Any:
@@ -151,7 +156,7 @@ class Service:
             pause = min(pause * 2, PAUSE_MAX_S)
 
     def _attempt(self, method: str, url: str, body: bytes | None, timeout: float) -> Any:
-        """Raises HTTPError, OSError, HTTPException, ServiceError."""
+        """Sends one request and parses its JSON response. Network and HTTP errors are left to the caller."""
         self._credentials.look()
         headers = {
             "Accept": "application/json",
@@ -161,7 +166,7 @@ class Service:
             headers["Content-Type"] = "application/json"
         handlers: list[Any] = [_NoRedirects]
         if self._is_local:
-            handlers.append(urllib.request.ProxyHandler({}))  # what stays on this machine needs none
+            handlers.append(urllib.request.ProxyHandler({}))  # a local service needs no proxy
         if url.startswith("https:"):
             handlers.append(urllib.request.HTTPSHandler(context=self._context()))
         request = urllib.request.Request(url, body, headers, method=method)  # noqa: S310 - http or https: _checked_uri
@@ -181,14 +186,14 @@ class Service:
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Elsewhere the token would be a stranger's."""
+    """Disables redirects, which could send the access token to another host."""
 
     def redirect_request(self, *_arguments: Any) -> None:
         return None
 
 
 def _checked_uri(uri: object) -> str:
-    """With a slash at the end."""
+    """Validates the base URI of a service, and returns it with a trailing slash."""
     form = "it must have the form http://HOST:PORT/ or https://HOST:PORT/"
     if not isinstance(uri, str):
         raise InvalidArgument(f"uri is not a string; {form}")
@@ -209,7 +214,7 @@ def _path(value: str | os.PathLike[str] | None) -> str | None:
 
 
 def _failure(error: urllib.error.HTTPError) -> LockdError:
-    """By its status, with what the service said."""
+    """Converts an HTTP error to the exception for its status, with the service's message."""
     text = _error_text(error)
     refusals: dict[int, Callable[[str], LockdError]] = {
         400: NotTaken,

@@ -1,6 +1,7 @@
-"""Ensembl's resource locks as flows (holding.py): what ResourceLocker does, and a node's REST of the same service.
+"""Implements Ensembl's resource locks as flows, for both ResourceLocker and a node's Ensembl-compatible REST API.
 
-Nothing here opens a connection. The docstrings of ResourceLocker's methods say what each flow does.
+A flow is a generator that yields calls, so nothing here opens a connection. The methods of ResourceLocker document the
+behaviour.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -22,10 +23,14 @@ CLIENT_NAME_MAX = 64  # characters
 RESOURCE_URI_MAX = 512  # bytes of UTF-8
 TOKEN_MAX = 2**53 - 1
 ID_MAX = 2**64 - 1
-CREATED = "resource_lock_created"  # in a hold's metadata: when it was asked for
-SHOWN_MAX = 3  # of the locks that are in the way
-LOOKUPS_MAX = 16  # names whose ids are asked for one by one; for more of them the registry is read
-LOCKS_PER_RESOURCE_MAX = 1000  # locks of one resource that are listed
+CREATED = "resource_lock_created"
+"""The metadata key under which a hold records when it was requested."""
+SHOWN_MAX = 3
+"""The maximum number of conflicting locks that an error message lists."""
+LOOKUPS_MAX = 16
+"""Up to this many ids are looked up one by one. For more names, the whole registry is read."""
+LOCKS_PER_RESOURCE_MAX = 1000
+"""The maximum number of locks that are listed for one resource."""
 
 MODES = {"read": Mode.SHARED, "write": Mode.EXCLUSIVE}
 _TYPES = {mode: lock_type for lock_type, mode in MODES.items()}
@@ -33,17 +38,18 @@ _DOING = {"read": "for reading", "write": "for writing"}
 
 
 class LockException(Exception):
-    """The resource is locked by somebody else, or what is to be deleted is locked. Nothing was changed."""
+    """The resource is locked, or the client or resource to delete has active locks. Nothing was changed."""
 
 
 class Missing(ValueError):
-    """There is nothing with this id or name."""
+    """No lock, client or resource has the requested id or name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """What takes locks: an application, a process or a person. client_id 0: the owner of a hold that was taken
-    otherwise, and that has no id.
+    """An application, process or person that takes resource locks.
+
+    `client_id` is 0 for the unregistered owner of a lock that was taken through another API.
     """
 
     client_id: int
@@ -58,7 +64,7 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """What is locked, such as a database or a file. resource_id 0: as of a Client."""
+    """Something that can be locked, such as a database or a file. `resource_id` is 0 if it is not registered."""
 
     resource_id: int
     uri: str
@@ -72,9 +78,10 @@ class Resource:
 
 @dataclass(frozen=True, slots=True)
 class ResourceLock:
-    """A lock that a client holds. lock_type: 'read' or 'write'. created: in UTC, without a time zone.
+    """A lock that a client holds on a resource.
 
-    resource_lock_id is the hold's fencing token: below 2^53, and greater than that of every lock taken before it.
+    `lock_type` is 'read' or 'write', and `created` is a naive datetime in UTC. `resource_lock_id` is the fencing token,
+    which is below 2^53 and greater than that of every earlier lock.
     """
 
     resource_lock_id: int
@@ -113,9 +120,10 @@ class ResourceLock:
 def locking(
     client_name: object, resource_uri: object, lock_type: object, roll_back: Callable[[int], None]
 ) -> "Flow[ResourceLock]":
-    """give_back: is given the token of a lock whose id its caller will not get.
+    """Takes a resource lock without waiting, and then registers its client and its resource.
 
-    Registers once the lock is held: from then on nobody can delete the client or the resource.
+    Registration comes second because nobody can delete either entry once the lock is held. If it fails, `roll_back` is
+    called with the fencing token, and must release the lock.
     """
     if not isinstance(lock_type, str) or lock_type not in MODES:
         raise ValueError(f"Unsupported lock_type: {lock_type!r}; it must be 'read' or 'write'")
@@ -130,7 +138,7 @@ def locking(
     try:
         client_id = yield registry.register(Kind.CLIENT, client_name)
         resource_id = yield registry.register(Kind.RESOURCE, resource_uri)
-    except BaseException:  # Ctrl-C, too: nobody has its id, to unlock it by
+    except BaseException:  # includes Ctrl-C: the caller will never get the id to unlock it with
         roll_back(answer.token)
         raise
     client, resource = Client(client_id, client_name), Resource(resource_id, resource_uri)
@@ -138,7 +146,7 @@ def locking(
 
 
 def unlocking(lock_id: int) -> "Flow[None]":
-    """Raises Missing and LockException."""
+    """Releases a resource lock. Raises Missing if it does not exist, or LockException if another identity holds it."""
     if 0 < lock_id <= TOKEN_MAX:
         answer: UnlockAnswer = yield calls.unlock(lock_id)
         if answer.released:
@@ -160,7 +168,7 @@ def locks_of(client_name: str | None, resource_uri: str | None, lock_type: objec
         return []
     try:
         held = yield from _held(client_name, resource_uri, mode)
-    except InvalidArgument:  # nothing has such a name
+    except InvalidArgument:  # no lock can have an invalid name
         return []
     wanted = {"owner": client_name, "name": resource_uri, "mode": mode}
     found = [each for each in held if all(value in (None, getattr(each, key)) for key, value in wanted.items())]
@@ -168,7 +176,7 @@ def locks_of(client_name: str | None, resource_uri: str | None, lock_type: objec
 
 
 def _held(client_name: str | None, resource_uri: str | None, mode: Mode | None) -> "Flow[list[Holder]]":
-    """At least those that are asked for."""
+    """Fetches the holds that may match the filters. The caller must still filter the result."""
     if resource_uri is not None:
         return list((yield calls.get(resource_uri, LOCKS_PER_RESOURCE_MAX)).holders)
     found: list[Holder] = []
@@ -197,7 +205,7 @@ def _locks(held: Collection[Holder]) -> "Flow[list[ResourceLock]]":
 
 
 def _ids(kind: Kind, names: Collection[str]) -> "Flow[Mapping[str, int]]":
-    """Of those that have one."""
+    """Returns the registry id of each of the names that is registered."""
     if len(names) > LOOKUPS_MAX:
         return {entry.name: entry.id for entry in (yield from entries(kind))}
     ids: dict[str, int] = {}
@@ -212,7 +220,10 @@ def _ids(kind: Kind, names: Collection[str]) -> "Flow[Mapping[str, int]]":
 
 
 def entry_of(kind: Kind, name: str) -> "Flow[Entry]":
-    """The one of this name, which is made if there is none. Looks first: that takes no right to change anything."""
+    """Returns the registry entry for a name, and creates it if necessary.
+
+    It looks the name up first, so that finding an existing entry needs no write permission.
+    """
     entry = yield registry.find(kind, name=name)
     return entry or Entry((yield registry.register(kind, name)), name)
 
@@ -222,7 +233,7 @@ def entry_by_id(kind: Kind, id: int) -> "Flow[Entry | None]":
 
 
 def entries(kind: Kind) -> "Flow[list[Entry]]":
-    """In the order of their ids."""
+    """Returns all registry entries of one kind, sorted by id."""
     found: list[Entry] = []
     after = 0
     while True:
@@ -233,9 +244,10 @@ def entries(kind: Kind) -> "Flow[list[Entry]]":
 
 
 def deleting(kind: Kind, which: int | str) -> "Flow[None]":
-    """Looks first: what is gone when it is to be removed was removed by an attempt whose answer was lost.
+    """Deletes a registry entry by id or name. Raises Missing if there is none, or LockException if it is in use.
 
-    which: an id or a name. Raises Missing and LockException.
+    It looks the entry up first. If the entry is then missing at removal, an attempt whose response was lost has removed
+    it.
     """
     if isinstance(which, str):
         entry = (yield registry.find(kind, name=which)) if which else None
@@ -247,16 +259,16 @@ def deleting(kind: Kind, which: int | str) -> "Flow[None]":
         raise LockException(f"{kind.capitalize()} {entry.name} has active locks")
 
 
-# ---- what is given, and what is said
+# ---- validation and messages
 
 
 def client_name_of(what: str, value: object) -> str:
-    """Raises ValueError. what: as messages call it."""
+    """Returns a valid client name, or raises ValueError with a message that calls the argument `what`."""
     return _checked(what, value, len, CLIENT_NAME_MAX, "characters")
 
 
 def resource_uri_of(what: str, value: object) -> str:
-    """As client_name_of."""
+    """Returns a valid resource URI, or raises ValueError with a message that calls the argument `what`."""
     return _checked(what, value, _size, RESOURCE_URI_MAX, "bytes")
 
 
@@ -265,7 +277,7 @@ def _size(text: str) -> int:
 
 
 def _checked(what: str, text: object, size_of: Callable[[str], int], most: int, unit: str) -> str:
-    """Control characters are a node's to refuse."""
+    """Checks the type and length of a name. The node checks for control characters."""
     if not isinstance(text, str):
         raise ValueError(f"{what} must be a string of 1 to {most} {unit}, not {text!r}")
     if not 1 <= size_of(text) <= most:
@@ -278,7 +290,7 @@ def _utc_now() -> datetime:
 
 
 def _created(holder: Holder) -> datetime:
-    """Of a hold that was taken otherwise, as far as its age tells."""
+    """Returns when a hold was requested. For a hold taken through another API, this is estimated from its age."""
     try:
         created = datetime.fromisoformat(holder.metadata.get(CREATED, ""))
     except ValueError:

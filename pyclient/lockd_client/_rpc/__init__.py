@@ -1,1 +1,1 @@
-"""Describes the gRPC calls, and converts between their messages and the client's values."""
+"""This package describes the gRPC calls, and converts between their messages and the client's values."""

@@ -13,9 +13,10 @@ from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role
 
-SECRET_PREFIX = "lockd_"  # noqa: S105  # so that programs that look for lost secrets can know them
+SECRET_PREFIX = "lockd_"  # noqa: S105  # lets secret scanners recognize lockd's tokens
 SECRET_BYTES = 32
 PAGE = 100
+"""The number of access tokens that one request lists."""
 
 
 def create_token(
@@ -25,7 +26,7 @@ def create_token(
     secret: str | None,
     request: RequestId | None,
 ) -> Call[NewToken]:
-    """Raises InvalidArgument."""
+    """Returns the call that creates an access token. The secret is generated here, and only its hash is sent."""
     if isinstance(prefixes, str):
         raise InvalidArgument(f"prefixes must be a list, as in prefixes=[{prefixes!r}]")
     if not isinstance(prefixes, Iterable):
@@ -53,7 +54,10 @@ def create_token(
 
 
 def list_tokens(after: int) -> Call[tuple[list[AccessToken], int]]:
-    """Tokens, and what the next page is after; 0: these were the last."""
+    """Returns the call for one page of access tokens.
+
+    Its result includes the next value of `after`, or 0 at the end.
+    """
     return Call(
         method=methods.LIST_TOKENS,
         message=lockd_pb2.ListTokensRequest(after=after, limit=PAGE),
@@ -63,7 +67,6 @@ def list_tokens(after: int) -> Call[tuple[list[AccessToken], int]]:
 
 
 def revoke_token(id: int) -> Call[bool]:
-    """Raises InvalidArgument."""
     message = build(lockd_pb2.RevokeTokenRequest, token_id=id)
     return Call(
         method=methods.REVOKE_TOKEN,
@@ -87,7 +90,6 @@ def change_member(node_id: int, *, lets_in: bool, endpoint: str = "") -> Call[Me
 
 
 def set_quota(prefix: str, identity: str, holds: int | None, waiters: int | None, sessions: int | None) -> Call[Quota]:
-    """Raises InvalidArgument."""
     message = build(
         lockd_pb2.SetQuotaRequest, prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions
     )
@@ -110,7 +112,6 @@ def list_quotas() -> Call[tuple[Quota, ...]]:
 
 
 def remove_quota(prefix: str, identity: str) -> Call[bool]:
-    """Raises InvalidArgument."""
     message = build(lockd_pb2.RemoveQuotaRequest, prefix=prefix, identity=identity)
     return Call(
         method=methods.REMOVE_QUOTA,

@@ -1,4 +1,4 @@
-"""What a client asks for, as values: the request, how it may be repeated, and what its answer means. Pure."""
+"""Describes calls as values: the request message, when it may be retried, and how to decode its response."""
 
 import getpass
 import math
@@ -31,25 +31,36 @@ from lockd_client.values import (
     UnlockAnswer,
 )
 
-PAGE = 1000  # the least that a node may be configured to allow
+PAGE = 1000
+"""The page size for listings, which is the lowest limit that a node can be configured with."""
 
 T = TypeVar("T")
 
 
 class OnAbandon(Enum):
-    """What becomes of a call whose caller does not wait for it any more."""
+    """The action to take when a caller stops waiting for a call, for example after Ctrl-C or a cancellation."""
 
     DROP = auto()
-    FINISH = auto()  # it goes on in the background until it is answered
-    CANCEL = auto()  # it is undone, in the background until that is answered
+    FINISH = auto()  # complete the call in the background
+    CANCEL = auto()  # undo the call in the background
 
 
 @dataclass(slots=True, eq=False)
 class Call(Generic[T]):
-    """message: without id and attempt, which belong to each attempt; it is the call's own. decode: of the answer, and
-    of when the attempt that it answers was sent. wait: seconds that a Lock may be queued. timeout: seconds without an
-    answer after which it fails; None: the client's. endpoint: where one attempt is made, and no other. issued: when the
-    client asked for the token or session that the call names; see issued_at().
+    """A call to the cluster that the engine can send and retry.
+
+    Attributes:
+        method: The gRPC method.
+        message: The request, without the request id and the attempt number, which each attempt adds to a copy.
+        decode: Converts the response, given the time at which the answered attempt was sent.
+        repeat: When the call may be retried.
+        identified: Whether the call needs a request id.
+        request: The id of an earlier call to reuse.
+        wait: How many seconds a Lock call may wait in the queue.
+        timeout: How many seconds the call may go unanswered, or None for the client's default.
+        on_abandon: What to do if the caller stops waiting.
+        endpoint: If set, the call is sent only to this node, without failover.
+        issued: When the client requested the token or session that the call refers to. See `issued_at()`.
     """
 
     method: Method[Any, Any]
@@ -65,27 +76,28 @@ class Call(Generic[T]):
     issued: float = math.inf
 
     def issued_at(self, time: float) -> "Call[T]":
-        """Note when the token or session in this call was asked for, and return the call.
+        """Records when the token or session in this call was requested, and returns the call.
 
-        A new cluster hands out the same numbers again. So the call is not sent if the client has started afresh since.
+        A new cluster reuses the same numbers. So the call is not sent if the client has switched to a new cluster since
+        then.
         """
         self.issued = time
         return self
 
 
 Flow = Generator[Call[Any], Any, T]
-"""Calls that depend on each other. It yields each, is sent what it answers, and returns the outcome."""
+"""A generator that yields calls, is sent the result of each, and returns a final result. Both transports run flows."""
 
 
 def alone(call: Call[T]) -> Flow[T]:
-    """The flow of this one call."""
+    """Wraps a single call in a flow."""
     answer: T = yield call
     return answer
 
 
 @cache
 def default_owner() -> str:
-    """user@host:pid, of this process."""
+    """Returns the default owner label of this process, which is `user@host:pid`."""
     try:
         user = getpass.getuser()
     except (KeyError, OSError):  # a user id without a name, as in containers
@@ -137,7 +149,7 @@ def renew(token: int, ttl: float | timedelta, timeout: float | None = None) -> C
 
 
 def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Opened]:
-    """A session that nobody waits for any more ends with its ttl."""
+    """Returns the call that opens a session. If the caller abandons it, the session expires after its TTL."""
     message = build(
         lockd_pb2.OpenSessionRequest,
         ttl_ms=milliseconds(seconds(ttl, "ttl")),
@@ -248,7 +260,7 @@ def status(endpoint: str = "") -> Call[Status]:
 
 
 def by_name(method: Method[lockapi_pb2.LockName, lockapi_pb2.LockResult], name: str) -> Call[bool]:
-    """A call of the Go lockd's protocol. It carries no request id."""
+    """Returns a Lock or Unlock call in the Go lockd's protocol, which has no request ids."""
     message = build(lockapi_pb2.LockName, name=name)
     return Call(method=method, message=message, decode=lambda answer, _: bool(answer.success), repeat=Repeat.ONCE)
 

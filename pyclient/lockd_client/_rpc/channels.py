@@ -1,4 +1,4 @@
-"""What both drivers know of gRPC: how channels are set up and replaced, and what became of a call that failed."""
+"""Creates and replaces gRPC channels for both transports, and translates gRPC's errors to Failure values."""
 
 import os
 from collections import deque
@@ -7,7 +7,7 @@ from typing import Any
 
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "1")
 
-import grpc as grpc  # reads that when it is loaded; others take it from here
+import grpc as grpc  # reads the variable on import, so other modules import grpc from here
 
 from lockd_client._config.credentials import Credentials, Pem
 from lockd_client._config.endpoints import has_name
@@ -15,26 +15,28 @@ from lockd_client._core.retry import RECONNECT, Failure
 from lockd_client.clock import now
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
-RESOLVE_AGAIN_S = 1.0  # between two look-ups of the name of a node that cannot be reached
+RESOLVE_AGAIN_S = 1.0
+"""The minimum time between two DNS lookups of an unreachable node."""
 GIVE_UP_AFTER_S = (
     2.0  # how long a node is asked again that closes connections while they are opened: it may be starting
 )
+"""A server that closes connections during the handshake is retried for this long, since it may be starting."""
 
 OPTIONS = (
-    ("grpc.enable_http_proxy", 0),  # nodes are reached directly, whatever http_proxy says
-    ("grpc.use_local_subchannel_pool", 1),  # a client's connections, and their backoff, are its own
+    ("grpc.enable_http_proxy", 0),  # connect directly, whatever http_proxy says
+    ("grpc.use_local_subchannel_pool", 1),  # clients do not share connections or backoff
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 2000),  # in truth how long one attempt to connect may take
+    ("grpc.min_reconnect_backoff_ms", 2000),  # despite its name, the timeout of one connection attempt
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.max_receive_message_length", ANSWER_BYTES_MAX),
-    ("grpc.keepalive_time_ms", 5000),  # a connection with a call in flight that is quiet for so long is asked
-    ("grpc.http2.ping_timeout_ms", 5000),  # and breaks when nothing has come back by then
-    ("grpc.keepalive_timeout_ms", 5000),  # counts only beside the one above, which is 60 s by default
-    ("grpc.http2.max_pings_without_data", 0),  # as often as that takes: a watch may hear and say nothing for days
+    ("grpc.keepalive_time_ms", 5000),  # ping a busy connection after this much silence
+    ("grpc.http2.ping_timeout_ms", 5000),  # and close it if the ping is not answered in this time
+    ("grpc.keepalive_timeout_ms", 5000),  # has no effect without the option above (default 60 s)
+    ("grpc.http2.max_pings_without_data", 0),  # no limit, because a watch may be idle for days
 )
 
-# How gRPC begins to say that a call found no connection to leave by. Of calls on a channel that was connected before,
-# nothing else tells. A wording that is not listed counts as sent.
+# gRPC's errors start with these words if a call found no connection. On a channel that was connected before, nothing
+# else reveals that. A call with any other error counts as sent.
 _NEVER_SENT = (
     "failed to connect to all addresses",
     "connections to all backends failing",
@@ -42,7 +44,7 @@ _NEVER_SENT = (
     "DNS resolution failed",
 )
 
-# What it says then of TLS (grpcio 1.73.1 and 1.85.1), and what to do about it. The first that fits.
+# Fragments of gRPC's TLS errors (in grpcio 1.73.1 and 1.85.1), each with a remedy. The first match applies.
 _HANDSHAKES = (
     ("WRONG_VERSION_NUMBER", "the node does not use TLS on this port: omit cacert, or check the port"),
     ("Hostname Verification", "its certificate is for another name or address: check the endpoint's host"),
@@ -53,7 +55,7 @@ _HANDSHAKES = (
     ("Failed to create security handshaker", "cacert, cert or key is unusable: check these files"),
     ("handshake failed", "check cacert, cert and key"),
 )
-# A node that asks for TLS, or for a certificate that it does not get, closes the connection and says no more.
+# A node that requires TLS or a client certificate closes the connection without an explanation.
 _CLOSED = ("Socket closed", "Connection reset by peer")
 _HTTP = ("Failed parsing HTTP/2", "Trying to connect an http1.x server", "missing selected ALPN property")
 """Fragments of gRPC's errors for a server that speaks only HTTP/1.1, without and with TLS."""
@@ -61,12 +63,12 @@ _HTTP = ("Failed parsing HTTP/2", "Trying to connect an http1.x server", "missin
 HTTP_PORT = "That is an HTTP port. Clients use the gRPC port (2080 by default)."
 
 
-# What grpc.aio says of a stream that ended while it was written to, in place of the word by which it ended.
+# grpc.aio reports this instead of the real status if a stream ends during a write.
 _STATUS_LOST = "Internal error from Core"
 
 
 def for_cluster(metadata: Any, cluster_id: str) -> Any:
-    """Return a call's metadata with the ID of the cluster that the call is meant for. Other nodes refuse such a call.
+    """Adds the intended cluster's ID to a call's metadata, so that nodes of other clusters reject the call.
 
     gRPC reconnects by itself, so only the stream that a node's ID was read from is certain to reach that node.
     """
@@ -74,11 +76,11 @@ def for_cluster(metadata: Any, cluster_id: str) -> Any:
 
 
 def failure_of(endpoint: str, error: Any, pem: Pem | None) -> Failure:
-    """error: a grpc.RpcError, of either API. pem: what the connection was opened with.
+    """Converts a `grpc.RpcError` from either API to a Failure. `pem` has the TLS files that the channel uses.
 
-    What the blocking API raises is the call itself. With its traceback, whose frames hold the call, it would be garbage
-    that only a collection finds: the one at the interpreter's end, where the call's finalizer waits for ever for a
-    thread of gRPC's that has gone.
+    This clears the error's traceback. In the blocking API the error is the call object itself, and the traceback's
+    frames refer back to it. That cycle might survive until the interpreter exits, when the call's finalizer would wait
+    forever for a gRPC thread that no longer exists.
     """
     error.__traceback__ = None
     code, details = error.code(), error.details() or ""
@@ -91,6 +93,7 @@ def failure_of(endpoint: str, error: Any, pem: Pem | None) -> Failure:
 
 
 def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
+    """Returns the failure of a call that found no connection, with a remedy if the cause is recognized."""
     give_up_after = float("inf")
     remedy = next((remedy for word, remedy in _HANDSHAKES if word in details), "") if pem is not None else ""
     if any(word in details for word in _HTTP):
@@ -109,8 +112,9 @@ def _never_sent(endpoint: str, details: str, pem: Pem | None) -> Failure:
 
 
 def restore_lost_status(failure: Failure) -> Failure:
-    """Of a stream of grpc.aio. The word that was lost may have asked for another connection. If it was another one,
-    the node says it again there.
+    """Treats a stream whose status grpc.aio has lost as a request to reconnect.
+
+    That may have been the real status. If it was another one, the node repeats it on the new connection.
     """
     if failure.code != "INTERNAL" or failure.reason or failure.details != _STATUS_LOST:
         return failure
@@ -118,18 +122,20 @@ def restore_lost_status(failure: Failure) -> Failure:
 
 
 def ended(endpoint: str) -> Failure:
-    """The failure of a stream that the node ended without an error."""
+    """Returns the failure for a stream that the node ended without an error."""
     return Failure(endpoint=endpoint, code="UNAVAILABLE", details="the node ended the stream")
 
 
 def closed(endpoint: str, *, sent: bool = False) -> Failure:
-    """The failure of a call whose channel was closed here. sent: whether the call may have left before."""
+    """Returns the failure for a call whose channel the client closed. `sent` says whether it may have been sent."""
     return Failure(endpoint=endpoint, code="CANCELLED", details="the client closed the connection", sent=sent)
 
 
 def failed_to_start(endpoint: str, error: ValueError | RuntimeError) -> Failure:
-    """Of a call. ValueError: what gRPC raises for a closed channel. RuntimeError: no further thread was to be had, and
-    for want of it gRPC may never read from this channel.
+    """Returns the failure for a call that gRPC could not start.
+
+    ValueError means that the channel was closed. RuntimeError means that no thread could be started, in which case gRPC
+    may never read from this channel again.
     """
     if isinstance(error, ValueError):
         return closed(endpoint)
@@ -137,8 +143,9 @@ def failed_to_start(endpoint: str, error: ValueError | RuntimeError) -> Failure:
 
 
 def _leak(channel: Any) -> None:
-    """To close it, and so to finalize it, would wait for ever for the thread that is not there; at the interpreter's
-    end, too, from which no list would keep it.
+    """Keeps a channel alive forever, because its finalizer would wait for a thread that was never started.
+
+    A list would not be enough, since the interpreter frees it at exit.
     """
     import ctypes
 
@@ -146,8 +153,9 @@ def _leak(channel: Any) -> None:
 
 
 class PooledChannel:
-    """A channel to a node. calls: how many are in flight on it. made: when. was_heard: whether the node has ever
-    answered by it; set by whoever reads an answer.
+    """A gRPC channel to one node, with the number of calls in flight on it.
+
+    The code that reads a response sets `has_responded`.
     """
 
     __slots__ = ("calls", "channel", "created", "endpoint", "has_responded", "pem")
@@ -161,21 +169,22 @@ class PooledChannel:
         self.has_responded = False
 
     def may_have_moved(self, failure: Failure) -> bool:
-        """Whether the node's name may lead to another address by now. A channel keeps the address that it found for
-        30 s, and may wait for two minutes after it found none. Another channel looks the name up again.
+        """Returns whether the node's host name should be resolved again, which requires a new channel.
+
+        A channel caches an address for 30 s, and may wait two minutes after a failed lookup.
         """
         is_unreachable = failure.code == "UNAVAILABLE" and not failure.sent
         return is_unreachable and now() - self.created >= RESOLVE_AGAIN_S and has_name(self.endpoint)
 
 
 class Channels:
-    """A client's channels: one to each node for new calls, and those that only carry to its end what is in flight on
-    them, since closing a channel ends its calls. Not thread-safe but for left(). has_changed: whether take_idle() may
-    find anything.
+    """A client's pool of gRPC channels, with one current channel for each node.
+
+    Closing a channel would end its calls, so a replaced channel is kept until they have finished. `make` creates a
+    channel, and `has_changed` says whether `take_idle()` may find one to close. Only `release()` is thread-safe.
     """
 
     def __init__(self, credentials: Credentials, make: Callable[[str, Pem | None], Any]) -> None:
-        """make: a channel to an endpoint."""
         self._credentials = credentials
         self._make = make
         self._current: dict[str, PooledChannel] = {}
@@ -184,7 +193,7 @@ class Channels:
         self.has_changed = False
 
     def acquire(self, endpoint: str) -> PooledChannel:
-        """The channel for one call. Call left() when that call has ended."""
+        """Returns the channel to an endpoint for one call. Call `release()` when that call has ended."""
         pooled = self._current.get(endpoint)
         if pooled is None or pooled.pem is not self._credentials.pem:
             if pooled is not None:
@@ -195,13 +204,13 @@ class Channels:
         return pooled
 
     def release(self, pooled: PooledChannel) -> None:
-        """May be called by any thread, at any moment: by one that collects garbage too."""
+        """Records that a call has ended. This is safe in any thread and at any moment, even in a finalizer."""
         self._released.append(pooled)
         self.has_changed = True
 
     def record_failure(self, pooled: PooledChannel, failure: Failure) -> None:
-        """A call on it ended so. No further one goes that way if the node wants another connection, if this one is of
-        no use, or if the node may be at another address.
+        """Retires a channel if a failure shows that it is unusable, or that its node wants a reconnect or may have
+        moved.
         """
         pooled.has_responded |= failure.from_node
         is_over = failure.reason == RECONNECT or failure.is_unusable or pooled.may_have_moved(failure)
@@ -213,10 +222,10 @@ class Channels:
                 self._retire(pooled)
 
     def replace(self, endpoint: str) -> None:
-        """The connection went silent: what is begun from now on goes there by another one.
+        """Retires the channel to an unresponsive endpoint, so that new calls use a new connection.
 
-        A channel that has not been connected yet is kept, and gRPC says when that fails. It may still look the name
-        up, which takes seconds if a name server is down. Another one would begin with that anew, each time.
+        A channel that has never connected is kept until gRPC reports a failure. It may still be resolving the host
+        name, which takes seconds if a name server is down, and each new channel would start that again.
         """
         pooled = self._current.get(endpoint)
         if pooled is not None and pooled.has_responded:
@@ -228,7 +237,7 @@ class Channels:
         self.has_changed = True
 
     def take_idle(self) -> list[Any]:
-        """Takes the channels that are not needed any more. The caller closes them."""
+        """Removes and returns the retired channels that have no calls left. The caller must close them."""
         self.has_changed = False
         while self._released:
             self._released.popleft().calls -= 1
@@ -246,7 +255,7 @@ class Channels:
 
 
 def make(api: Any, endpoint: str, pem: Pem | None) -> Any:
-    """A channel. api: grpc, or grpc.aio."""
+    """Creates a channel to an endpoint, with TLS if `pem` is given. `api` is the module `grpc` or `grpc.aio`."""
     if pem is None:
         return api.insecure_channel(endpoint, options=OPTIONS)
     credentials = grpc.ssl_channel_credentials(pem.cacert, pem.key, pem.cert)

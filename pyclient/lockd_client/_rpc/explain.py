@@ -1,4 +1,4 @@
-"""Why a lock is not free: who holds it, and what its holders wait for themselves. A flow (_core/lock_state.py)."""
+"""Finds out why a lock is not free, by following its holders to the locks that they are waiting for."""
 
 from collections import deque
 
@@ -7,9 +7,12 @@ from lockd_client._rpc.calls import Flow
 from lockd_client.errors import PermissionDenied
 from lockd_client.values import Explanation, Holder, LockInfo, Waiter, WaitingHolder
 
-SHOWN_MAX = 100  # holders and waiters of each lock
-HOLDERS_MAX = 64  # whose own waits are looked for
-PAGES_MAX = 20  # of waiters, looked through for each of them
+SHOWN_MAX = 100
+"""The maximum number of holders, and of waiters, that are fetched for each lock."""
+HOLDERS_MAX = 64
+"""The maximum number of holders whose own waits are searched for."""
+PAGES_MAX = 20
+"""The maximum number of pages of waiters that are searched for each holder."""
 
 
 def explain(name: str) -> Flow[Explanation]:
@@ -37,12 +40,12 @@ def explain(name: str) -> Flow[Explanation]:
 
 
 def _waits_of(holder: Holder) -> Flow[tuple[list[Waiter], bool]]:
-    """And whether those are all."""
+    """Returns the requests that a holder is waiting on, and whether the search was complete."""
     found, after = list[Waiter](), ""
     for _ in range(PAGES_MAX):
         try:
             page = yield calls.page("", after, owner=holder.owner, mode=None, waiters=True)
-        except PermissionDenied:  # this caller's token is for some names alone
+        except PermissionDenied:  # the caller is restricted to some prefixes
             return found, False
         found += [each for each in page.waiters if (each.session_id, each.agent) == (holder.session_id, holder.agent)]
         after = page.next

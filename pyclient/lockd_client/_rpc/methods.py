@@ -1,4 +1,4 @@
-"""The calls that this client makes, as data: name on the wire, request, answer, place in a stream's messages."""
+"""Lists the gRPC methods that the client calls, with their paths and message types."""
 
 from dataclasses import dataclass
 from typing import Generic, TypeVar
@@ -13,7 +13,7 @@ AnswerT = TypeVar("AnswerT", bound=Message)
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Method(Generic[RequestT, AnswerT]):
-    """field: of Operation and Result; empty for what no stream carries."""
+    """A gRPC method. `field` is its field in the Stream's Operation and Result, or empty if it cannot be streamed."""
 
     path: str
     request: type[RequestT]
@@ -40,12 +40,13 @@ CLOSE_SESSION = Method(
     f"{_SERVICE}/CloseSession", lockd_pb2.CloseSessionRequest, lockd_pb2.CloseSessionResponse, "close_session"
 )
 KEEPING = (RENEW, KEEP_ALIVE)
-"""They leave before what waits to be sent: many locks that are asked for at once must not end those that are held."""
+"""The methods that renew leases. They are sent first, so that a burst of lock requests cannot make held locks expire.
+"""
 
 STATUS = Method("/lockd.v1.ClusterService/Status", lockd_pb2.StatusRequest, lockd_pb2.StatusResponse, "status")
 
 TRANSFER = Method("/lockd.v1.ClusterService/Transfer", lockd_pb2.TransferRequest, lockd_pb2.TransferResponse)
-BACKUP = Method("/lockd.v1.ClusterService/Backup", lockd_pb2.BackupRequest, lockd_pb2.BackupResponse)  # as WATCH
+BACKUP = Method("/lockd.v1.ClusterService/Backup", lockd_pb2.BackupRequest, lockd_pb2.BackupResponse)  # server stream
 CHANGE_MEMBER = Method(
     "/lockd.v1.ClusterService/ChangeMember", lockd_pb2.ChangeMemberRequest, lockd_pb2.ChangeMemberResponse
 )
@@ -70,8 +71,8 @@ LIST_REGISTERED = Method(
     f"{_REGISTRY}/ListRegistered", lockd_pb2.ListRegisteredRequest, lockd_pb2.ListRegisteredResponse
 )
 
-WATCH = Method(f"{_SERVICE}/Watch", lockd_pb2.WatchRequest, lockd_pb2.WatchResponse)  # answers are a stream
-STREAM = Method(f"{_SERVICE}/Stream", lockd_pb2.StreamRequest, lockd_pb2.StreamResponse)  # both are
+WATCH = Method(f"{_SERVICE}/Watch", lockd_pb2.WatchRequest, lockd_pb2.WatchResponse)  # server stream
+STREAM = Method(f"{_SERVICE}/Stream", lockd_pb2.StreamRequest, lockd_pb2.StreamResponse)  # bidirectional
 
 LOCK_BY_NAME = Method("/lockapi.Locking/Lock", lockapi_pb2.LockName, lockapi_pb2.LockResult)
 UNLOCK_BY_NAME = Method("/lockapi.Locking/Unlock", lockapi_pb2.LockName, lockapi_pb2.LockResult)

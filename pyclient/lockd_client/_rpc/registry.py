@@ -1,4 +1,4 @@
-"""The registry's calls, as values: clients and resources that have ids. And a hold by its token alone."""
+"""Builds the calls to the cluster's registry, which assigns numeric ids to Ensembl's clients and resources."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -13,14 +13,14 @@ from lockd_client.values import Holder
 
 
 class Kind(StrEnum):
-    CLIENT = "CLIENT"  # what holds name as their owner
+    CLIENT = "CLIENT"  # the owner label of holds
     RESOURCE = "RESOURCE"  # the name of a lock
 
 
 class Removal(StrEnum):
     REMOVED = "REMOVED"
-    IN_USE = "IN_USE"  # a hold or a wait refers to it, or a lock delay; it stays
-    MISSING = "MISSING"  # there is none (any more)
+    IN_USE = "IN_USE"  # a hold, a wait or a lock delay refers to the entry, so it stays
+    MISSING = "MISSING"  # the entry does not exist
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,13 +33,13 @@ _KINDS = {Kind.CLIENT: lockd_pb2.CLIENT, Kind.RESOURCE: lockd_pb2.RESOURCE}
 
 
 def register(kind: Kind, name: str) -> Call[int]:
-    """The id that the name has, or gets. Raises InvalidArgument."""
+    """Returns the call that registers a name if necessary, and whose result is the name's id."""
     message = build(lockd_pb2.RegisterRequest, kind=_KINDS[kind], name=name)
     return Call(method=methods.REGISTER, message=message, decode=lambda answer, _: int(answer.id), repeat=Repeat.SAFE)
 
 
 def unregister(kind: Kind, id: int) -> Call[Removal]:
-    """One that is repeated, since its answer was lost, may find that the entry is gone. Raises InvalidArgument."""
+    """Returns the call that removes a registry entry. A retry after a lost response may report it as missing."""
     message = build(lockd_pb2.UnregisterRequest, kind=_KINDS[kind], id=id)
     return Call(
         method=methods.UNREGISTER, message=message, decode=lambda answer, _: _removal(answer), repeat=Repeat.SAFE
@@ -53,7 +53,7 @@ def _removal(answer: lockd_pb2.UnregisterResponse) -> Removal:
 
 
 def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:
-    """By one of the two. Raises InvalidArgument."""
+    """Returns the call that looks up a registry entry by its name or by its id."""
     if not name and not id:
         raise InvalidArgument("either name or id is required")
     message = build(lockd_pb2.ListRegisteredRequest, kind=_KINDS[kind], limit=1, name=name, id=id)
@@ -66,7 +66,9 @@ def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:
 
 
 def page(kind: Kind, after: int) -> Call[tuple[list[Entry], int]]:
-    """Entries, and what the next page is after; 0: these were the last."""
+    """Returns the call for one page of registry entries. Its result includes the next value of `after`, or 0 at the
+    end.
+    """
     return Call(
         method=methods.LIST_REGISTERED,
         message=lockd_pb2.ListRegisteredRequest(kind=_KINDS[kind], after=after, limit=PAGE),
@@ -80,10 +82,7 @@ def _entries(answer: lockd_pb2.ListRegisteredResponse) -> list[Entry]:
 
 
 def hold(token: int) -> Call[tuple[Holder, ...]]:
-    """The hold with this token, once for each of its names; empty where there is none. token: more than 0.
-
-    Raises InvalidArgument.
-    """
+    """Returns the call that looks up a hold by its fencing token. The result has one Holder for each of its locks."""
     if token <= 0:
         raise InvalidArgument(f"token must be positive, not {token}")
     message = build(lockd_pb2.ListRequest, token=token)

@@ -1,4 +1,4 @@
-"""Timeouts for the next message of a gRPC stream.
+"""Limits how long the client waits for the next message of a gRPC stream.
 
 gRPC's keepalive cannot tell that a node has stopped working: its own threads, or a proxy, still answer the pings.
 Both functions here count only the time spent waiting for a message, not the time that the consumer takes.
@@ -16,7 +16,7 @@ from lockd_client.clock import now
 T = TypeVar("T")
 
 CHECK_S = 0.5
-"""How often the blocking variant compares the time with its deadline."""
+"""The interval at which the blocking variant compares the time with its deadline."""
 
 
 async def aio_until_silent(responses: AsyncIterator[T], call: Any, limit: Callable[[], float]) -> AsyncIterator[T]:
@@ -35,7 +35,10 @@ async def aio_until_silent(responses: AsyncIterator[T], call: Any, limit: Callab
 
 
 def until_silent(responses: Iterator[T], call: Any, limit: Callable[[], float]) -> Iterator[T]:
-    """The blocking variant of aio_until_silent(). A thread cancels the call, since gRPC's reads have no timeout."""
+    """Yields the responses of a blocking call, and raises TimeoutError if one takes longer than `limit()` seconds.
+
+    gRPC's blocking reads have no timeout, so a separate thread cancels the call.
+    """
     threads = greenlets.threads()
     finished = threads.Event()
     deadline, timed_out = now() + limit(), False

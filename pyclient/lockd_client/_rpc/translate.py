@@ -1,4 +1,4 @@
-"""Between values and lockd.v1's messages: milliseconds and protobuf end here. Pure."""
+"""Converts protobuf messages, which use milliseconds, to the client's values, which use seconds."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -117,7 +117,7 @@ def opened(message: lockd_pb2.OpenSessionResponse, sent: float) -> Opened:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """next: where the next page begins: after this name. Empty: there is none."""
+    """One page of a listing. The next page starts after the lock name `next`, which is empty on the last page."""
 
     holders: tuple[Holder, ...]
     waiters: tuple[Waiter, ...]
@@ -246,7 +246,7 @@ _ROLES = {Role.READ: lockd_pb2.READ, Role.LOCK: lockd_pb2.LOCK, Role.ADMIN: lock
 
 
 def role_message(role: Role | str) -> lockd_pb2.Role:
-    """Raises InvalidArgument."""
+    """Converts a role to its protobuf value, or raises InvalidArgument for an unknown role."""
     if role not in tuple(Role):
         raise InvalidArgument(f"role must be one of {', '.join(Role)}, not {role!r}")
     return _ROLES[Role(role)]

@@ -1,1 +1,1 @@
-"""Support for forks, greenlets and signal handlers in the host program."""
+"""This package adapts the client to the host program's threads, forks, greenlets and signal handlers."""

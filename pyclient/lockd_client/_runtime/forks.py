@@ -1,11 +1,11 @@
-"""Forks of a process that uses blocking clients: gRPC is brought to rest before, and begun anew in the child.
+"""Makes blocking clients safe across `fork()`, by quiescing gRPC before the fork and resetting the client in the child.
 
-gRPC survives a fork only if its fork support was on before it was loaded and no thread is inside a call (tried with
-grpcio 1.85.1: otherwise the child hangs, in the fork itself or in its first call, past every deadline). So channels.py
-turns the support on; a fork holds back new calls, waits a while for those in flight and then breaks their connections,
-as any connection may break; and a child makes channels of its own.
+gRPC survives a fork only if its fork support was enabled before it was imported, and no thread is inside a call.
+Otherwise the child hangs, in the fork or in its first call, regardless of deadlines (tested with grpcio 1.85.1). So
+`channels.py` enables that support. Before a fork, the client holds back new calls, waits briefly for those in flight,
+and then breaks their connections, which the usual retries handle. The child creates its own channels.
 
-What Python's hooks of a fork raise is dropped. So handlers of signals are put off until it is over, and run after it.
+Python discards exceptions from fork hooks, so signal handlers are deferred until the fork is over.
 """
 
 import os
@@ -22,14 +22,18 @@ from lockd_client.clock import now
 if TYPE_CHECKING:
     from lockd_client._core.engine import Engine
 
-FORK_S = 1.0  # how long a fork waits for calls in flight, and then for their connections to end
-STREAM_END_S = 0.1  # how long it waits for streams that it cancelled
-DISCONNECT_WAIT_S = 1.0  # how long it waits for connections that it broke
-SETTLE_S = 0.03  # what gRPC's own threads, of which nothing is seen, are given to be done with what was cancelled
+FORK_S = 1.0
+"""A fork waits this long for the calls in flight to finish."""
+STREAM_END_S = 0.1
+"""A fork waits this long for the streams that it cancelled to end."""
+DISCONNECT_WAIT_S = 1.0
+"""A fork waits this long for calls to end after it has closed their channels."""
+SETTLE_S = 0.03
+"""A fork gives gRPC's internal threads, which cannot be observed, this long to clean up cancelled calls."""
 
 
 class Forkable(ABC):
-    """A client's transport, which says what its fields are."""
+    """A base class of the blocking transport that prepares it for a fork. The transport initializes the fields."""
 
     _engine: "Engine"
     _threads: Any
@@ -47,17 +51,17 @@ class Forkable(ABC):
 
     @abstractmethod
     def reset_after_fork(self) -> None:
-        """In the child: forgets what was the parent's."""
+        """Discards the parent's connections, calls and leases in a forked child."""
 
     def pause(self) -> None:
-        """From now on new calls wait."""
+        """Makes new calls wait until the fork is over."""
         with self._mutex:
             self._engine.pause()
 
-    def drain(self, give_up_after: float) -> None:
-        """Waits so many seconds for calls in flight, then breaks their connections."""
+    def drain(self, timeout: float) -> None:
+        """Waits up to `timeout` seconds for the calls in flight, and then breaks their connections."""
         with self._mutex:
-            self._changed.wait_for(lambda: self._engine.is_quiet, give_up_after)
+            self._changed.wait_for(lambda: self._engine.is_quiet, timeout)
         with self.inside() as engine:
             engine.disconnect(now())
         if not self._wait_until_idle(STREAM_END_S):
@@ -65,7 +69,7 @@ class Forkable(ABC):
             self._wait_until_idle(DISCONNECT_WAIT_S)
 
     def _wait_until_idle(self, seconds: float) -> bool:
-        """Whether no call is in flight any more, so many seconds from now at the latest."""
+        """Waits up to `seconds` until no thread is inside gRPC, and returns whether that happened."""
         with self._mutex:
             rests = not self._unary and self._changed.wait_for(lambda: self._busy == 0, seconds)
         if rests and self._was_used:
@@ -74,11 +78,11 @@ class Forkable(ABC):
         return rests
 
     def freeze(self) -> None:
-        """No other thread changes anything until thaw()."""
+        """Locks the transport, so that no other thread changes it until `thaw()` is called."""
         self._mutex.acquire()
 
     def thaw(self) -> None:
-        """In the parent, after the fork: goes on."""
+        """Unlocks the transport and resumes its calls in the parent after a fork."""
         self._mutex.release()
         with self.inside() as engine:
             engine.resume(now())
@@ -86,10 +90,12 @@ class Forkable(ABC):
 
 
 class _Forks:
+    """Runs the fork hooks for all blocking clients in this process."""
+
     def __init__(self) -> None:
         self.members: weakref.WeakSet[Forkable] = weakref.WeakSet()
-        self.unused: weakref.WeakSet[Forkable] = weakref.WeakSet()  # have no channel
-        self._one = greenlets.threads().Lock()  # fork at a time
+        self.unused: weakref.WeakSet[Forkable] = weakref.WeakSet()  # clients without a channel yet
+        self._one = greenlets.threads().Lock()  # allows one fork at a time
         self._frozen: list[Forkable] = []
 
     def before(self) -> None:
@@ -131,17 +137,16 @@ _kept: list[object] = []
 
 
 def begin(member: Forkable) -> None:
-    """Of a client that is made. A child must not go on with its request ids, even if it has not been used yet."""
+    """Registers a new client, so that a forked child does not reuse its request ids even if it has never connected."""
     _FORKS.unused.add(member)
 
 
 def join(member: Forkable, channel: object) -> None:
-    """From now on it takes part in forks, as long as it lives.
+    """Registers a client that has created a gRPC channel, so that it is quiesced before every fork.
 
-    channel: one of gRPC's. Call this once it has been made: gRPC has its own handler from then on, which stops its
-    threads, and what was registered last runs first before a fork. The first channel is kept, open or closed: when the
-    last one goes, gRPC shuts down in a thread of its own, and a child that was forked meanwhile waits for the end of
-    that for ever.
+    Call this after creating the channel. gRPC has by then registered its own fork handler, which stops its threads, and
+    the handler that was registered last runs first. The first channel is kept forever, open or closed: when the last
+    channel is freed, gRPC shuts down in a background thread, and a child forked during that would hang.
     """
     global _is_registered
     with _registering:

@@ -1,12 +1,12 @@
-"""gevent and eventlet, which put greenlets in the place of threads.
+"""Makes the blocking client work under gevent and eventlet, which replace threads with greenlets.
 
-gRPC waits inside C, where no greenlet can take over: with a patched `threading` the first call would never end.
+gRPC blocks inside C code, where no other greenlet can run, so with a patched `threading` the first call would hang.
 
-gevent: gRPC has a mode for it, in which it waits in gevent's own threads. All else of the client runs in greenlets.
+For gevent, gRPC has a mode in which it blocks in gevent's thread pool. The rest of the client runs in greenlets.
 
-eventlet: gRPC has no such mode. So gRPC and the client's background work use real threads, from the `threading` module
-as it was before it was patched. Greenlets wait for them at a gate that lets others run. What users see of the client,
-such as callbacks and `Lock.lost`, stays in greenlets.
+For eventlet there is no such mode. gRPC and the client's background work use native threads from the unpatched
+`threading` module, and greenlets wait for them on a lock that yields. Everything that users see, such as callbacks and
+`Lock.lost`, stays in greenlets.
 """
 
 import os
@@ -21,41 +21,46 @@ from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 
-POLL_S = 0.5  # how late eventlet may notice a callback after a fork: a child can take the parent's wake-ups
+POLL_S = 0.5
+"""The longest delay of a callback under eventlet after a fork, when a child may consume the parent's wake-ups."""
 
-# Where gRPC's client side looks for `threading`.
+# The modules of gRPC's client that import `threading`.
 _GRPC_MODULES = ("_cython.cygrpc", "_channel", "_observability", "_plugin_wrapping", "_simple_stubs", "_utilities")
 _NEEDED = ("_cython.cygrpc", "_channel")
 
 
 class WaitLock(Protocol):
+    """A lock on which a thread or greenlet waits until another thread releases it."""
+
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Waits until it is open, and closes it. False where it was not open by then."""
+        """Acquires the lock. Returns False if that takes longer than `timeout` seconds."""
 
     def release(self) -> None:
-        """Opens it. In any thread."""
+        """Releases the lock. Any thread may call this."""
 
 
 def threads() -> Any:
-    """A `threading` module whose threads and locks are the operating system's, unless gevent patched it."""
+    """Returns the `threading` module to use internally, which under eventlet is the unpatched one."""
     patcher = _eventlet()
     return threading if patcher is None else patcher.original("threading")
 
 
 def lock_factory() -> Callable[[], WaitLock]:
-    """What makes gates, open ones, for the thread or greenlet that calls it to wait at."""
+    """Returns a function that creates unlocked WaitLocks for the calling thread or greenlet."""
     return threading.Lock if _eventlet() is None else _GreenLock
 
 
 def callback_runner() -> Callable[[Callable[[], object]], object]:
-    """What calls a callback of users', in whichever thread that is wanted. With eventlet it runs in a greenlet of the
-    thread that asks for this now. What the callback raises is reported, as of a thread that ends so.
+    """Returns a function that any thread can use to run a user's callback.
+
+    Under eventlet, the callback runs in a greenlet of the thread that called `callback_runner()`. Its exceptions go to
+    `threading.excepthook`.
     """
     return _call if _eventlet() is None else _dispatcher().submit
 
 
 def run_blocking(function: Callable[[], T]) -> T:
-    """What it returns or raises. It may wait inside gRPC; other greenlets run meanwhile."""
+    """Calls a function that may block inside gRPC, and lets other greenlets run in the meantime."""
     if _eventlet() is None:
         return function()
     done, results, errors = _GreenLock(), list[T](), list[BaseException]()
@@ -64,7 +69,7 @@ def run_blocking(function: Callable[[], T]) -> T:
     def run() -> None:
         try:
             results.append(function())
-        except BaseException as error:  # noqa: BLE001  # it is raised where it was called from
+        except BaseException as error:  # noqa: BLE001  # re-raised in the calling greenlet
             errors.append(error)
         finally:
             done.release()
@@ -77,7 +82,10 @@ def run_blocking(function: Callable[[], T]) -> T:
 
 
 def prepare_grpc() -> None:
-    """Before a blocking client makes its first channel. Raises RuntimeError where gRPC would hang."""
+    """Configures gRPC for gevent or eventlet, before a blocking client creates its first channel.
+
+    Raises RuntimeError if this version of gRPC would hang under eventlet.
+    """
     if _is_gevent():
         import_module("grpc.experimental.gevent").init_gevent()
     elif _eventlet() is not None:
@@ -94,7 +102,7 @@ def prepare_grpc() -> None:
 
 
 def check_asyncio_usable() -> None:
-    """Raises RuntimeError where the asyncio client would hang."""
+    """Raises RuntimeError if gevent or eventlet has patched threads, because the asyncio client would hang."""
     if _is_gevent() or _eventlet() is not None:
         raise RuntimeError(
             "AsyncLockdClient does not work if gevent or eventlet has patched threads: use LockdClient, which "
@@ -115,7 +123,7 @@ def _is_gevent() -> bool:
 
 
 def _eventlet() -> Any:
-    """Its patcher, where it has patched threads."""
+    """Returns eventlet's patcher module if it has patched threads, or else None."""
     patcher: ModuleType | None = sys.modules.get("eventlet.patcher")
     return patcher if patcher is not None and patcher.is_monkey_patched("thread") else None
 
@@ -123,12 +131,14 @@ def _eventlet() -> Any:
 def _call(callback: Callable[[], object]) -> None:
     try:
         callback()
-    except BaseException as error:  # noqa: BLE001  # a user's, sys.exit() too; it must not end the renewals
+    except BaseException as error:  # noqa: BLE001  # even sys.exit() in a callback must not stop the renewals
         thread = threading.current_thread()
         threading.excepthook(threading.ExceptHookArgs((type(error), error, error.__traceback__, thread)))
 
 
 class _GreenLock:
+    """A WaitLock for eventlet, on which a greenlet waits and which a native thread can release."""
+
     def __init__(self) -> None:
         lock = threading.Lock()
         self.acquire = lock.acquire
@@ -140,7 +150,7 @@ class _GreenLock:
 
 
 class _Dispatcher:
-    """By it other threads leave callbacks to a thread of eventlet's, which runs each in a greenlet."""
+    """Passes callbacks from native threads to an eventlet thread, which runs each of them in a greenlet."""
 
     def __init__(self) -> None:
         self.process = os.getpid()
@@ -155,7 +165,7 @@ class _Dispatcher:
 
     def submit(self, callback: Callable[[], object]) -> None:
         self._callbacks.append(callback)
-        with suppress(BlockingIOError):  # it is full of such, and will be read
+        with suppress(BlockingIOError):  # the pipe is full, so a wake-up is already pending
             self._os.write(self._writing, b"\0")
 
     def _run(self) -> None:
@@ -170,11 +180,11 @@ class _Dispatcher:
                 self._eventlet.spawn_n(_call, self._callbacks.popleft())
 
 
-_dispatchers: Any = None  # by thread
+_dispatchers: Any = None  # thread-local
 
 
 def _dispatcher() -> _Dispatcher:
-    """The calling thread's."""
+    """Returns the dispatcher of the calling thread, and creates it if necessary."""
     global _dispatchers
     if _dispatchers is None:
         _dispatchers = threads().local()

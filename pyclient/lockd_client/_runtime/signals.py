@@ -1,11 +1,11 @@
-"""Signals whose handlers raise, as Ctrl-C's does.
+"""Defers signal handlers that may raise, such as Ctrl-C's, while the main thread updates the client's state.
 
-Python runs handlers in the main thread between any two instructions: half way through a queue, or after a lock was
-granted and before anybody was told of it. So the main thread puts them off while it keeps books, and takes them where
-it waits. That is done by standing in for the handlers, since Python has no other way: each is back in its place, and
-runs, as soon as there is a wait or the end. What Python handlers do not concern (SIG_DFL, SIG_IGN, other threads) is as
-it was. What a library registered below Python for a signal that has a Python handler too, as faulthandler.register()
-does, is lost.
+Python can run a handler between any two instructions: halfway through a queue update, or after a lock was granted but
+before the caller knows. So the main thread defers handlers, and runs them only where it waits. Python has no way to
+block handlers, so they are temporarily replaced by one that records the signal.
+
+SIG_DFL, SIG_IGN and other threads are not affected. A C-level handler for a signal that also has a Python handler, such
+as one from `faulthandler.register()`, is lost.
 """
 
 import math
@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 from lockd_client._runtime.greenlets import WaitLock
 
-try:  # what `signal` wraps; the wrappers look every handler up in an enum, which costs ten times as much
+try:  # the wrappers in `signal` look up each handler in an enum, which is ten times slower
     from _signal import getsignal  # type: ignore[import-not-found]  # it has no stub
     from _signal import signal as set_handler
 except ImportError:
@@ -28,10 +28,12 @@ except ImportError:
 
 T = TypeVar("T")
 
-POLL_S = 0.5  # how late a handler may run while the main thread waits
-HOOK_S = 0.01  # what a fork's hook takes to return; a handler that raised in it would be dropped
+POLL_S = 0.5
+"""The longest delay of a signal handler while the main thread waits."""
+HOOK_S = 0.01
+"""The time allowed for a fork hook to return before signals are resent. Exceptions in a hook would be discarded."""
 
-# Each costs every call a look. Others are not put off: their handlers must not raise, or call the client.
+# Each of these signals adds a check to every call. Handlers of other signals must not raise or call the client.
 _NAMES = (
     *("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGBREAK", "SIGUSR1", "SIGUSR2", "SIGCHLD", "SIGTSTP", "SIGCONT"),
     *("SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU"),
@@ -40,7 +42,7 @@ _SIGNALS = tuple(int(getattr(signal, name)) for name in _NAMES if hasattr(signal
 
 
 class _SignalDeferral:
-    """A context. May be entered again inside; in other threads than the main one it is none."""
+    """A re-entrant context manager that defers signal handlers. It does nothing outside the main thread."""
 
     def __init__(self) -> None:
         self._depth = 0
@@ -61,8 +63,9 @@ class _SignalDeferral:
                 self._restore()
 
     def wait(self, blocks: Callable[..., T], *arguments: Any) -> T:
-        """What it answers. Meanwhile signals are taken. What it has done by the time that a handler raises counts as
-        not known.
+        """Calls a blocking function with signal handlers enabled, and returns its result.
+
+        If a handler raises, the caller cannot know how far the function got.
         """
         if not self._depth or threading.get_ident() != threading.main_thread().ident:
             return blocks(*arguments)
@@ -74,36 +77,42 @@ class _SignalDeferral:
             finally:
                 self._install()
         except BaseException:
-            self._install()  # the handler may have raised just before
+            self._install()  # a handler may have raised just before the previous call
             raise
         finally:
             self._depth = depth
 
     def acquire(self, lock: WaitLock, timeout: float = math.inf) -> bool:
-        """Waits for it, as wait() does. timeout: seconds."""
+        """Acquires a lock with signal handlers enabled. Returns False after `timeout` seconds."""
         return self.wait(_acquire, lock, timeout)
 
     def _install(self) -> None:
-        """Takes the place of the handlers. If one still runs and raises here, _step_back() raises that."""
+        """Replaces the signal handlers with `_record()`.
+
+        If one raises during this, `_restore()` re-raises that later.
+        """
         try:
             for number in _SIGNALS:
                 handler = getsignal(number)
                 if callable(handler) and handler != self._record:
                     self._handlers[number] = handler
                     set_handler(number, self._record)
-        except ValueError:  # in an interpreter that gets no signals
+        except ValueError:  # a subinterpreter, which gets no signals
             self._handlers.clear()
-        except BaseException as error:  # noqa: BLE001  # a handler's
+        except BaseException as error:  # noqa: BLE001  # raised by a signal handler
             self._raised.append(error)
             self._install()
 
     def _restore(self) -> None:
+        """Restores the original handlers, runs those whose signals arrived, and raises the first exception
+        from them.
+        """
         while self._handlers:
             try:
                 for number, handler in list(self._handlers.items()):
                     set_handler(number, handler)
                     self._handlers.pop(number, None)
-            except BaseException as error:  # noqa: BLE001  # a handler's; the others are to be back all the same
+            except BaseException as error:  # noqa: BLE001  # from a handler; the others must still be restored
                 self._raised.append(error)
         while self._pending:
             number = next(iter(self._pending))
@@ -111,14 +120,16 @@ class _SignalDeferral:
             try:
                 if callable(handler):
                     handler(number, frame)
-            except BaseException as error:  # noqa: BLE001  # the same: each that came is to run
+            except BaseException as error:  # noqa: BLE001  # every pending handler must still run
                 self._raised.append(error)
         if self._raised:
             raised, self._raised = self._raised, []
             raise raised[0]
 
     def exit_and_resend(self) -> None:
-        """As __exit__(), where nothing may be raised: what came is sent again, for when the main thread is out."""
+        """Leaves the context without running handlers, for use in a fork hook. Pending signals are resent shortly
+        after.
+        """
         if threading.get_ident() != threading.main_thread().ident:
             return
         came, self._pending = list(self._pending), {}
@@ -127,10 +138,10 @@ class _SignalDeferral:
             threading.Thread(target=_send_again, args=(came,), name="lockd-signals", daemon=True).start()
 
     def reset_after_fork(self) -> None:
-        """Puts the handlers back in a child that was forked by another thread than the main one."""
+        """Restores the handlers in a child that was forked by a thread other than the main one."""
         for number, handler in self._handlers.items():
             set_handler(number, handler)
-        self.__init__()  # type: ignore[misc]  # it is what it was at the beginning
+        self.__init__()  # type: ignore[misc]  # resets all fields
 
     def _record(self, number: int, frame: FrameType | None) -> None:
         self._pending.setdefault(number, frame)
@@ -143,17 +154,16 @@ def _send_again(numbers: list[int]) -> None:
 
 
 def check_not_reentered(mutex: threading.RLock) -> None:
-    """Raises RuntimeError in a thread that has it: who has interrupted the client's bookkeeping, as a finalizer may in
-    any thread, would find it half done.
+    """Raises RuntimeError if the calling thread already holds the mutex.
+
+    That happens if a finalizer or a signal handler calls the client in the middle of an update.
     """
-    if mutex._is_owned():  # type: ignore[attr-defined]  # what threading.Condition itself asks
+    if mutex._is_owned():  # type: ignore[attr-defined]  # threading.Condition uses it too
         raise RuntimeError("a finalizer or a signal handler called the client while it was updating its state")
 
 
 def _acquire(lock: WaitLock, timeout: float) -> bool:
-    """A signal that comes in the moment before a thread falls asleep wakes nobody. So the main thread looks up from
-    time to time.
-    """
+    """Acquires a lock. The main thread wakes periodically, since a signal just before it blocks would not wake it."""
     if threading.get_ident() != threading.main_thread().ident:
         return lock.acquire(timeout=timeout if timeout < threading.TIMEOUT_MAX else -1)
     while timeout > POLL_S:

@@ -1,1 +1,1 @@
-"""The parts of the blocking client that do I/O."""
+"""This package has the parts of the blocking client that do I/O."""

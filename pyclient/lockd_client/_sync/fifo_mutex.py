@@ -10,18 +10,20 @@ from lockd_client.clock import now
 
 
 class _Ticket:
+    """One thread's position in the queue of a FifoMutex."""
+
     def __init__(self) -> None:
         self.thread = threading.get_ident()
         self.is_taken = False
-        self.wakeup = threading.Lock()  # a handler of a signal may run while it is waited for
+        self.wakeup = threading.Lock()  # a plain lock, so that signal handlers can run during the wait
         self.wakeup.acquire()
 
 
 class FifoMutex:
-    """One at a time, in the order of their coming. Who has the turn may take it again, and ends it as often.
+    """A re-entrant mutex that threads acquire in order of arrival.
 
-    The main thread's waits are taken by handlers of signals, which may use the same object: they come before the wait
-    that they interrupted.
+    A signal handler can run while the main thread waits, and may use the same mutex. The handler's request is then
+    queued ahead of the wait that it interrupted, which cannot continue until the handler returns.
     """
 
     def __init__(self) -> None:
@@ -30,17 +32,17 @@ class FifoMutex:
 
     def _reset(self) -> None:
         self.agent = ""
-        """Whose turn it is."""
+        """The label of the thread that holds the mutex, or an empty string."""
         self._uses = 0
         self._guard = threading.RLock()
-        self._queue: deque[_Ticket] = deque()  # the first has the turn, or is about to take it
+        self._queue: deque[_Ticket] = deque()  # the first ticket holds the mutex, or is about to
 
     def check_not_reentered(self) -> None:
-        """Raises RuntimeError: see interrupts.refuse_inside()."""
+        """Raises RuntimeError if a finalizer or a signal handler has interrupted an update of this mutex."""
         check_not_reentered(self._guard)
 
     def acquire(self, agent: str, wait: float) -> bool:
-        """wait: seconds. False where it was not had by then."""
+        """Acquires the mutex for `agent`. Returns False if that takes longer than `wait` seconds."""
         check_not_reentered(self._guard)
         ticket = _Ticket()
         with self._guard:
@@ -66,13 +68,13 @@ class FifoMutex:
         return ticket.is_taken
 
     def reenter(self) -> None:
-        """Takes the turn once more. Only who has it may call this."""
+        """Acquires the mutex once more. Only the current holder may call this."""
         self.check_not_reentered()
         with self._guard:
             self._uses += 1
 
     def release(self) -> None:
-        """Ends the turn. Does nothing if nobody has it, as in a child whose parent had it."""
+        """Releases the mutex once. This does nothing if it is free, as in a child whose parent held it."""
         with self._guard:
             if self._uses:
                 self._uses -= 1
@@ -82,7 +84,7 @@ class FifoMutex:
                     self._wake_first()
 
     def reset_after_fork(self) -> None:
-        """In a child after a fork: whoever had it may not be in this process."""
+        """Frees the mutex in a forked child, where its holder may not exist."""
         self._reset()
 
     def _insert(self, ticket: _Ticket) -> None:
@@ -91,7 +93,7 @@ class FifoMutex:
 
     def _is_first(self, ticket: _Ticket) -> bool:
         with self._guard:
-            if ticket not in self._queue:  # in a child that was forked by a handler of a signal, while this waited
+            if ticket not in self._queue:  # a signal handler forked during this wait
                 self._insert(ticket)
             return self._queue[0] is ticket
 
@@ -102,7 +104,7 @@ class FifoMutex:
             self._wake_first()
 
     def _wake_first(self) -> None:
-        """Only one thread at a time may call this."""
+        """Wakes the thread at the head of the queue. The caller must hold `_guard`."""
         if self._queue and self._queue[0].wakeup.locked():
             self._queue[0].wakeup.release()
 

@@ -1,4 +1,4 @@
-"""What operators ask a cluster for: `lockd backup` and `lockd transfer` do it by these."""
+"""Implements the calls behind `lockd backup` and `lockd transfer`, which are not part of the public client."""
 
 import threading
 from collections.abc import Generator, Iterator
@@ -13,15 +13,17 @@ from lockd_client.errors import CallFailed
 
 
 class Part(NamedTuple):
+    """One chunk of a backup stream, with the number of records received so far and in total."""
+
     data: bytes
-    records: int  # that have come
+    records: int
     records_all: int
 
 
 def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None) -> Generator[Part]:
-    """Stream a backup from this endpoint, or from the first of the client's endpoints that starts to send one.
+    """Streams a backup from `endpoint`, or else from the first of the client's endpoints that starts to send one.
 
-    `timeout` is how many seconds a node may take for each part. Raises LockdError, also if the stream breaks off.
+    `timeout` is how many seconds a node may take for each chunk. Raises LockdError, also if the stream is interrupted.
     """
     transport, attempt_log = client._transport, AttemptLog(Repeat.READ)
     for target in [endpoint] if endpoint else client.endpoints:
@@ -45,7 +47,7 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
                 if call is not None and call.cancelled():
                     details = f"no answer within {timeout:g} s"
                     failure = Failure(endpoint=target, code="DEADLINE_EXCEEDED", details=details)
-            except ValueError:  # what gRPC raises for a closed channel
+            except ValueError:  # gRPC raises this for a closed channel
                 failure = channels.closed(target)
             finally:
                 if call is not None:
@@ -60,7 +62,7 @@ def backup(client: LockdClient, endpoint: str = "", timeout: float | None = None
 
 
 def _next_within(responses: Iterator[Any], call: Any, timeout: float | None) -> Any:
-    """Return the next response, or None at the end of the stream. Cancel the call if that takes too long."""
+    """Returns the next response, or None at the end of the stream. It cancels the call after `timeout` seconds."""
     if timeout is None:
         return next(responses, None)
     timer = threading.Timer(timeout, call.cancel)
@@ -72,16 +74,16 @@ def _next_within(responses: Iterator[Any], call: Any, timeout: float | None) -> 
 
 
 def transfer(client: LockdClient, leader: str, to: int) -> int:
-    """Asks the node that leads, at this address, once. to: a node's id; 0: whichever is ready. Returns who leads now.
+    """Asks the leader to transfer leadership, without retries, and returns the id of the new leader.
 
-    Raises LockdError.
+    `leader` is the current leader's address. `to` is a node id, or 0 for any node that is up to date.
     """
     return client._transport.ask(
         Call(
             method=methods.TRANSFER,
             message=methods.TRANSFER.request(to_node=to),
             decode=lambda answer, _: int(answer.leader_id),
-            repeat=Repeat.READ,  # it can be asked again: the answer is who leads
+            repeat=Repeat.READ,  # repeating the call is harmless
             endpoint=leader,
         )
     )

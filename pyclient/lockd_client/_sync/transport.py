@@ -1,10 +1,9 @@
-"""Where the blocking client meets gRPC: channels, streams, threads. It drives an engine (engine.py).
+"""Connects the engine (`_core/engine.py`) to gRPC, for the blocking client.
 
-Callers wait on a lock of their own. Requests leave by gRPC's thread, which takes all that has been queued meanwhile.
-Answers are handed over by the thread in which gRPC reads them, while it parses them: a thread that iterates over them
-would cost every answer one more switch. Nothing of gRPC may be called there, so what an answer brings about besides is
-left to the background thread. That one does renewals, deadlines and whatever nobody waits for, and runs on_lost
-callbacks.
+Each caller blocks on its own lock. gRPC's writer thread sends all queued requests in one message. Responses are
+delivered from gRPC's deserializer callback, because iterating over them in another thread would cost one more thread
+switch per response. That callback must not call gRPC, so it leaves any follow-up work to the background thread. The
+background thread also handles renewals, deadlines and background calls, and runs `on_lost` callbacks.
 """
 
 import atexit
@@ -33,11 +32,14 @@ from lockd_client.clock import ensure_native_lock, grpc_timeout, now
 from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2
 
-BATCH_WAIT_S = 0.0001  # a thread that was answered asks again within so much, if it does so at once
-BATCH_MIN_CALLERS = 3  # threads that ask at the same time
+BATCH_WAIT_S = 0.0001
+"""The time within which a busy thread makes its next call after it got a response."""
+BATCH_MIN_CALLERS = 3
+"""The writer waits for a batch to form only if more threads than this are making calls."""
 SLEEP_MAX_S = (
     1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
 )
+"""The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 
 T = TypeVar("T")
 
@@ -45,54 +47,53 @@ _log = logging.getLogger("lockd_client")
 
 
 class _Stream:
-    """The gRPC stream of a link."""
+    """The gRPC stream that implements one link. Its writer thread sleeps on `wakeup`, which is a native lock."""
 
     def __init__(self, link: Link, wakeup: Any) -> None:
-        """bell: a lock, of the operating system's where gRPC's threads are."""
         self.link = link
         self.is_closed = False
         self.call: Any = None
-        self.is_asleep = False  # the thread that writes, until there is something to be written
+        self.is_asleep = False  # the writer thread is waiting for requests
         self.wakeup = wakeup
         wakeup.acquire()
 
     def wake(self) -> None:
-        """Under the mutex."""
+        """Wakes the writer thread. The caller must hold the transport's mutex."""
         if self.is_asleep:
             self.is_asleep = False
             self.wakeup.release()
 
 
 class Transport(Forkable):
-    """Does what its engine asks for, and tells the engine what comes of it. Thread-safe."""
+    """Performs the engine's network actions, and reports the results back to the engine. It is thread-safe."""
 
     def __init__(self, endpoints: Sequence[str], credentials: Credentials, timeout: float) -> None:
         greenlets.prepare_grpc()
         ensure_native_lock()
         self._credentials = credentials
         self._engine = Engine(endpoints, credentials, timeout=timeout, rng=random.random)
-        self._inherited: list[object] = []  # kept: to let go of a parent's channel here would disturb the parent's
+        self._inherited: list[object] = []  # closing a parent's channels in a child would disturb the parent
         self._begin()
         forks.begin(self)
         _OPEN.add(self)
 
     def _begin(self) -> None:
         self._threads = greenlets.threads()
-        self._mutex = self._threads.RLock()  # it knows who has it: see refuse_inside()
+        self._mutex = self._threads.RLock()  # an RLock knows its owner: see check_not_reentered()
         self._changed = self._threads.Condition(self._mutex)
         self._run_callback = greenlets.callback_runner()
         self._new_lock = greenlets.lock_factory()
         self._background: threading.Thread | None = None
         self._wakes_at = math.inf
-        self._todo: list[Callable[[], object]] = []  # what is to be done with gRPC, outside the mutex
+        self._todo: list[Callable[[], object]] = []  # gRPC calls to make outside the mutex
         self._fired: list[Callable[[], object]] = []
         self._channels = Channels(self._credentials, self._make_channel)
         self._streams: dict[Link, _Stream] = {}
-        self._unary: dict[int, Any] = {}  # calls in flight; None where one is about to begin
-        self._pending_calls: dict[object, Operation] = {}  # by who asked, until it is done with the answer
-        self._in_callback = False  # back, in the background thread
+        self._unary: dict[int, Any] = {}  # calls in flight, or None for one that is starting
+        self._pending_calls: dict[object, Operation] = {}  # by caller, until it has read the result
+        self._in_callback = False  # the background thread is running user callbacks
         self._was_used = False  # since the last fork
-        self._busy = 0  # how many threads are inside gRPC, or call it
+        self._busy = 0  # the number of threads that are in gRPC
 
     def reset_after_fork(self) -> None:
         self._engine.reset_after_fork()
@@ -102,7 +103,7 @@ class Transport(Forkable):
     # ---- calls
 
     def ask(self, call: Call[T]) -> T:
-        """Raises LockdError. Interrupted, the call is given up in its own way (calls.Gone)."""
+        """Makes one call and returns its result. If it is interrupted, `call.on_abandon` decides what happens."""
         with defer_signals:
             try:
                 return self._ask_and_wait(call, call)
@@ -110,7 +111,7 @@ class Transport(Forkable):
                 self._pending_calls.pop(call, None)
 
     def _ask_and_wait(self, call: Call[T], key: object) -> T:
-        """Under put_off."""
+        """Submits a call and blocks until it has a result. The caller must have entered `defer_signals`."""
         answered = self._new_lock()
         answered.acquire()
         operation: Operation | None = None
@@ -134,14 +135,17 @@ class Transport(Forkable):
         raise result
 
     def run(self, flow: Generator[Call[Any], Any, T]) -> T:
-        """Makes the calls of a flow, one after the other. Interrupted while it waits for an answer."""
+        """Makes the calls that a flow yields, and returns its result.
+
+        Signal handlers run only while a call is waiting.
+        """
         with defer_signals:
             try:
                 call = next(flow)
                 while True:
                     try:
                         answer = self._ask_and_wait(call, flow)
-                    except BaseException as error:  # noqa: BLE001  # the flow gets it, and raises what it does not expect
+                    except BaseException as error:  # noqa: BLE001  # the flow handles or re-raises it
                         call = flow.throw(error)
                     else:
                         call = flow.send(answer)
@@ -152,7 +156,10 @@ class Transport(Forkable):
                 self._pending_calls.pop(flow, None)
 
     def inside(self) -> AbstractContextManager[Engine]:
-        """The engine, for one thread at a time. Do not wait in the block. At its end the engine's actions are done."""
+        """Returns a context manager that locks and yields the engine, and performs the engine's actions on exit.
+
+        The code in the block must not wait for anything.
+        """
         return self
 
     def __enter__(self) -> Engine:
@@ -174,19 +181,20 @@ class Transport(Forkable):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no thread has still to take an answer or to run a callback. Ask in a block of inside()."""
+        """Whether every result has been read by its thread and no callback is pending. The engine must be locked."""
         has_result = any(operation.result is not None for operation in list(self._pending_calls.values()))
         return not (has_result or self._fired or self._in_callback)
 
     def fire(self, callback: Callable[[], object]) -> None:
-        """Has the background thread call `callback`. Call this in a block of inside()."""
+        """Schedules `callback` in the background thread. The engine must be locked."""
         self._fired.append(callback)
         self._wake()
 
     @contextmanager
     def channel_to(self, endpoint: str) -> Iterator[tuple[PooledChannel, int, Any]]:
-        """For one call: a channel, the edition of the credentials that go with it, and gRPC's metadata with the token.
-        Waits while the process forks. Raises ClientClosed.
+        """Lends a channel for one call, with the version of the credentials and the call's metadata.
+
+        This waits while the process is forking. Raises ClientClosed if the client is closed.
         """
         check_not_reentered(self._mutex)
         with self._mutex:
@@ -202,13 +210,13 @@ class Transport(Forkable):
             self._channels.release(pooled)
 
     def classify(self, pooled: PooledChannel, version: int, failure: Failure) -> Failure:
-        """The failure of a call on this way, as seen in the light of the credentials that it was made with."""
+        """Records a failure on its channel, and makes it retryable if the call used outdated credentials."""
         with self._mutex:
             self._channels.record_failure(pooled, failure)
             return self._credentials.classify(failure, version)
 
     def responses(self, call: Any) -> Iterator[Any]:
-        """What a stream answers. A fork waits while it is read."""
+        """Iterates over the responses of a streaming call. A fork waits for a read that is in progress."""
         while True:
             with self._mutex:
                 self._busy += 1
@@ -221,14 +229,14 @@ class Transport(Forkable):
             yield response
 
     def linger(self, seconds: float) -> None:
-        """Waits until nothing goes on in the background, at most for so many seconds."""
+        """Waits up to `seconds` for background calls to finish."""
         with self._mutex:
             engine = self._engine
             engine.is_ending = True
             self._changed.wait_for(lambda: not engine.has_background or engine.links.ready is None, seconds)
 
     def close(self) -> None:
-        """Calls in flight end with ClientClosed. May be called twice."""
+        """Closes all connections, and fails calls in progress with ClientClosed. It is safe to call this twice."""
         with self.inside() as engine:
             engine.close(now())
             self._changed.notify_all()
@@ -237,14 +245,14 @@ class Transport(Forkable):
     # ---- under the mutex
 
     def _take_todo(self) -> list[Callable[[], object]]:
-        """Takes what is to be done with gRPC now."""
+        """Removes and returns the pending gRPC calls, which the caller must pass to `_do()` outside the mutex."""
         self._process_actions()
         todo, self._todo = self._todo, []
         self._busy += bool(todo)
         return todo
 
     def _process_actions(self) -> None:
-        """Call this after anything was done with the engine."""
+        """Handles the engine's pending actions and timers. Call this after every use of the engine."""
         engine = self._engine
         if engine.links.actions:
             self._sort_actions(engine.take_actions())
@@ -256,7 +264,7 @@ class Transport(Forkable):
             self._changed.notify_all()
 
     def _sort_actions(self, actions: list[Action]) -> None:
-        """Does what needs no call into gRPC, and puts the rest into `_todo`."""
+        """Performs the actions that need no gRPC call, and queues the others in `_todo`."""
         for action in actions:
             match action:
                 case Link():
@@ -302,7 +310,7 @@ class Transport(Forkable):
         try:
             self._background_loop()
         finally:
-            self._wakes_at = math.inf  # whoever wants it woken begins another
+            self._wakes_at = math.inf  # the next _wake() starts a new thread
 
     def _background_loop(self) -> None:
         while True:
@@ -371,7 +379,7 @@ class Transport(Forkable):
             call.cancel()
 
     def _requests(self, stream: _Stream) -> Iterator[lockd_pb2.StreamRequest]:
-        """Run by gRPC's thread."""
+        """Yields batches of requests for a stream. This runs in gRPC's writer thread."""
         link = stream.link
         while True:
             with self._mutex:
@@ -389,25 +397,27 @@ class Transport(Forkable):
                 yield request
 
     def _wait_for_batch(self, stream: _Stream) -> None:
-        """Threads that were answered together ask again one after the other. What they want then goes in one message,
-        which costs the nodes much less. Few threads do not wait for each other.
+        """Waits briefly while more requests keep arriving, so that they are sent in one message.
+
+        Threads that got their responses together make their next calls one after another, and one message costs the
+        nodes much less than many. With only a few threads, nobody waits.
         """
         pending = [operation for operation in list(self._pending_calls.values()) if not operation.is_parked]
         found = 0
         while len(pending) > BATCH_MIN_CALLERS and found < len(stream.link.outbox) < OPERATIONS_MAX:
             found = len(stream.link.outbox)
-            stream.wakeup.acquire(timeout=BATCH_WAIT_S)  # nobody rings while this thread is awake
+            stream.wakeup.acquire(timeout=BATCH_WAIT_S)  # a plain sleep: nobody releases it now
 
     def _reader(self, link: Link, pooled: PooledChannel) -> Callable[[bytes], lockd_pb2.StreamResponse]:
         def read(data: bytes) -> lockd_pb2.StreamResponse:
-            """Run by gRPC's thread, which holds a lock of the call's."""
+            """Parses a response and delivers it. This runs in gRPC's thread, which holds the call's lock."""
             response = lockd_pb2.StreamResponse.FromString(data)
             with self._mutex:
                 pooled.has_responded = True
                 self._engine.received(link, response, now())
                 self._process_actions()
                 if self._todo:
-                    self._wake()  # nothing of gRPC may be called here
+                    self._wake()  # gRPC must not be called from its own callback
             return response
 
         return read
@@ -430,7 +440,7 @@ class Transport(Forkable):
 
     def _ask(self, ask: UnaryCall) -> None:
         def ended(future: Any) -> None:
-            """Run by gRPC's thread."""
+            """Reports the result of the unary call. This runs in gRPC's thread."""
             try:
                 result = future.result()
             except grpc.RpcError as error:
@@ -474,7 +484,7 @@ class Transport(Forkable):
             self._engine.returned(key, result, now())
             self._process_actions()
             if self._todo:
-                self._wake()  # nothing of gRPC may be called here
+                self._wake()  # gRPC must not be called from its own callback
 
     def close_channels(self) -> None:
         with self._mutex:

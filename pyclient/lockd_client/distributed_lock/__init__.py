@@ -1,16 +1,16 @@
-"""Locks on whichever server is there: lockd, Redis, ZooKeeper, or files.
+"""Provides locks on the first available backend: lockd, Redis, ZooKeeper or files.
 
     from lockd_client.distributed_lock import get_lock
 
     with get_lock("/data/results"):
         ...
 
-The environment variable ISF_DISTRIBUTED_LOCK_CONFIG names a YAML file with a list of {type, config}; the first entry
-that answers is used by the whole process. Where it is not set, or the file does not exist, these are tried: lockd on
-localhost:2080, Redis on localhost:6379, files. Where ISF_DISTRIBUTED_LOCK_BLOCK is set, to whatever, every getter
-raises RuntimeError.
+The environment variable ISF_DISTRIBUTED_LOCK_CONFIG names a YAML file with a list of `{type, config}` entries. The
+whole process uses the first entry whose server responds. Without that file, the defaults are lockd on localhost:2080,
+then Redis on localhost:6379, then files. If ISF_DISTRIBUTED_LOCK_BLOCK is set to any value, every getter raises
+RuntimeError.
 
-Processes that come to use different servers do not exclude each other: in production, list one server.
+Processes that end up with different backends do not exclude each other, so list only one in production.
 """
 
 import os
@@ -49,31 +49,35 @@ BLOCK_VARIABLE = "ISF_DISTRIBUTED_LOCK_BLOCK"
 
 
 def get_lock(name: str | os.PathLike[str]) -> DistributedLock:
-    """An exclusive lock with this name, a path. Nothing is acquired yet; the server is looked for.
+    """Return an exclusive lock on a path, without acquiring it. The first call chooses the backend.
 
-    Raises RuntimeError where ISF_DISTRIBUTED_LOCK_BLOCK is set, BadLockingConfig, NoLockingServer, InvalidArgument.
+    Raises:
+        RuntimeError: ISF_DISTRIBUTED_LOCK_BLOCK is set.
+        BadLockingConfig: The configuration is invalid.
+        NoLockingServer: No configured server is reachable.
+        InvalidArgument: The name is empty.
     """
     return _lock(name, shared=False)
 
 
 def get_read_lock(name: str | os.PathLike[str]) -> DistributedLock:
-    """A shared lock: many may hold it shared, or one exclusively (get_lock, get_write_lock).
+    """Return a shared lock on a path, without acquiring it. It raises the same errors as `get_lock()`.
 
-    Redis knows no shared locks: there it is exclusive. Raises as get_lock().
+    Redis has no shared locks, so with that backend the lock is exclusive.
     """
     return _lock(name, shared=True)
 
 
 def get_write_lock(name: str | os.PathLike[str]) -> DistributedLock:
-    """The same as get_lock()."""
+    """Return an exclusive lock on a path. This is another name for `get_lock()`."""
     return _lock(name, shared=False)
 
 
 def get_locking_server_client() -> tuple[dict[str, Any], Any]:
-    """The entry of the configuration that is used, and its client: a LockdClient, a redis.Redis, a
-    kazoo.client.KazooClient, or None for files. The client is the locks' own: do not close it.
+    """Return the configuration entry in use, and its client. It raises the same errors as `get_lock()`.
 
-    Raises RuntimeError where ISF_DISTRIBUTED_LOCK_BLOCK is set, BadLockingConfig, NoLockingServer.
+    The client is a LockdClient, a `redis.Redis`, a `KazooClient`, or None for files. The locks use it, so do not close
+    it.
     """
     _check_block()
     chosen = CHOICE.get()
@@ -81,21 +85,20 @@ def get_locking_server_client() -> tuple[dict[str, Any], Any]:
 
 
 def get_locking_client() -> Any:
-    """The second of get_locking_server_client()."""
+    """Return the client of the backend in use, or None for files. Do not close it."""
     return get_locking_server_client()[1]
 
 
 def get_locking_server() -> dict[str, Any]:
-    """The first of get_locking_server_client()."""
+    """Return the configuration entry of the backend in use."""
     return get_locking_server_client()[0]
 
 
 def update_config(config: Sequence[Mapping[str, Any]]) -> None:
-    """From now on this process, and what it forks, uses the first of these entries that answers, which is looked for
-    when it is first needed. What is held now stays held where it was acquired, and clients that were handed out stay
-    open until the process ends.
+    """Replace the list of backends for this process and its forked children. A backend is chosen on the next use.
 
-    Raises BadLockingConfig, and then nothing is changed.
+    Locks that are held stay on their old backend, and existing clients stay open until the process ends. If the list is
+    invalid, this raises BadLockingConfig and changes nothing.
     """
     CHOICE.update(config)
 

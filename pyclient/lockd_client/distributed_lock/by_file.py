@@ -1,10 +1,10 @@
-"""Entries of type file. A name is the path of what is protected; what is locked is a file of its own beside it.
+"""Implements the `file` backend, which protects a path by locking a separate file next to it.
 
-Locks are POSIX record locks (fcntl.lockf, by fasteners). They belong to a process and not to a file descriptor: they do
-not keep threads apart, and closing any descriptor of the file gives all of them back. So
+The locks are POSIX record locks (`fcntl.lockf`, through fasteners). Such locks belong to a process, so they do not
+exclude its threads, and closing any descriptor of the file releases them all. Therefore:
 
-- the lock is not on the protected file, which its user opens and closes, but on `.NAME.lock` in the same directory;
-- a process has one Gate for each of these files, which shares one descriptor among all holders in the process.
+- The lock is on `.NAME.lock` in the same directory, not on the protected file, which its user opens and closes.
+- A process has one SharedFile for each lock file, so that all its holders share one descriptor.
 """
 
 import math
@@ -28,12 +28,15 @@ from lockd_client.distributed_lock.servers import Hold
 from lockd_client.errors import LockLost, NotOwned
 
 FIELDS: frozenset[str] = frozenset()
-POLL_FIRST_S, POLL_LAST_S = 0.01, 0.1  # between two questions: a lock of a file tells nobody that it is free
+POLL_FIRST_S, POLL_LAST_S = 0.01, 0.1
+"""The first and the longest interval between attempts. Waiters must poll, because file locks send no notifications."""
 
 
 def lock_file_of(path: str) -> str:
-    """`.NAME.lock` beside the path, whether the path exists and whatever it is: that may change while it is locked. The
-    last part of the path is not followed if it is a symbolic link; links and `..` before it are.
+    """Returns the path of the lock file, `.NAME.lock`, next to the protected path.
+
+    The result does not depend on whether the path exists or what it is, since that may change while it is locked.
+    Symbolic links and `..` are resolved, except for a link in the last component.
     """
     parent, name = os.path.split(path.rstrip(os.sep) or os.sep)
     if name in ("", os.curdir, os.pardir):
@@ -42,12 +45,12 @@ def lock_file_of(path: str) -> str:
 
 
 def is_writable(path: str) -> bool:
-    """Whether the path may be written to by this process, or does not exist."""
+    """Returns whether this process may write to a path, or the path does not exist."""
     return not os.path.exists(path) or os.access(path, os.W_OK, effective_ids=os.access in os.supports_effective_ids)
 
 
 def make_lock_file(path: str, protected: str) -> None:
-    """Whoever may write to the protected path, or to its directory, may lock it."""
+    """Creates a lock file that is usable by everyone who may write to the protected path or its directory."""
     directory = os.path.dirname(path)
     os.makedirs(directory, exist_ok=True)
     mode = os.stat(directory).st_mode
@@ -59,13 +62,13 @@ def make_lock_file(path: str, protected: str) -> None:
     except FileExistsError:
         return
     try:
-        os.fchmod(file, mode)  # without what umask takes away
+        os.fchmod(file, mode)  # overrides the umask
     finally:
         os.close(file)
 
 
 class SharedFile:
-    """All holders of one lock file in this process."""
+    """Coordinates all holders of one lock file within this process, which share one descriptor."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -78,8 +81,9 @@ class SharedFile:
         self._is_shared = False
 
     def after_fork(self) -> None:
-        """In the child, which holds nothing. Its copy of the descriptor is closed before the child takes a lock of its
-        own, which that would give back.
+        """Forgets the parent's holders in a forked child, and closes the inherited descriptor.
+
+        This must happen before the child takes a lock itself, because closing the descriptor would release that lock.
         """
         if self._lock is not None:
             self._lock.release_write_lock()
@@ -87,7 +91,10 @@ class SharedFile:
         self._reset()
 
     def enter(self, protected: str, shared: bool) -> object | None:
-        """At once: what leave() takes, or None."""
+        """Tries to take the lock without waiting.
+
+        Returns a handle to pass to `leave()`, or None if it is unavailable.
+        """
         with self._mutex:
             if not self._holders:
                 if not self._take(protected, shared):
@@ -101,7 +108,7 @@ class SharedFile:
             return holder
 
     def leave(self, holder: object) -> None:
-        """Raises LockLost."""
+        """Releases one holder's share of the lock. Raises LockLost in a forked child, which does not hold it."""
         with self._mutex:
             if holder not in self._holders:
                 raise LockLost(f"{self.path}: it is held by the parent process")
@@ -118,11 +125,11 @@ class SharedFile:
         if acquire(blocking=False) and self._is_in_place(lock):
             self._lock = lock
             return True
-        lock.release_write_lock()  # which closes it, too; it would do the same for a read lock
+        lock.release_write_lock()  # also closes the file, and works for a read lock too
         return False
 
     def _is_in_place(self, lock: Any) -> bool:
-        """Whether the file was not removed, by somebody who tidied up, after it was opened."""
+        """Returns whether the opened lock file is still at its path, since a cleanup job may have removed it."""
         try:
             return os.path.samestat(os.fstat(lock.lockfile.fileno()), os.stat(self.path))
         except FileNotFoundError:
@@ -130,7 +137,7 @@ class SharedFile:
 
 
 _shared_files: weakref.WeakValueDictionary[str, SharedFile] = weakref.WeakValueDictionary()
-_held: set[SharedFile] = set()  # a lock whose object is forgotten stays held: its file must not be closed
+_held: set[SharedFile] = set()  # keeps the file open, and so locked, if the lock object is dropped
 _registry_mutex = threading.Lock()
 
 
@@ -155,37 +162,38 @@ if hasattr(os, "register_at_fork"):
 
 
 class InterProcessLockNoWritePermission:
-    """A lock between the processes of a machine, or of machines that share a file system with POSIX locks, on a path.
+    """A lock on a path, for processes on one machine or on a shared file system with POSIX locks.
 
-    A path that exists and that this process may not write to is not locked at all: acquire() answers True, and
-    release() has to be called as ever. Any other path is locked, by the file `.NAME.lock` beside it, which is made
-    where it is missing, its directories too, and stays. It may be removed while nobody uses the path.
+    If the path exists and this process may not write to it, nothing is locked: `acquire()` returns True, and
+    `release()` must still be called. Any other path is locked through the file `.NAME.lock` next to it. That file and
+    its directories are created if necessary, and may be removed while nobody uses the path.
 
-    The lock ends with its process. Whoever waits asks again at least ten times a second: there are no turns. A forked
-    child does not hold what its parent holds. Threads may share the object; one that holds it and acquires it again
+    The lock ends with its process, and a forked child does not inherit it. Waiters poll at least ten times a second,
+    and are not served in order. Threads may share the object. It is not re-entrant, so a holder that acquires it again
     waits.
     """
 
     def __init__(self, path: str | os.PathLike[str], *, shared: bool = False) -> None:
-        """shared: many may hold it shared, or one exclusively."""
+        """Create a lock object for a path. With `shared`, it is a read lock that many can hold at once."""
         self.path, self.shared = os.fspath(path), shared
-        self._held: list[Callable[[], None]] = []  # what gives each back
+        self._held: list[Callable[[], None]] = []  # a function that releases each hold
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta | None = None) -> bool:
-        """True where it was acquired, or needs not be. timeout: seconds; None or -1: as long as it takes.
+        """Acquire the lock, and return whether it was acquired or is not needed.
 
-        Raises InvalidArgument, and OSError where the lock file cannot be made or opened: nothing is locked then.
+        `timeout` is in seconds, and None or -1 waits indefinitely. Raises OSError, with nothing locked, if the lock
+        file cannot be created or opened.
         """
         wait = acquire_timeout(blocking, timeout)
         taken: list[Callable[[], None]] = []
         try:
             return self._take(wait, taken)
-        except BaseException:  # an error, or what a signal's handler raised: either way nothing is to be held
+        except BaseException:  # after an error or an interrupt, nothing may stay held
             self._undo(taken)
             raise
 
     def release(self) -> None:
-        """Raises NotOwned where this object holds nothing, LockLost in a forked child."""
+        """Release the lock. Raises NotOwned if this object does not hold it, or LockLost in a forked child."""
         with defer_signals:
             try:
                 roll_back = self._held.pop()
@@ -198,7 +206,7 @@ class InterProcessLockNoWritePermission:
         try:
             self._take(math.inf, taken)
             return self
-        except BaseException:  # the same: there will be no body
+        except BaseException:  # the body will not run, so nothing may stay held
             self._undo(taken)
             raise
 
@@ -208,7 +216,9 @@ class InterProcessLockNoWritePermission:
         self.release()
 
     def _take(self, wait: float, taken: list[Callable[[], None]]) -> bool:
-        """taken: gets what gives it back."""
+        """Polls for the lock, and appends its release function to `taken`, so that an interrupted caller can
+        undo it.
+        """
         with defer_signals:
             return _poll(self._attempt(taken), wait)
 
@@ -229,7 +239,7 @@ class InterProcessLockNoWritePermission:
         return attempt
 
     def _undo(self, taken: list[Callable[[], None]]) -> None:
-        """After a signal's handler raised, perhaps once it was acquired."""
+        """Releases a lock that was acquired just before an error or a signal handler interrupted the caller."""
         with defer_signals:
             for roll_back in taken:
                 self._held.remove(roll_back)
@@ -237,7 +247,7 @@ class InterProcessLockNoWritePermission:
 
 
 def _nothing() -> None:
-    """Gives nothing back."""
+    """Stands in for the release of a read-only path, which was never locked."""
 
 
 def _poll(ask: Callable[[], bool], wait: float) -> bool:
@@ -269,15 +279,15 @@ class FileHold:
 
 
 class FileServer:
-    """There is none."""
+    """The `file` backend, which has no server, no client and no settings."""
 
     client = None
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        """config: empty."""
+        """Accepts the entry's configuration, which is always empty."""
 
     def hold(self, name: str, *, shared: bool) -> Hold:
         return FileHold(name, shared)
 
     def close(self) -> None:
-        """There is nothing to close."""
+        """Does nothing, because this backend has no connection."""

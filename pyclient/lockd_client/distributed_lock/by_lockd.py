@@ -1,4 +1,4 @@
-"""Entries of type lockd."""
+"""Implements the `lockd` backend of `distributed_lock`."""
 
 import inspect
 from collections.abc import Mapping
@@ -11,7 +11,7 @@ from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused,
 from lockd_client.errors import InvalidArgument, LockdError, OutcomeUnknown, Unavailable
 from lockd_client.locks import Lock
 
-_HANDSHAKE, _CLOSED = "TLS handshake failed", "closed the connection"  # in what the client says of a node
+_HANDSHAKE, _CLOSED = "TLS handshake failed", "closed the connection"  # fragments of the client's error messages
 
 FIELDS = frozenset(inspect.signature(LockdClient).parameters) | {"ttl"}
 
@@ -31,7 +31,7 @@ class LockdHold:
         self._lock.release()
 
     def abandon(self) -> None:
-        """The lock undoes what was broken off inside its own methods."""
+        """Releases the lock if it is held. The lock object itself undoes an interrupted acquire or release."""
         if self._lock.owned:
             with suppress(LockdError):
                 self._lock.release()
@@ -53,7 +53,9 @@ class LockdServer:
 
 
 def _probe(client: LockdClient) -> None:
-    """Whether a node answers; it need not know a leader, for which a lock then waits. Raises Unreachable, Refused."""
+    """Raises Unreachable or Refused unless some node responds. The node need not have a leader, since locks wait for
+    one.
+    """
     errors = []
     for endpoint in client.endpoints:
         try:
@@ -71,7 +73,7 @@ def _probe(client: LockdClient) -> None:
 
 
 def _refusal(endpoint: str, error: LockdError) -> str:
-    """What a node said that answered and refuses; empty where none answered."""
+    """Returns why a running node rejected this client, or an empty string if no node responded."""
     details = error.last_error or str(error)
     if not isinstance(error, Unavailable | OutcomeUnknown) or _HANDSHAKE in details:
         return details

@@ -1,4 +1,4 @@
-"""Entries of type redis. A lock is redis-py's own Lock, whose key is the name; it knows no shared reads."""
+"""Implements the `redis` backend with redis-py's Lock, whose key is the lock name. All locks are exclusive."""
 
 import inspect
 import math
@@ -20,7 +20,8 @@ from lockd_client.distributed_lock.probing import CLOSED_IN_TLS, uses_tls
 from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused, Unreachable
 from lockd_client.errors import LockLost
 
-SOCKET_S = 5.0  # for an answer, where the entry does not say; nothing that a lock sends waits on the server
+SOCKET_S = 5.0
+"""The default socket timeout. It can be short, because no lock command blocks in the server."""
 POLL_S = 0.1
 
 _OBJECTS = {
@@ -36,35 +37,34 @@ _OBJECTS = {
     "retry",
     "retry_on_error",
     "ssl_ocsp_context",
-}  # that YAML cannot write
+}
+"""The arguments of the Redis client that take Python objects, and so cannot be set in YAML."""
 FIELDS = frozenset(inspect.signature(redis.Redis).parameters) - _OBJECTS | {"ttl"}
 
 
 class _Lock(Lock):
-    """redis-py's own, for a client that sends a command again where no answer came: the first one may have been carried
-    out, and the second one then finds the key that the first one has set.
-    """
+    """A redis-py Lock that tolerates a retried SET, which finds the key that its own first attempt has set."""
 
     def do_acquire(self, token: str) -> bool:
         return super().do_acquire(token) or self._renews(token)
 
     def _renews(self, token: str) -> bool:
-        """Whether the key has this token; from now on it has its whole time to live, too."""
+        """Resets the key's TTL if the key has this token, and returns whether it does."""
         script: Any = self.lua_extend
         ttl_ms = int((self.timeout or 0.0) * 1000)
         return bool(script(keys=[self.name], args=[token, ttl_ms, "1"], client=self.redis))
 
 
 class RedisHold:
-    """Renewed by a thread while it is held."""
+    """One hold of a lock in Redis, which a background thread renews."""
 
     token = 0
 
     def __init__(self, client: redis.Redis, name: str, ttl: float) -> None:
-        # The thread that renews it has to know its token.
+        # The renewal thread needs the token too.
         self._lock = _Lock(client, name, timeout=ttl, sleep=POLL_S, thread_local=False)
         self._name, self._ttl = name, ttl
-        self._id = uuid.uuid4().hex  # the value of the key; known before it is set, whatever becomes of that
+        self._id = uuid.uuid4().hex  # the key's value, chosen in advance so that cleanup can find it
         self._stopped = threading.Event()
 
     def acquire(self, wait: float) -> bool:
@@ -75,7 +75,10 @@ class RedisHold:
         return bool(acquired)
 
     def release(self) -> None:
-        """Looks first: what is gone when it is to be deleted was deleted by an attempt whose answer was lost."""
+        """Deletes the key, or raises LockLost if it has expired.
+
+        Ownership is checked first. If the key is then missing, an attempt whose response was lost has deleted it.
+        """
         self._stopped.set()
         try:
             self._lock.extend(self._ttl, replace_ttl=True)
@@ -92,7 +95,7 @@ class RedisHold:
         threading.Thread(target=self._delete, name=f"release {self._name}", daemon=True).start()
 
     def _delete(self) -> None:
-        """Tries as long as the key may live."""
+        """Keeps trying to delete the key until it would have expired anyway."""
         end = time.monotonic() + self._ttl
         while time.monotonic() < end:
             self._lock.local.token = self._id.encode()
@@ -110,9 +113,9 @@ class RedisHold:
         while not self._stopped.wait(pause):
             try:
                 self._lock.extend(self._ttl, replace_ttl=True)
-            except LockError:  # it is another's now, or nobody's; release() says so
+            except LockError:  # the lock is lost, which release() reports
                 return
-            except RedisError:  # Redis may be back in time
+            except RedisError:  # Redis may recover before the key expires
                 pause = self._ttl / 10
             else:
                 pause = self._ttl / 3
@@ -126,7 +129,7 @@ class RedisServer:
         self.client = redis.Redis(**arguments)
 
     def hold(self, name: str, *, shared: bool) -> Hold:
-        """shared: it is exclusive all the same."""
+        """Returns a hold that is always exclusive, because Redis has no shared locks."""
         return RedisHold(self.client, name, self._ttl)
 
     def close(self) -> None:
@@ -134,7 +137,7 @@ class RedisServer:
 
 
 def _probe(arguments: Mapping[str, Any]) -> None:
-    """Raises Unreachable, Refused."""
+    """Pings Redis once. Raises Refused if it rejects this client, or Unreachable if it does not respond."""
     with redis.Redis(**arguments, retry=Retry(NoBackoff(), 0)) as client:
         try:
             client.ping()

@@ -1,4 +1,4 @@
-"""Entries of type zookeeper. A lock is kazoo's ReadLock or WriteLock on a node of its own."""
+"""Implements the `zookeeper` backend with kazoo's ReadLock and WriteLock, using one znode for each lock name."""
 
 import inspect
 import logging
@@ -22,17 +22,20 @@ from lockd_client.distributed_lock.servers import PROBE_S, Hold, Refused, Unreac
 from lockd_client.errors import LockLost
 
 ROOT = "/distributed_lock"
-RETRY_S = 1.0  # at most, between two attempts at what must be done in the end
+RETRY_S = 1.0
+"""The longest backoff between attempts of an operation that must eventually succeed."""
 
-_OBJECTS = {"client_id", "default_acl", "handler", "kwargs", "logger"}  # that YAML cannot write
+_OBJECTS = {"client_id", "default_acl", "handler", "kwargs", "logger"}
+"""The arguments of KazooClient that take Python objects, and so cannot be set in YAML."""
 FIELDS = frozenset(inspect.signature(KazooClient).parameters) - _OBJECTS | {"port"}
 
 _LOG = logging.getLogger("lockd_client.distributed_lock.zookeeper")
 
 
 class ZookeeperHold:
-    """An ephemeral node, which lives as long as the client's session. Kazoo's release() does not tell a lock that was
-    lost from one that was held, so the node is looked at, and removed, here.
+    """One hold of a lock in ZooKeeper, which is an ephemeral znode that lasts as long as the client's session.
+
+    kazoo's `release()` does not report a lost lock, so this class checks and removes the znode itself.
     """
 
     token = 0
@@ -49,7 +52,7 @@ class ZookeeperHold:
         except LockTimeout:
             pass
         finally:
-            if not acquired:  # kazoo tries once to take its place in the queue away
+            if not acquired:  # kazoo makes only one attempt to leave the queue
                 self.abandon()
         return acquired
 
@@ -68,16 +71,16 @@ class ZookeeperHold:
         self._client.handler.spawn(self._withdraw)
 
     def _withdraw(self) -> None:
-        """Removes whatever node it has, as soon as ZooKeeper answers."""
+        """Removes any znode of this hold, retrying until ZooKeeper responds."""
         try:
             for child in self._until_done(self._client.get_children, self._path):
                 if child.startswith(self._lock.prefix):
                     self._remove(f"{self._path}/{child}")
         except KazooException:
-            pass  # the client was closed: with its session the node is gone
+            pass  # the client was closed, so the znode ended with its session
 
     def _remove(self, node: str) -> None:
-        """Where it is gone, with its session or by an attempt whose answer did not arrive, that is well."""
+        """Deletes a znode, which may already be gone because its session ended or an earlier attempt succeeded."""
         with suppress(NoNodeError):
             self._until_done(self._client.delete, node)
 
@@ -91,7 +94,7 @@ class ZookeeperServer:
         port = arguments.pop("port", None)
         if port is not None:
             arguments["hosts"] = with_port(arguments.get("hosts", "127.0.0.1"), port)
-        # It gives up only when its session timeout is over: the first one has a short one.
+        # kazoo gives up only after its session timeout, so probe with a short one first.
         _end(_started({**arguments, "timeout": min(PROBE_S, arguments.get("timeout", PROBE_S))}))
         self.client = _started(arguments)
 
@@ -103,15 +106,15 @@ class ZookeeperServer:
 
 
 def _started(arguments: Mapping[str, Any]) -> KazooClient:
-    """Raises Unreachable, Refused.
+    """Returns a connected client, or raises Unreachable or Refused.
 
-    A session begins before the server has judged who asks. What fails afterwards is an answer: another server of the
-    list must not take its place.
+    ZooKeeper starts a session before it authenticates the client. A failure after that point is therefore a rejection,
+    and the next backend in the list must not be tried.
     """
     client = KazooClient(**arguments, logger=_LOG)
     states: list[str] = []
     client.add_listener(states.append)
-    _LOG.setLevel(logging.CRITICAL)  # that nobody answers is told by what is raised
+    _LOG.setLevel(logging.CRITICAL)  # the exception reports an unreachable server
     try:
         client.start(timeout=PROBE_S)
         client.exists("/")
@@ -120,7 +123,7 @@ def _started(arguments: Mapping[str, Any]) -> KazooClient:
         if KazooState.CONNECTED in states or isinstance(error, AuthFailedError):
             raise Refused("it ended the session immediately: check auth_data and sasl_options") from error
         raise Unreachable(f"no session within {PROBE_S:g} s") from error
-    except BaseException:  # whatever it is, the client's threads do not stay
+    except BaseException:  # never leave the client's threads running
         _end(client)
         raise
     finally:
@@ -134,12 +137,12 @@ def _end(client: KazooClient) -> None:
 
 
 def node_of(name: str) -> str:
-    """One level below ROOT, whatever the name: "/", "." and ".." mean something in ZooKeeper's paths."""
+    """Returns the znode for a lock name, directly below ROOT. It escapes "/" and ".", which are special in paths."""
     return f"{ROOT}/{quote(name, safe='', errors='surrogateescape').replace('.', '%2E')}"
 
 
 def with_port(hosts: str, port: int) -> str:
-    """The port for each host that has none; what follows the first "/" is a chroot."""
+    """Adds a port to each host in a ZooKeeper connection string that has none, and keeps any chroot suffix."""
     servers, slash, chroot = hosts.partition("/")
     parts = [host.strip() for host in servers.split(",")]
     return ",".join(part if _has_port(part) else f"{part}:{port}" for part in parts) + slash + chroot

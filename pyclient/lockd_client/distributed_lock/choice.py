@@ -1,4 +1,4 @@
-"""The server of this process: the first of the configuration that answers, found once."""
+"""Chooses the backend for this process, which is the first one in the configuration that responds."""
 
 import atexit
 import logging
@@ -30,12 +30,15 @@ class Chosen:
 
 
 class Choice:
-    """Thread-safe. After a fork the child chooses anew. Ctrl-C waits until it is done, which takes some seconds."""
+    """Chooses a backend on first use and caches it. It is thread-safe, and a forked child chooses again.
+
+    Ctrl-C is deferred while it chooses, which can take a few seconds.
+    """
 
     def __init__(self) -> None:
         self._updated: list[Entry] | None = None
         self._opened: list[Chosen] = []
-        self._inherited: list[Chosen] = []  # by a fork; kept, so that nothing of the parent's is torn down here
+        self._inherited: list[Chosen] = []  # the parent's clients, kept so that a child does not close them
         self._reset()
 
     def _reset(self) -> None:
@@ -50,7 +53,9 @@ class Choice:
         self._reset()
 
     def get(self) -> Chosen:
-        """Raises BadLockingConfig, NoLockingServer; it is looked for again at the next call then."""
+        """Returns the backend, choosing it if necessary. After BadLockingConfig or NoLockingServer, the next call
+        retries.
+        """
         with defer_signals, self._choosing:
             if self._chosen is None:
                 entries = read_config() if self._updated is None else self._updated
@@ -60,13 +65,13 @@ class Choice:
             return self._chosen
 
     def update(self, given: object) -> None:
-        """Raises BadLockingConfig, and then nothing is changed."""
+        """Replaces the configuration, or raises BadLockingConfig and changes nothing."""
         entries = entries_of(given, "the list given to update_config")
         with defer_signals, self._choosing:
             self._updated, self._chosen = entries, None
 
     def forget(self) -> None:
-        """All of it, as if the process had just begun; what was opened is closed."""
+        """Closes all backends, and discards the choice and any updated configuration."""
         with defer_signals, self._choosing:
             opened, self._opened = self._opened, []
             self._updated, self._chosen = None, None
@@ -76,7 +81,10 @@ class Choice:
 
 
 def first_reachable(entries: list[Entry]) -> Chosen:
-    """Raises BadLockingConfig, NoLockingServer."""
+    """Connects to the first entry whose server responds, or raises NoLockingServer if none does.
+
+    An entry that is invalid, or whose server rejects this client, raises BadLockingConfig instead of being skipped.
+    """
     refusals = []
     for entry in entries:
         try:

@@ -1,4 +1,4 @@
-"""Which servers may be used, in the order in which they are tried."""
+"""Reads and validates the list of backends, in the order in which they are tried."""
 
 import copy
 import difflib
@@ -38,7 +38,7 @@ class BadLockingConfig(InvalidArgument):
 
 @dataclass(frozen=True)
 class Kind:
-    """truths: those of the fields that are true or false."""
+    """A type of backend, with the fields that its entries may have and the function that connects to it."""
 
     fields: frozenset[str]
     open: Opening
@@ -70,15 +70,18 @@ _VALUES = {
     "socket_timeout": _SECONDS,
     "socket_connect_timeout": _SECONDS,
 }
-"""What must be in these fields, whatever the type of the entry. The servers' own libraries look at the others."""
+"""The required type of each of these fields in any backend. Other fields are checked by the backend's library."""
 
 _AS_WRITTEN = re.compile(r"password|user|token|name|file|path|cert|key|^ca$")
-"""Of the other fields, those that take text: a password of digits is no number."""
+"""Matches the names of other fields that stay strings, so that a password of digits does not become a number."""
 
 
 @dataclass(frozen=True)
 class Entry:
-    """place: for messages. given: as it was written."""
+    """One validated entry of the configuration.
+
+    `place` locates it in error messages, and `given` is its original form.
+    """
 
     place: str
     given: dict[str, Any]
@@ -90,7 +93,7 @@ class Entry:
 
 
 def read_config() -> list[Entry]:
-    """Raises BadLockingConfig."""
+    """Returns the entries from the configuration file, or the defaults. Raises BadLockingConfig for an invalid file."""
     file = os.environ.get(CONFIG_VARIABLE)
     if not file:
         return entries_of(DEFAULT_CONFIG, "the default configuration")
@@ -109,7 +112,7 @@ def read_config() -> list[Entry]:
 
 
 def entries_of(given: object, source: str) -> list[Entry]:
-    """source: a file, or another word for where it comes from. Raises BadLockingConfig."""
+    """Validates a list of entries, or raises a BadLockingConfig whose message calls the list `source`."""
     if not isinstance(given, Sequence) or isinstance(given, str | bytes):
         raise BadLockingConfig(f"{source} is not a list of entries, each with a type and a config")
     if not given:
@@ -146,7 +149,7 @@ def _check_known(given: Mapping[Any, object], fields: frozenset[str], place: str
 
 
 def _value(field: str, value: Any, kind: Kind, place: str) -> Any:
-    """As the server's library takes it. Raises BadLockingConfig."""
+    """Converts a field's value to the type that the backend's library takes, or raises BadLockingConfig."""
     what = _BOOLEAN if field in kind.boolean_fields else _VALUES.get(field)
     if what is None:
         return str(value) if isinstance(value, Plain) and _AS_WRITTEN.search(field) else native(value)

@@ -1,4 +1,4 @@
-"""The lock that the getters return, the same for each type of server."""
+"""Defines the lock object of `distributed_lock`, which is the same for every backend."""
 
 import math
 import os
@@ -17,26 +17,24 @@ from lockd_client.distributed_lock.servers import Hold
 from lockd_client.errors import DeadlockError, InvalidArgument, LockLost, NotOwned
 from lockd_client.values import CycleLink
 
-_held: set[Hold] = set()  # a lock whose object is forgotten stays held as long as the process lives
+_held: set[Hold] = set()  # keeps a lock held if its object is dropped
 
 
 class DistributedLock:
-    """A lock of the server that this process uses; made by get_lock(), get_read_lock() and get_write_lock().
+    """A lock on this process's backend, created by `get_lock()`, `get_read_lock()` or `get_write_lock()`.
 
         with get_lock("/data/results"):
             ...
 
-    Re-usable: one hold at a time. Threads that share the object take turns, in the order in which they came. It belongs
-    to a server only while it is held: after a fork, and after update_config(), it is acquired from the server that is
-    used then. A forked child does not hold what its parent holds: there, release() raises LockLost, and the parent's
-    hold is not touched. An object that is forgotten while it holds the lock keeps it until the process ends.
+    The object is reusable, and has one hold at a time. Threads that share it get it in order of arrival. Each
+    acquisition uses the current backend, which can change after a fork or `update_config()`. In a forked child,
+    `release()` raises LockLost and leaves the parent's hold alone. If the object is dropped while it holds the lock,
+    the lock stays held until the process ends.
 
-    Errors of the server's own library (redis.RedisError, kazoo's KazooException, OSError for files) are raised as they
-    are, those of lockd are LockdErrors.
+    Errors from the backend's library are raised unchanged: LockdError, RedisError, KazooException or OSError.
     """
 
     def __init__(self, name: str | os.PathLike[str], *, shared: bool) -> None:
-        """Raises InvalidArgument."""
         self.name, self.shared = os.fspath(name), shared
         if not isinstance(self.name, str) or not self.name:
             raise InvalidArgument(f"name must be a non-empty path, not {name!r}")
@@ -44,29 +42,30 @@ class DistributedLock:
 
     def _reset(self) -> None:
         self._process = os.getpid()
-        self._mutex = FifoMutex()  # it is the turn of who holds the lock, or is about to
+        self._mutex = FifoMutex()  # held by the thread that holds or is acquiring the lock
         self._hold: Hold | None = None
-        self._trying: Hold | None = None  # the newest that was asked for, by whoever has the turn
+        self._trying: Hold | None = None  # the latest attempt of the thread that has the mutex
 
     def acquire(self, blocking: bool = True, timeout: float | timedelta | None = None) -> bool:
-        """True where the lock was acquired. blocking: False answers at once. timeout: seconds; None or -1: as long as
-        it takes.
+        """Acquire the lock, and return whether it was acquired.
 
-        Raises NoLockingServer, DeadlockError where this thread holds it already by this object, and what the server's
-        library raises; then nothing is held.
+        If `blocking` is False, it returns immediately. `timeout` is in seconds, and None or -1 waits indefinitely.
+        Raises NoLockingServer, an error of the backend's library, or DeadlockError if this thread already holds the
+        lock through this object. A failed call acquires nothing.
         """
         wait = acquire_timeout(blocking, timeout)
         held_mutex = self._holds_mutex
         try:
             with defer_signals:
                 return self._acquire(wait)
-        except BaseException:  # an error, or what a signal's handler raised: either way nothing is to be held
+        except BaseException:  # after an error or an interrupt, nothing may stay held
             self._undo(held_mutex)
             raise
 
     def release(self) -> None:
-        """Raises NotOwned where this object holds nothing, LockLost where the lock was lost before, so that another may
-        have held it since. Once it is called this object holds nothing, whatever it raises.
+        """Release the lock. The object stops holding it even if this raises.
+
+        Raises NotOwned if this object holds nothing, or LockLost if the lock was lost and may have had another holder.
         """
         with defer_signals:
             hold, self._hold = self._hold, None
@@ -76,9 +75,9 @@ class DistributedLock:
             _held.discard(hold)
             try:
                 defer_signals.wait(hold.release)
-            except Exception:  # of whichever library: release() has done what it can
+            except Exception:  # a backend's error: release() has done what it can
                 raise
-            except BaseException:  # what a signal's handler raised, nobody knows where in release()
+            except BaseException:  # a signal handler interrupted release() at an unknown point
                 hold.abandon()
                 raise
             finally:
@@ -86,8 +85,8 @@ class DistributedLock:
 
     @property
     def token(self) -> int:
-        """lockd's fencing token, which is greater than that of every hold before it; 0 where nothing is held, and with
-        servers that give none.
+        """The fencing token, which is greater than that of every earlier hold. It is 0 unless the lock is held in
+        lockd.
         """
         return self._hold.token if self._hold is not None and self._process == os.getpid() else 0
 
@@ -96,7 +95,7 @@ class DistributedLock:
         try:
             self.acquire()
             return self
-        except BaseException:  # a signal's handler may raise once it is acquired, and then there is no body
+        except BaseException:  # if a signal handler raises after the acquisition, the body never runs
             self._undo(held_mutex)
             raise
 
@@ -106,7 +105,7 @@ class DistributedLock:
         with defer_signals:
             try:
                 self.release()
-            except Exception as failure:  # of whichever library the server has
+            except Exception as failure:  # each backend has its own errors
                 if error is None:
                     raise
                 error.add_note(f"releasing the lock also failed: {type(failure).__name__}: {failure}")
@@ -115,10 +114,10 @@ class DistributedLock:
         words = [repr(self.name), *(["shared"] if self.shared else []), *(["held"] if self._hold else [])]
         return f"<DistributedLock {' '.join(words)}>"
 
-    # ---- inside
+    # ---- internals
 
     def _check_fork(self, hold: Hold | None = None) -> None:
-        """hold: what this object held. Raises LockLost."""
+        """Resets the object in a forked child, and raises LockLost if the parent had the hold `hold`."""
         if self._process != os.getpid():
             self._reset()
             if hold is not None:
@@ -141,11 +140,11 @@ class DistributedLock:
 
     @property
     def _holds_mutex(self) -> bool:
-        """Whether this thread has it."""
+        """Whether the calling thread holds, or is acquiring, the lock through this object."""
         return self._mutex.agent == _thread() and self._process == os.getpid()
 
     def _undo(self, held_mutex: bool) -> None:
-        """An acquisition by this thread that failed, or that a signal's handler broke off at whatever point."""
+        """Rolls back an acquisition by this thread that failed, or that a signal handler interrupted at any point."""
         with defer_signals:
             if self._holds_mutex and not held_mutex:
                 self._roll_back()

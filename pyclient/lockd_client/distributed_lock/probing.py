@@ -1,4 +1,4 @@
-"""Whether a server that closes a connection at once is there all the same, and asks for TLS."""
+"""Detects whether a server that closes plain connections is running and requires TLS."""
 
 import socket
 import ssl
@@ -6,17 +6,17 @@ import ssl
 from lockd_client.distributed_lock.servers import PROBE_S
 
 CLOSED_IN_TLS = (ssl.SSLEOFError, ssl.SSLZeroReturnError)
-"""For a connection that ends before the handshake does. Python 3.11.2 raises the second."""
+"""The errors for a connection that closes during the TLS handshake. Python 3.11.2 raises the second one."""
 
 
 def uses_tls(host: str, port: int) -> bool:
-    """It is not asked for more than its first words: what it proves itself with does not count here."""
+    """Returns whether a server responds to a TLS handshake. Its certificate is not verified, since no data is sent."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:
         with socket.create_connection((host, port), timeout=PROBE_S) as connection, context.wrap_socket(connection):
             return True
-    except CLOSED_IN_TLS:  # it closes this one, too
+    except CLOSED_IN_TLS:  # the server closes TLS connections too
         return False
     except ssl.SSLError as error:
         return error.reason != "WRONG_VERSION_NUMBER"

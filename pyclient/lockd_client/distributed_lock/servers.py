@@ -1,10 +1,12 @@
-"""What the rest of the package asks of each kind of server."""
+"""Defines the interface that each backend of `distributed_lock` implements."""
 
 from collections.abc import Mapping
 from typing import Any, Protocol
 
-PROBE_S = 3.0  # how long a server has to answer before the next entry is tried
-TTL_S = 30.0  # of a hold that is not renewed, where the entry does not say
+PROBE_S = 3.0
+"""A server has this long to respond before the next entry in the configuration is tried."""
+TTL_S = 30.0
+"""The default number of seconds that a lock lasts without renewal."""
 
 
 class Unreachable(Exception):
@@ -12,48 +14,52 @@ class Unreachable(Exception):
 
 
 class Refused(Exception):
-    """The server answered, and does not take this client; the message says why. It is the server all the same: who went
-    on to the next entry would lock beside those whom this one takes.
+    """The server is running but rejected this client. The message says why.
+
+    The next entry is not tried, because locks there would not exclude the clients that this server accepts.
     """
 
 
 class Hold(Protocol):
-    """One hold, taken once and given back once. Two of one name exclude each other in one process, too."""
+    """One hold of a lock, which is acquired once and released once. Holds exclude each other within a process too."""
 
     @property
     def token(self) -> int:
-        """The fencing token; 0 where the server gives none."""
+        """The fencing token, or 0 if the backend has none."""
 
     def acquire(self, wait: float) -> bool:
-        """wait: seconds; 0 answers at once, infinite waits as long as it takes. Where it answers False nothing is left
-        behind that keeps others out.
+        """Waits up to `wait` seconds for the lock, which may be 0 or infinite.
+
+        After False, nothing is held or queued.
         """
 
     def release(self) -> None:
-        """Raises LockLost where it had been lost."""
+        """Releases the lock, or raises LockLost if it was lost."""
 
     def abandon(self) -> None:
-        """After acquire() raised, or was broken off, or release() was, nobody knows where: gives back whatever there
-        is, if need be in the background. Raises nothing.
+        """Cleans up after a failed or interrupted `acquire()` or `release()`, in the background if needed. It never
+        raises.
         """
 
 
 class Server(Protocol):
-    """One that answered."""
+    """A backend that responded to the connection check, and on which locks can be taken."""
 
     @property
     def client(self) -> Any:
-        """What get_locking_client() returns."""
+        """The backend's own client object, which `get_locking_client()` returns."""
 
     def hold(self, name: str, *, shared: bool) -> Hold:
-        """Nothing is sent yet."""
+        """Creates a hold for a lock name, without contacting the server."""
 
     def close(self) -> None:
-        """May be called twice."""
+        """Closes the connection to the backend. It is safe to call this twice."""
 
 
 class Opening(Protocol):
     def __call__(self, config: Mapping[str, Any], /) -> Server:
-        """Raises Unreachable within a few times PROBE_S, Refused, and ValueError or TypeError where a value is of no
-        use.
+        """Connects to a backend with the settings of one configuration entry.
+
+        Raises Unreachable within a few times PROBE_S, Refused if the server rejects the client, or ValueError or
+        TypeError for an invalid setting.
         """

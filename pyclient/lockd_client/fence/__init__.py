@@ -1,12 +1,12 @@
-"""Guards for what locks protect: each remembers the highest fencing token that it saw and refuses lower ones.
+"""This package has fences, which protect a resource by rejecting fencing tokens lower than the highest one seen.
 
-    lockd_client.fence.sql      a table beside the data, checked in the caller's own transaction (lockd-client[fence])
-    lockd_client.fence.file     a mark beside a file or a folder
-    lockd_client.fence.asgi     middleware that reads the header Lockd-Fence
-    lockd_client.fence.wsgi     the same for WSGI
-    lockd_client.fence.marks    marks in memory, for these
+The highest token is called the mark. A holder whose machine is paused cannot know that its lease has expired, but the
+resource that it writes to can. See docs/fencing.md.
 
-A holder whose machine is paused cannot know that its lease has ended. What it writes to can: docs/fencing.md.
+- `sql` keeps marks in a table, and checks them in the caller's transaction. It requires `lockd-client[fence]`.
+- `file` keeps a mark next to a file or a directory.
+- `asgi` and `wsgi` have middleware that checks the Lockd-Fence header.
+- `marks` keeps marks in memory, for that middleware.
 """
 
 from lockd_client.fence.errors import (

@@ -1,13 +1,15 @@
-"""ASGI middleware that refuses requests with a stale fencing token, for asyncio.
+"""Provides ASGI middleware that rejects requests with a stale fencing token.
 
     app = FenceMiddleware(app, SqlMarks(engine, fence), name="nightly-report")
     app.add_middleware(FenceMiddleware, marks=..., name=...)  # Starlette, FastAPI
 
-The check comes before the handler; they are not one step. A request that passed, and is then slow, is not stopped by
-a later holder's. Where that matters let the handler check, where it writes: with `marks=None` the middleware reads the
-header, the handler finds the holds in scope["lockd_client.fences"] and calls SqlFence.check() in its own transaction,
-or writes inside of FileFence.write(); StaleToken becomes the answer 409 if it leaves the application before the first
-part of the answer's body was sent. So the head of an answer to a request under a hold is sent with that part.
+The check and the handler are not atomic: a slow request that has passed the check is not stopped by a later holder's
+request. If that matters, pass `marks=None`, and check in the handler. It finds the parsed header in
+`scope["lockd_client.fences"]`, and can call `SqlFence.check()` in its own transaction or write inside
+`FileFence.write()`.
+
+A StaleToken from the application becomes a 409 response if no part of the body has been sent yet. To allow that, the
+middleware holds back the response headers of a fenced request until the first part of the body.
 """
 
 import asyncio
@@ -30,13 +32,18 @@ _HEAD = "http.response.start"
 
 
 class FenceMiddleware:
-    """HTTP requests only: websockets, and the server's own lifespan, go through unseen."""
+    """ASGI middleware that checks the Lockd-Fence header of HTTP requests.
+
+    WebSocket and lifespan events pass through.
+    """
 
     def __init__(
         self, app: App, marks: Marks | None = None, *, name: NameOf = None, methods: Collection[str] = WRITING
     ) -> None:
-        """marks: where the highest tokens are; it is asked in a thread, since it may block. None: the handler checks.
-        name, methods: web.Rules.
+        """Wrap an ASGI application.
+
+        `marks` stores the highest tokens, and is called in a thread because it may block. With None, the handler must
+        check the tokens. `name` and `methods` select the requests that need a token, as described in `web.Rules`.
         """
         self._app, self._marks = app, marks
         self._rules = Rules(name=name, methods=methods)

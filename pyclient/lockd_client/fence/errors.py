@@ -1,4 +1,4 @@
-"""What guards raise. As of all LockdErrors, the first paragraph of each docstring is what its message begins with."""
+"""Defines the exceptions that fences raise. The first paragraph of each docstring is also the start of its message."""
 
 import os
 
@@ -26,7 +26,7 @@ class StaleToken(FenceError):
     def __init__(self, name: str, token: int, highest: int) -> None:
         super().__init__(f"{name!r}: token {token}, the highest seen is {highest}.")
         self.name, self.token, self.highest = name, token, highest
-        self.args = (name, token, highest)  # what a copy in another process is made of
+        self.args = (name, token, highest)  # pickle recreates the error from these
 
 
 class DamagedMark(FenceError):

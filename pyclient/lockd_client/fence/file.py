@@ -1,16 +1,16 @@
-"""A fence around a file or a folder, for processes that share a file system with working flock(2).
+"""Provides a fence for a file or a directory, for processes that share a file system with a working flock(2).
 
     fence = FileFence("/srv/report.csv")
     with client.lock("nightly-report", ttl=30) as lock:
         with fence.write(lock.token) as path:
             path.write_text(...)
 
-Beside `report.csv` it keeps `report.csv.fence`, the highest exclusive token, and `report.csv.fence-lock`, which is
-locked with flock(2) from the check to the end of the `with`: no token is checked while another's holder writes. So a
-writer that is paused inside of it keeps the others out, on this machine, until it goes on or ends.
+Next to `report.csv`, the fence keeps the highest exclusive token (the mark) in `report.csv.fence`. It also locks
+`report.csv.fence-lock` from the check until the end of the `with` block, so no token is checked while another holder is
+writing. A writer that is paused inside the block therefore keeps others out until it continues or dies.
 
-The mark is on the disk before the body runs, and is replaced as a whole. One that cannot be read is refused
-(DamagedMark): to begin at 0 would let a stale writer in. Delete either file only while nobody writes.
+The mark is replaced atomically, and is on disk before the block runs. An unreadable mark raises DamagedMark, because
+starting again from 0 would admit a stale writer. Delete these files only while nobody is writing.
 """
 
 import fcntl
@@ -28,21 +28,19 @@ from lockd_client.fence.errors import FenceBusy
 from lockd_client.fence.mark_file import MarkFile
 from lockd_client.fence.values import check_not_stale, checked_name, checked_token
 
-POLL_S = 0.01  # between two looks at a flock, which itself knows no bound
+POLL_S = 0.01
+"""The interval between attempts to take the file lock, because flock(2) has no timeout."""
 
 
 class FileFence:
-    """Who writes to this file, or reads it, shows a token first. Thread-safe; not re-entrant.
+    """Checks a fencing token before each write or read of a file. It is thread-safe, but not re-entrant.
 
-    All who use the file have to come by the same path: of symbolic links, those among its folders are followed, one in
-    the last place is not, as it may itself be what is replaced. Hard links are strangers to each other.
+    All users must reach the file by the same path. Symbolic links in its directories are resolved, but a link in the
+    last component is not, since that link may be what gets replaced. Hard links count as different files.
     """
 
     def __init__(self, path: str | os.PathLike[str], *, name: str | None = None) -> None:
-        """path: need not exist, its folder must. name: what errors call it, the path by default.
-
-        Raises InvalidArgument.
-        """
+        """Create a fence for a path, whose directory must exist. Errors call it `name`, which defaults to the path."""
         given = Path(os.path.abspath(path))
         if not given.name:
             raise InvalidArgument(f"path must have a parent directory for the mark file, unlike {os.fspath(path)!r}")
@@ -53,10 +51,10 @@ class FileFence:
 
     @contextmanager
     def write(self, token: int, *, wait: float | timedelta | None = None) -> Iterator[Path]:
-        """For the holder of an exclusive lock: it writes inside of the `with`, alone. token: the lock's. wait: seconds
-        for those who are inside, None: as long as it takes.
+        """Check an exclusive holder's token, and keep all other users out of the file during the `with` block.
 
-        Raises StaleToken, DamagedMark, FenceBusy, InvalidArgument, OSError.
+        `wait` limits how many seconds to wait for other users, and None waits indefinitely. Raises StaleToken if a
+        higher token has been seen, FenceBusy if the wait ends, or DamagedMark if the mark is unreadable.
         """
         checked_token(token)
         with self._locked(fcntl.LOCK_EX, wait):
@@ -68,8 +66,9 @@ class FileFence:
 
     @contextmanager
     def read(self, token: int, *, wait: float | timedelta | None = None) -> Iterator[Path]:
-        """For the holder of a shared lock: it reads inside of the `with`, beside other readers. Its token leaves no
-        mark. The rest as write().
+        """Check a shared holder's token, and keep writers out of the file during the `with` block.
+
+        The token does not raise the mark. The arguments and errors are those of `write()`.
         """
         checked_token(token)
         with self._locked(fcntl.LOCK_SH, wait):
@@ -77,21 +76,23 @@ class FileFence:
             yield self.path
 
     def check(self, token: int, *, shared: bool = False, wait: float | timedelta | None = None) -> None:
-        """As write(), or read(), with nothing inside: what is done after it is not covered."""
+        """Check a token as `write()` or `read()` does, but without protecting anything that the caller
+        does afterwards.
+        """
         with self.read(token, wait=wait) if shared else self.write(token, wait=wait):
             return
 
     @contextmanager
     def _locked(self, mode: int, wait: float | timedelta | None) -> Iterator[None]:
-        access = os.O_RDWR if mode == fcntl.LOCK_EX else os.O_RDONLY  # NFS wants a descriptor that may write
+        access = os.O_RDWR if mode == fcntl.LOCK_EX else os.O_RDONLY  # NFS needs a writable descriptor
         descriptor = os.open(self._lock, access | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666)
         process = os.getpid()
         try:
             self._flock(descriptor, mode, wait)
             yield
         finally:
-            if os.getpid() == process:  # a child that was forked inside has the descriptor too: it must not unlock,
-                fcntl.flock(descriptor, fcntl.LOCK_UN)  # and as long as it lives, closing alone would not
+            if os.getpid() == process:  # a child forked in the block shares the lock, and must not release it
+                fcntl.flock(descriptor, fcntl.LOCK_UN)  # closing is not enough while such a child lives
             os.close(descriptor)
 
     def _flock(self, descriptor: int, mode: int, wait: float | timedelta | None) -> None:
@@ -112,13 +113,13 @@ class FileFence:
 
 
 class FileMarks:
-    """Marks for middleware, one file a lock, in a folder that the processes of a service share."""
+    """Stores the middleware's marks as one file per lock, in a directory that all processes of a service share."""
 
     def __init__(self, folder: str | os.PathLike[str]) -> None:
-        """folder: it must exist."""
+        """Use an existing directory for the mark files."""
         self._folder = Path(folder)
 
     def check(self, name: str, token: int, *, shared: bool = False) -> None:
-        """Raises StaleToken, DamagedMark, InvalidArgument, OSError."""
-        file = hashlib.sha256(checked_name(name).encode()).hexdigest()  # a name may be longer than a file's may be
+        """Raise StaleToken if the token is below the lock's mark. Otherwise an exclusive token becomes the new mark."""
+        file = hashlib.sha256(checked_name(name).encode()).hexdigest()  # a lock name may be too long for a file name
         FileFence(self._folder / file, name=name).check(token, shared=shared)

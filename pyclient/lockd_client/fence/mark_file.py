@@ -1,4 +1,4 @@
-"""A token in a file: replaced as a whole, on the disk before that returns, and never read wrong."""
+"""Stores a fencing token in a file, with atomic and durable updates and a checksum that detects damage."""
 
 import os
 import re
@@ -11,14 +11,16 @@ _MARK = re.compile(rb"lockd-fence 1 ([0-9]{1,16}) ([0-9a-f]{8})\n")
 
 
 class MarkFile:
-    """The highest token that was seen. Whoever uses it keeps others from replacing it at the same time."""
+    """A file that holds the highest fencing token seen. The caller must prevent concurrent updates.
+
+    An update is first written to the same path with the suffix `-new`.
+    """
 
     def __init__(self, path: Path) -> None:
-        """path: what is replaced is first written beside it, under this name and `-new`."""
         self._path, self._new = path, path.with_name(path.name + "-new")
 
     def highest(self) -> int:
-        """0: none was seen. Raises DamagedMark, OSError."""
+        """Returns the stored token, or 0 if there is no file. Raises DamagedMark if the file is corrupt."""
         try:
             found = _MARK.fullmatch(self._path.read_bytes())
         except FileNotFoundError:
@@ -28,7 +30,7 @@ class MarkFile:
         return int(found[1])
 
     def replace(self, token: int) -> None:
-        """Raises OSError; the mark is then the former one or the new one."""
+        """Stores a token durably. If this raises OSError, the file holds either the old token or the new one."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC
         with open(os.open(self._new, flags, 0o666), "wb") as file:
             file.write(_line(token))
@@ -37,7 +39,7 @@ class MarkFile:
         os.replace(self._new, self._path)
         folder = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(folder)  # the name, too, is on the disk
+            os.fsync(folder)  # makes the rename durable
         finally:
             os.close(folder)
 

@@ -1,4 +1,4 @@
-"""Where middleware keeps the highest tokens: what it needs of such a place, and one in memory."""
+"""Defines how middleware stores the highest token (the mark) of each lock, and provides an in-memory store."""
 
 import threading
 from typing import Protocol
@@ -10,30 +10,31 @@ NAMES_MAX = 100_000
 
 
 class Marks(Protocol):
-    """The highest exclusive token of each lock. Called from many threads; may block.
+    """A store of the highest exclusive fencing token of each lock. It must be thread-safe, and may block.
 
-    MemoryMarks, file.FileMarks and sql.SqlMarks are three.
+    MemoryMarks, `file.FileMarks` and `sql.SqlMarks` implement it.
     """
 
     def check(self, name: str, token: int, *, shared: bool = False) -> None:
-        """Refuses a token that is lower than the highest; an exclusive one that is higher becomes the highest, in one
-        step. A shared one changes nothing.
+        """Raise StaleToken if the token is below the lock's mark.
 
-        Raises StaleToken.
+        Otherwise an exclusive token atomically becomes the new mark. A shared token changes nothing.
         """
 
 
 class MemoryMarks:
-    """Marks of one process, which begin anew with it: for a service that is one process. Thread-safe."""
+    """Stores marks in memory, for a service with a single process. It is thread-safe, and a restart clears it."""
 
     def __init__(self, names_max: int = NAMES_MAX) -> None:
-        """names_max: none is forgotten, since that would let a stale token pass; so that many are remembered."""
+        """Track up to `names_max` locks. None is ever evicted, because that would admit a stale token."""
         self._names_max = names_max
         self._highest: dict[str, int] = {}
         self._mutex = threading.Lock()
 
     def check(self, name: str, token: int, *, shared: bool = False) -> None:
-        """Raises StaleToken, TooManyNames, InvalidArgument."""
+        """Raise StaleToken if the token is below the lock's mark, or TooManyNames if there is no room for a
+        new lock.
+        """
         checked_name(name)
         checked_token(token)
         with self._mutex:

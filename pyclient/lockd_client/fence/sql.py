@@ -1,4 +1,4 @@
-"""A fence in a database, for what is written to that database: from the extra `lockd-client[fence]`.
+"""Provides a fence that protects writes to a SQL database. It requires the extra `lockd-client[fence]`.
 
     fence = SqlFence(metadata)  # a table in your MetaData: create_all() and migrations see it
 
@@ -7,15 +7,14 @@
             fence.check(connection, "nightly-report", lock.token)
             connection.execute(...)
 
-The check and what is written are one transaction. From the check to its end no other transaction gets past a check of
-the same name; it waits, and then sees the higher token. One that is rolled back leaves no mark, and nothing written.
+The check and the writes are one transaction. Until it ends, other transactions that check the same name wait, and then
+see the higher token. A transaction that is rolled back leaves neither a mark nor any writes.
 
-Check first: what a transaction has read before may be older than what the holder of a lower token wrote meanwhile. At
-REPEATABLE READ or SERIALIZABLE the database may end one of two transactions that meet here, with its own error: begin
-that transaction again. On a connection that commits each statement by itself (AUTOCOMMIT, or the driver's own setting)
-the check would be over before anything is written: it is refused.
+Check first, because anything that the transaction read earlier may predate the writes of a holder with a lower token.
+At REPEATABLE READ or SERIALIZABLE, the database may abort one of two transactions that meet here, which must then be
+retried. Autocommit connections are rejected, because the check would end before anything is written.
 
-SQLite (3.35), PostgreSQL, MySQL and MariaDB (InnoDB).
+SQLite 3.35 or later, PostgreSQL, and MySQL and MariaDB with InnoDB are supported.
 """
 
 from typing import Any
@@ -43,15 +42,18 @@ _AUTOCOMMIT = (
 _MYSQL = ("mysql", "mariadb")
 _DIALECTS = ("sqlite", "postgresql", *_MYSQL)
 
-# Most of MySQL's collations take names for the same that differ in case, or in blanks at the end.
+# Most MySQL collations ignore case and trailing spaces, so names are stored as binary.
 _NAME = String(NAME_CHARACTERS_MAX).with_variant(mysql.VARBINARY(NAME_CHARACTERS_MAX), *_MYSQL)
 
 
 class SqlFence:
-    """The highest exclusive token of each lock, in a table of two columns. Thread-safe: it has no state of its own."""
+    """Keeps the highest exclusive token of each lock in a two-column table.
+
+    It has no other state, and is thread-safe.
+    """
 
     def __init__(self, metadata: MetaData | None = None, *, table: str = TABLE, schema: str | None = None) -> None:
-        """metadata: which the table joins; one of its own by default, for fence.metadata.create_all(engine)."""
+        """Define the table in `metadata`. Without one, create the table with `fence.metadata.create_all(engine)`."""
         self.metadata = MetaData() if metadata is None else metadata
         self.table = Table(
             table,
@@ -66,13 +68,13 @@ class SqlFence:
     def check(
         self, connection: Connection | Session | scoped_session[Any], name: str, token: int, *, shared: bool = False
     ) -> None:
-        """Lets the rest of the transaction be done under this token, or refuses it.
+        """Check a fencing token, and protect the rest of the current transaction with it.
 
-        connection: or an ORM session; of asyncio's, `await connection.run_sync(fence.check, name, token)`. shared: the
-        token is a reader's: it is compared, as of the transaction's view of the table, locks nothing and leaves no
-        mark.
+        `connection` may also be an ORM session. With asyncio, use `await connection.run_sync(fence.check, name,
+        token)`. A `shared` token is only compared with the transaction's view of the table. It locks nothing and leaves
+        no mark.
 
-        Raises StaleToken: let the transaction be rolled back; InvalidArgument; what the database raises.
+        Raises StaleToken if a higher token has been seen. The caller must then roll the transaction back.
         """
         checked_name(name)
         checked_token(token)
@@ -90,13 +92,13 @@ class SqlFence:
         check_not_stale(highest, name, token)
 
     def _raised(self, connection: Connection, dialect: str, key: str | bytes, token: int) -> int:
-        """The highest token, this one included, with its row locked."""
+        """Raises the stored mark to at least `token`, locks its row, and returns the resulting mark."""
         table, values = self.table, {"name": key, "token": token}
         if dialect in _MYSQL:
             new = mysql.insert(table).values(values)
             highest = case((table.c.token > new.inserted.token, table.c.token), else_=new.inserted.token)
             connection.execute(new.on_duplicate_key_update(token=highest))
-            # A locking read sees the row as it is; a plain one at REPEATABLE READ may see an older one.
+            # A locking read sees the latest row. A plain read at REPEATABLE READ may see an older one.
             present = select(table.c.token).where(table.c.name == key).with_for_update()
             return int(connection.execute(present).scalar_one())
         row = (sqlite.insert if dialect == "sqlite" else postgresql.insert)(table).values(values)
@@ -106,30 +108,31 @@ class SqlFence:
 
 
 class SqlMarks:
-    """Marks for middleware, each check a transaction of its own: what is done after it is not covered."""
+    """Stores the middleware's marks in a database.
+
+    Each check is its own transaction, so later writes are not covered.
+    """
 
     def __init__(self, engine: Engine, fence: SqlFence) -> None:
         self._engine, self._fence = engine, fence
 
     def check(self, name: str, token: int, *, shared: bool = False) -> None:
-        """Raises what SqlFence.check() does."""
+        """Check a token with `SqlFence.check()` in a new transaction."""
         with self._engine.begin() as connection:
             self._fence.check(connection, name, token, shared=shared)
 
 
 def _refuse_autocommit(connection: Connection, dialect: str) -> None:
-    """Raises InvalidArgument. A driver that commits each statement may have been told to begin a transaction all the
-    same, by a BEGIN of the caller's.
-    """
+    """Raises InvalidArgument if the connection is in autocommit mode, unless the caller has sent an explicit BEGIN."""
     driver: Any = connection.connection.driver_connection
     if dialect == "sqlite":
         is_autocommit = getattr(driver, "isolation_level", "") is None or getattr(driver, "autocommit", None) is True
         if is_autocommit:
-            connection.scalar(select(1))  # SQLAlchemy has a transaction begun before the first statement
+            connection.scalar(select(1))  # SQLAlchemy begins a transaction only at the first statement
             if not driver.in_transaction:
                 raise InvalidArgument(_AUTOCOMMIT)
     elif _is_autocommit(driver) is not False:
-        try:  # outside of a transaction PostgreSQL refuses the first, and MySQL has forgotten it at the second
+        try:  # without a transaction, PostgreSQL rejects the first statement and MySQL the second
             connection.exec_driver_sql("SAVEPOINT lockd_fence")
             connection.exec_driver_sql("RELEASE SAVEPOINT lockd_fence")
         except DBAPIError as error:
@@ -137,8 +140,8 @@ def _refuse_autocommit(connection: Connection, dialect: str) -> None:
 
 
 def _is_autocommit(driver: Any) -> bool | None:
-    """None: the driver does not say."""
-    if hasattr(driver, "get_autocommit"):  # of MySQL's
+    """Returns whether a database driver is in autocommit mode, or None if it does not say."""
+    if hasattr(driver, "get_autocommit"):  # MySQL's drivers
         return bool(driver.get_autocommit())
     is_on = getattr(driver, "autocommit", None)
     return is_on if isinstance(is_on, bool) else None

@@ -1,4 +1,4 @@
-"""Names and tokens, as guards take them, and the one rule that all of them keep."""
+"""Validates lock names and fencing tokens, and implements the rule that all fences apply."""
 
 import re
 from dataclasses import dataclass
@@ -7,7 +7,8 @@ from lockd_client._rpc.arguments import wrong_type
 from lockd_client.errors import InvalidArgument
 from lockd_client.fence.errors import StaleToken
 
-TOKEN_MAX = 2**53 - 1  # a cluster gives out 1 to this
+TOKEN_MAX = 2**53 - 1
+"""The highest fencing token that a cluster issues. The lowest is 1."""
 NAME_BYTES_MAX = 512
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
@@ -15,20 +16,20 @@ _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """A lock and the token under which somebody holds it, or did. shared: the hold is a reader's."""
+    """A lock name with the fencing token that a holder presents. `shared` means that it is a read lock."""
 
     name: str
     token: int
     shared: bool = False
 
     def __post_init__(self) -> None:
-        """Raises InvalidArgument."""
+        """Raise InvalidArgument if the name or the token is invalid."""
         checked_name(self.name)
         checked_token(self.token)
 
 
 def checked_name(name: str) -> str:
-    """Raises InvalidArgument."""
+    """Returns a valid lock name, or raises InvalidArgument."""
     if not isinstance(name, str):
         raise wrong_type("name", "a str", name)
     try:
@@ -41,13 +42,13 @@ def checked_name(name: str) -> str:
 
 
 def checked_token(token: int) -> int:
-    """Raises InvalidArgument. A lock that is not held has the token 0."""
+    """Returns a valid fencing token, or raises InvalidArgument. The token 0, of a lock that is not held, is invalid."""
     if not isinstance(token, int) or isinstance(token, bool) or not 1 <= token <= TOKEN_MAX:
         raise InvalidArgument(f"token must be a number from 1 to {TOKEN_MAX}, not {token!r}")
     return token
 
 
 def check_not_stale(highest: int, name: str, token: int) -> None:
-    """The rule. An equal token passes: its holder comes more than once. Raises StaleToken."""
+    """Raises StaleToken if `token` is below `highest`. An equal token passes, since a holder may write many times."""
     if token < highest:
         raise StaleToken(name, token, highest)

@@ -1,14 +1,14 @@
-"""The header Lockd-Fence: how it is written, read and judged. What asgi.py and wsgi.py have in common.
+"""Writes, parses and checks the Lockd-Fence header, for both the ASGI and WSGI middleware.
 
     Lockd-Fence: nightly-report 42
     Lockd-Fence: stock/a 43, stock/b 43 shared
 
-A list of holds: the lock's name, percent-encoded where it is not visible ASCII, and `,` and `%` always; blanks; the
-fencing token; and, of a shared hold, blanks and the word `shared`. At most 64, no name twice. The header may be
-repeated.
+The header is a comma-separated list of up to 64 holds with distinct names, and may be repeated. Each hold is a lock
+name, whitespace and the fencing token, followed by whitespace and `shared` for a shared hold. In the name, `,`, `%` and
+everything except visible ASCII is percent-encoded.
 
-Refusals are application/problem+json (RFC 9457) with a `reason` beside its `status`: 409 STALE_TOKEN, with `name`,
-`token` and `highest`; 428 FENCE_REQUIRED; 400 BAD_FENCE; 503 RESOURCE_EXHAUSTED.
+Rejections are application/problem+json (RFC 9457) with an additional `reason`: 409 STALE_TOKEN (with `name`, `token`
+and `highest`), 428 FENCE_REQUIRED, 400 BAD_FENCE or 503 RESOURCE_EXHAUSTED.
 """
 
 import json
@@ -28,16 +28,18 @@ if TYPE_CHECKING:
     from lockd_client.locks import Lock
 
 HEADER = "Lockd-Fence"
-FENCES_MAX = 64  # names in one grant
-KEY = "lockd_client.fences"  # of ASGI's scope and WSGI's environ: a tuple of Fence
+FENCES_MAX = 64
+"""The maximum number of holds in a header, which is the maximum number of locks in a set."""
+KEY = "lockd_client.fences"
+"""The key in the ASGI scope and the WSGI environ under which handlers find a tuple of Fence objects."""
 WRITING = frozenset({"DELETE", "PATCH", "POST", "PUT"})
 PROBLEM_TYPE = "application/problem+json"
 
 _ELEMENT = re.compile(r"((?:[!-$&-+\--~]|%[0-9A-Fa-f]{2})+)[ \t]+([1-9][0-9]{0,15})(?:[ \t]+(shared))?")
-_VISIBLE = "!\"#$&'()*+/:;<=>?@[\\]^`{|}"  # besides what is never quoted
+_VISIBLE = "!\"#$&'()*+/:;<=>?@[\\]^`{|}"  # in addition to what quote() never encodes
 
 STATUSES: dict[type[FenceError], HTTPStatus] = {
-    # 412 would say what If-Match says, and clients answer that by fetching and trying again.
+    # Not 412, which clients take for a failed If-Match and answer by fetching and retrying.
     StaleToken: HTTPStatus.CONFLICT,
     BadFence: HTTPStatus.BAD_REQUEST,
     FenceRequired: HTTPStatus.PRECONDITION_REQUIRED,
@@ -49,23 +51,23 @@ NameOf = str | Callable[[str], str | None] | None
 
 
 def header(*fences: Fence) -> dict[str, str]:
-    """The header for a request under these holds. Raises InvalidArgument where there is none."""
+    """Return the Lockd-Fence header for these holds, or raise InvalidArgument if there are none."""
     if not fences:
         raise InvalidArgument("a header needs at least one fence")
     return {HEADER: ", ".join(map(_element, fences))}
 
 
 def headers(lock: "Lock | AsyncLock") -> dict[str, str]:
-    """The header for a request under this lock, or set of locks: `requests.put(url, data, headers=headers(lock))`.
+    """Return the Lockd-Fence header for a held lock or set of locks, as in `requests.put(url, headers=headers(lock))`.
 
-    Raises LockLost, NotOwned.
+    Raises LockLost or NotOwned if the lock is not held.
     """
     lock.check()
     return header(*(Fence(name, lock.token, shared) for name, shared in lock.names))
 
 
 def parse(text: str) -> tuple[Fence, ...]:
-    """The holds that a header names, at least one. Raises BadFence."""
+    """Parse the value of a Lockd-Fence header, or raise BadFence if it is empty or malformed."""
     elements = [element for each in text.split(",") if (element := each.strip(" \t"))]
     if not 1 <= len(elements) <= FENCES_MAX:
         raise BadFence(f"It has {len(elements)} entries; it must have 1 to {FENCES_MAX}.")
@@ -77,18 +79,23 @@ def parse(text: str) -> tuple[Fence, ...]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """Which requests need which holds.
+    """Decides which fencing tokens a request must present.
 
-    name: the lock that counts, whatever else the header names; or a function of the path that answers it, None for a
-    path where nothing is asked and nothing checked; None: any lock that the client names. methods: need an exclusive
-    hold; those of others are checked where they are named.
+    Attributes:
+        name: The lock to check. Other locks in the header are ignored. It may be a function that maps the path to a
+            lock name, or to None to skip all checks for that path. If it is None, any lock that the client names is
+            checked.
+        methods: The HTTP methods that require an exclusive hold. For other methods, holds are checked if present.
     """
 
     name: NameOf
     methods: Collection[str]
 
     def fences(self, method: str, path: str, lines: Sequence[str]) -> tuple[Fence, ...]:
-        """Those that are to be checked. lines: the values of the header. Raises BadFence, FenceRequired."""
+        """Return the holds to check for a request, given the values of its Lockd-Fence headers.
+
+        Raises BadFence for a malformed header, or FenceRequired if a required hold is missing.
+        """
         name = self.name(path) if callable(self.name) else self.name
         if name is None and self.name is not None:
             return ()
@@ -100,7 +107,7 @@ class Rules:
 
 
 def problem(error: FenceError) -> tuple[HTTPStatus, bytes]:
-    """The status, and the body, of the answer to a request that was refused for one of REFUSALS."""
+    """Return the HTTP status and the JSON body of the response for one of the errors in REFUSALS."""
     status = next(status for kind, status in STATUSES.items() if isinstance(error, kind))
     members: dict[str, object] = {"title": status.phrase, "status": status, "detail": str(error)}
     members["reason"] = error.reason

@@ -1,13 +1,14 @@
-"""WSGI middleware that refuses requests with a stale fencing token.
+"""Provides WSGI middleware that rejects requests with a stale fencing token.
 
     app = FenceMiddleware(app, SqlMarks(engine, fence), name="nightly-report")
 
-The check comes before the handler; they are not one step. A request that passed, and is then slow, is not stopped by
-a later holder's. Where that matters let the handler check, where it writes: with `marks=None` the middleware reads the
-header, the handler finds the holds in environ["lockd_client.fences"] and calls SqlFence.check() in its own transaction,
-or writes inside of FileFence.write(); StaleToken becomes the answer 409 if it leaves the application before the first
-part of the answer was sent, also where the application is a generator, or answers with one. Frameworks that answer for
-every exception let none leave: give theirs a handler with web.problem().
+The check and the handler are not atomic: a slow request that has passed the check is not stopped by a later holder's
+request. If that matters, pass `marks=None`, and check in the handler. It finds the parsed header in
+`environ["lockd_client.fences"]`, and can call `SqlFence.check()` in its own transaction or write inside
+`FileFence.write()`.
+
+A StaleToken from the application, even from a generator, becomes a 409 response if nothing has been sent yet. If your
+framework catches all exceptions itself, register an error handler that uses `web.problem()`.
 """
 
 import sys
@@ -26,6 +27,8 @@ _HEADER = "HTTP_" + HEADER.upper().replace("-", "_")
 
 
 class FenceMiddleware:
+    """WSGI middleware that checks the Lockd-Fence header of each request."""
+
     def __init__(
         self,
         app: "WSGIApplication",
@@ -34,7 +37,11 @@ class FenceMiddleware:
         name: NameOf = None,
         methods: Collection[str] = WRITING,
     ) -> None:
-        """marks: where the highest tokens are. None: the handler checks. name, methods: web.Rules."""
+        """Wrap a WSGI application.
+
+        `marks` stores the highest tokens. With None, the handler must check the tokens. `name` and `methods` select the
+        requests that need a token, as described in `web.Rules`.
+        """
         self._app, self._marks = app, marks
         self._rules = Rules(name=name, methods=methods)
 
@@ -48,7 +55,7 @@ class FenceMiddleware:
         def refuse(error: FenceError) -> bytes:
             status, body = problem(error)
             fields = [("Content-Type", PROBLEM_TYPE), ("Content-Length", str(len(body)))]
-            # Over an answer that was begun goes only one with an error, which the server raises if it was sent.
+            # Replacing a started response requires exc_info, which the server re-raises if headers were sent.
             start_response(f"{status.value} {status.phrase}", fields, *([sys.exc_info()] if begun else []))
             return body
 
@@ -62,7 +69,7 @@ class FenceMiddleware:
     def _checked(self, environ: "WSGIEnvironment") -> tuple[Fence, ...]:
         lines = [environ[_HEADER]] if _HEADER in environ else []
         path = f"{environ.get('SCRIPT_NAME', '')}{environ.get('PATH_INFO', '')}"
-        path = path.encode("latin-1").decode(errors="replace")  # WSGI has it as bytes in disguise
+        path = path.encode("latin-1").decode(errors="replace")  # WSGI passes the bytes as Latin-1
         fences = self._rules.fences(environ["REQUEST_METHOD"], path, lines)
         if self._marks is not None:
             for fence in fences:
@@ -71,13 +78,16 @@ class FenceMiddleware:
 
 
 def _is_complete(answer: Iterable[bytes], environ: "WSGIEnvironment") -> bool:
-    """Whether nothing of the application runs any more. Servers know lists, and files of their own kind."""
+    """Returns whether a response body is a list or a file, so that no application code runs while it is sent.
+
+    Servers optimize these types, so they are not wrapped.
+    """
     wrapper = environ.get("wsgi.file_wrapper")
     return isinstance(answer, list | tuple) or (isinstance(wrapper, type) and isinstance(answer, wrapper))
 
 
 class _StreamedBody:
-    """An answer that the application makes while it is sent."""
+    """Wraps a response body that the application generates lazily, to turn a fence error in it into a response."""
 
     def __init__(self, answer: Iterable[bytes], refuse: Callable[[FenceError], bytes]) -> None:
         self._answer, self._refuse = answer, refuse
@@ -96,6 +106,6 @@ class _StreamedBody:
             return self._refuse(error)
 
     def close(self) -> None:
-        """As the server has to call it."""
+        """Closes the wrapped body, as WSGI requires."""
         if hasattr(self._answer, "close"):
             self._answer.close()
