@@ -1,4 +1,4 @@
-"""A node that speaks TLS and asks for a token."""
+"""Provides fixtures for a fake node that requires TLS and an access token."""
 
 from collections.abc import Iterator
 from pathlib import Path

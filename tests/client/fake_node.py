@@ -1,4 +1,4 @@
-"""A small node behind a real gRPC server: enough of lockd to test what a client does when calls fail and locks end."""
+"""Implements a fake node behind a real gRPC server, for testing how the client handles failed calls and lost locks."""
 
 import queue
 import threading
@@ -18,8 +18,9 @@ Step = Callable[[Any], None]
 
 
 class Fail:
-    """The call ends with this code, before it acts. On a stream, a failure without a reason ends the stream, as a
-    connection that breaks does.
+    """A step that ends a call with this status code.
+
+    On a stream, a failure without a reason breaks the whole stream.
     """
 
     def __init__(self, code: grpc.StatusCode, reason: str = "", details: str = "as the test asked") -> None:
@@ -37,7 +38,7 @@ class _Aborted(Exception):
 
 
 class _Operation:
-    """The context of one operation of a stream."""
+    """Stands in for the gRPC context while the fake node handles one operation of a stream."""
 
     def __init__(self, timeout_s: float) -> None:
         self._reason = ""
@@ -54,9 +55,10 @@ class _Operation:
 
 
 class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterServiceServicer):
-    """before: steps that calls go through ahead of acting, one each. after: the same once they have acted.
+    """A scriptable node whose leases never expire.
 
-    Status has steps of its own. `seen`: every call, in the order of their arrival. Leases do not end here.
+    Each call runs one step from `before` before it takes effect, and one from `after` afterwards. Status calls use
+    `before_status`. `seen` records all requests in order of arrival.
     """
 
     def __init__(
@@ -109,24 +111,24 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
     def stop(self) -> None:
         self._release.set()
         self.break_streams()
-        for answers in self._parked:  # a thread that waits would keep the process from ending
+        for answers in self._parked:  # a waiting thread would keep the process from exiting
             answers.put(None)
         self._server.stop(0).wait()
 
     def break_streams(
         self, code: grpc.StatusCode = grpc.StatusCode.UNAVAILABLE, reason: str = "", token: str | None = None
     ) -> None:
-        """As a connection that breaks, or by the node's word; all of them, or those that carried this token."""
+        """Ends all open streams, or only those that carry `token`, with the given status."""
         for stream in [stream for stream, carried in self.open_streams.items() if token in (None, carried)]:
             del self.open_streams[stream]
             stream.put(_Aborted(code, reason, "the connection broke"))
 
     def hang(self, context: Any) -> None:
-        """A step: says nothing until the node stops."""
+        """Blocks a call until the node stops or `resume()` is called. Use it as a step."""
         self._release.wait()
 
     def resume(self) -> None:
-        """What hangs goes on."""
+        """Lets the calls that are blocked in `hang()` continue."""
         self._release.set()
         self._release = threading.Event()
 
@@ -271,13 +273,13 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
                 self._grant(key, request, reply)
 
     def lose(self, token: int) -> None:
-        """The hold ends, as by its lease."""
+        """Ends a hold as if its lease had expired."""
         with self.state.lock:
             self._free(token)
             self._serve_queue()
 
     def lapse(self, session_id: int) -> None:
-        """The session ends."""
+        """Ends a session and releases its holds, as if its lease had expired."""
         with self.state.lock:
             self.state.sessions.pop(session_id, None)
             for token in {hold.token for hold in self.holds.values() if hold.session_id == session_id}:
@@ -316,7 +318,7 @@ class FakeNode(lockd_pb2_grpc.LockServiceServicer, lockd_pb2_grpc.ClusterService
         reply(answer)
 
     def time_out(self) -> None:
-        """All waits end."""
+        """Answers every waiting request with TIMED_OUT."""
         with self.state.lock:
             for key, waiter in list(self.state.waiters.items()):
                 del self.state.waiters[key]
@@ -482,7 +484,7 @@ class _Locking(lockapi_pb2_grpc.LockingServicer):
     def Lock(self, request: lockapi_pb2.LockName, context: Any) -> lockapi_pb2.LockResult:
         self.node._arrive(request, context)
         answers: queue.SimpleQueue[lockd_pb2.LockResponse] = queue.SimpleQueue()
-        key = uuid.uuid4().bytes  # such calls carry none
+        key = uuid.uuid4().bytes  # these calls have no request id
         self.node.lock(lockd_pb2.LockRequest(name=request.name, request=lockd_pb2.RequestId(id=key)), answers.put)
         self.node._leave(context)
         return lockapi_pb2.LockResult(success=answers.get().acquired)

@@ -1,4 +1,4 @@
-"""What the fake nodes of one cluster share."""
+"""Defines the replicated state that the fake nodes of one cluster share."""
 
 import threading
 from collections.abc import Callable
@@ -18,7 +18,7 @@ class Waiter:
 
 @dataclass
 class State:
-    """What the nodes of one cluster share."""
+    """The holds, waiters, sessions and events of a fake cluster."""
 
     holds: dict[str, lockd_pb2.Holder] = field(default_factory=dict)
     keys: dict[int, bytes] = field(default_factory=dict)

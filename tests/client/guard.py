@@ -1,4 +1,4 @@
-"""What a fake node asks of its callers, and the tokens that can be made there."""
+"""Adds authentication and access token management to the fake node."""
 
 from collections.abc import Callable
 from concurrent import futures
@@ -11,7 +11,7 @@ from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 
 
 def token_of(metadata: Any) -> str:
-    """That a call carries; empty: none."""
+    """Returns the access token in a call's metadata, or an empty string."""
     return str(dict(metadata).get("authorization", "")).removeprefix("Bearer ")
 
 
@@ -21,8 +21,10 @@ def _refuse(_request: Any, context: Any) -> None:
 
 
 class Guard(grpc.ServerInterceptor):
-    """tokens: those that are known; None: whoever comes may call. tls: certificate and key, read at each handshake.
-    client_ca: whose certificates are asked for. `seen`: the token of each call, in the order of their arrival.
+    """Authenticates the callers of a fake node.
+
+    `tokens` are the valid access tokens, or None to accept everyone. `tls` is the node's certificate and key, which are
+    read at each handshake. `client_ca` makes client certificates mandatory. `seen` records the token of each call.
     """
 
     def __init__(
@@ -50,7 +52,7 @@ class Guard(grpc.ServerInterceptor):
         return makers[handler.request_streaming, handler.response_streaming](_refuse)
 
     def server(self) -> Any:
-        options = [("grpc.so_reuseport", 0), ("grpc.http2.max_ping_strikes", 0)]  # as a node has them
+        options = [("grpc.so_reuseport", 0), ("grpc.http2.max_ping_strikes", 0)]  # the same as a real node's
         return grpc.server(futures.ThreadPoolExecutor(32), interceptors=[self], options=options)
 
     def bind(self, server: Any, address: str) -> int:
@@ -70,7 +72,7 @@ class Guard(grpc.ServerInterceptor):
 
 
 class FakeAccess(lockd_pb2_grpc.AccessServiceServicer):
-    """before: what happens to calls ahead of acting, one each. A repeated CreateToken acts once."""
+    """A fake AccessService in which a repeated CreateToken takes effect once. Each call runs one step from `before`."""
 
     def __init__(self) -> None:
         self.created: dict[int, lockd_pb2.CreateTokenRequest] = {}

@@ -1,4 +1,4 @@
-"""What the clients of a node have that speaks TLS and asks for a token (conftest.py)."""
+"""Provides constants and helpers for tests against the secured node in conftest.py."""
 
 import os
 from pathlib import Path
@@ -10,12 +10,12 @@ from tests.client.fake_node import FakeNode
 TOKEN = "lockd_" + "t" * 40
 OTHER = "lockd_" + "o" * 40
 WITHIN_S = 20.0
-LONG_S = 60.0  # of a call that must end by itself
+LONG_S = 60.0  # the timeout of a call that is expected to time out
 UNAUTHENTICATED = grpc.StatusCode.UNAUTHENTICATED
 
 
 def replace(path: Path, content: str | bytes) -> None:
-    """At once, as whoever replaces a file in use should."""
+    """Replaces a file's contents atomically."""
     beside = path.with_name("beside")
     beside.write_bytes(content.encode() if isinstance(content, str) else content)
     os.replace(beside, path)

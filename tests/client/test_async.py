@@ -1,4 +1,4 @@
-"""The asyncio client: the same rules over another driver."""
+"""Checks that the asyncio client behaves like the blocking one."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable

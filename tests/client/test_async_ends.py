@@ -1,4 +1,4 @@
-"""What becomes of the asyncio client where its tasks are cancelled, by asyncio.run() at its end or by the program."""
+"""Checks what the asyncio client does when its tasks are cancelled, by the program or at the end of `asyncio.run()`."""
 
 import asyncio
 import gc
@@ -16,7 +16,7 @@ from tests.client.fake_node import FakeNode
 from tests.support.eventually import async_eventually
 
 WITHIN_S = 30.0
-TURNS = 25  # of a loop, from the first call on: the stream is opened meanwhile
+TURNS = 25  # loop iterations after the first call, while the stream opens
 TASKS_OF_A_STREAM = 3  # two of the client's, and one of grpc.aio's
 
 Body = Callable[[FakeNode, AsyncLockdClient], Awaitable[object]]
@@ -30,14 +30,14 @@ def node(request: pytest.FixtureRequest) -> Iterator[FakeNode]:
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 def run(request: pytest.FixtureRequest, node: FakeNode) -> Callable[[Body], None]:
-    """As asyncio.run(), of what is given a client that nobody closes. Nothing is left, and nothing was said."""
+    """Runs a coroutine with a client that is never closed, and checks that no task is left and nothing was logged."""
     said: list[dict[str, Any]] = []
 
     def run(body: Body) -> None:
         async def main() -> object:
             loop = asyncio.get_running_loop()
             loop.set_exception_handler(lambda _, context: said.append(context))
-            loop.call_later(WITHIN_S, loop.stop)  # whoever waits for ever learns so
+            loop.call_later(WITHIN_S, loop.stop)  # a task that waits indefinitely is told
             return await body(node, AsyncLockdClient(port=node.port))
 
         with asyncio.Runner(loop_factory=request.param) as runner:
@@ -52,7 +52,7 @@ def run(request: pytest.FixtureRequest, node: FakeNode) -> Callable[[Body], None
 
 
 def cancel_others(*spared: asyncio.Task[Any] | None) -> None:
-    """As `for task in asyncio.all_tasks(): task.cancel()`, the client's own among them."""
+    """Cancels all other tasks on the loop, including the client's own."""
     for task in asyncio.all_tasks() - {asyncio.current_task(), *spared}:
         task.cancel()
 
@@ -192,7 +192,7 @@ def test_calls_and_renewals_go_on_where_a_single_task_was_cancelled(
 def test_a_call_is_answered_at_whatever_moment_they_were_cancelled(
     node: FakeNode, run: Callable[[Body], None], turns: int
 ) -> None:
-    """Some of them before they began."""
+    """Some of the tasks are cancelled before they have started."""
 
     async def body(node: FakeNode, client: AsyncLockdClient) -> None:
         async def disturb() -> None:
@@ -234,7 +234,7 @@ def test_a_client_whose_close_is_cancelled_is_closed(node: FakeNode, run: Callab
 def test_a_client_ends_that_has_given_a_node_up_before_it_was_connected(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One that takes connections and says nothing, as a host that hangs does."""
+    """The node accepts connections but never responds, like a hung host."""
     for module in (links, operation):
         monkeypatch.setattr(module, "CONNECT_S", 0.3)
 

@@ -1,4 +1,4 @@
-"""What the client makes of calls that succeed."""
+"""Checks the requests that the client sends, and how it decodes successful responses."""
 
 import os
 import subprocess

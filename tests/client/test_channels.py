@@ -1,4 +1,4 @@
-"""When the next call to a node goes by another channel, which looks its name up again."""
+"""Checks when the client replaces a gRPC channel, so that the node's name is resolved again."""
 
 import pytest
 
@@ -50,7 +50,7 @@ def test_a_node_that_cannot_be_reached_may_have_moved(
 
 @pytest.mark.parametrize("has_responded", [True, False], ids=["went silent", "is not connected yet"])
 def test_a_silent_connection_is_replaced_but_not_one_that_is_still_being_made(has_responded: bool) -> None:
-    """If the first name server is down, a look-up takes seconds. Who began it anew each time would never be done."""
+    """If the first name server is down, a lookup takes seconds. Restarting it each time would never finish."""
     found = Channels(Credentials(Settings(endpoints=("db1:2080",))), lambda *_: object())
     way = found.acquire("db1:2080")
     way.has_responded = has_responded

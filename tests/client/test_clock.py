@@ -1,4 +1,4 @@
-"""The clock that leases are counted down on."""
+"""Tests the clock on which the client measures leases."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from lockd_client import clock, now
 
 
 def test_it_advances_by_the_source_that_advanced_further(monkeypatch: pytest.MonkeyPatch) -> None:
-    """RAW is 100 s ahead of BOOTTIME; a sleep of the machine counts all the same."""
+    """A suspension of the machine must count, even though RAW is 100 s ahead of BOOTTIME."""
     readings = [(1000.0, 1100.0), (1001.0, 1101.0), (1051.0, 1101.0), (1051.5, 1102.0)]
     source = iter(readings)
     monkeypatch.setattr(clock, "_readings", lambda: next(source))
@@ -26,7 +26,7 @@ def test_the_margin(remaining: float, margin: float) -> None:
 
 
 def test_it_can_be_read_inside_a_reading(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a handler of a signal, at any moment."""
+    """A signal handler may read the clock at any moment."""
     lease_clock = clock._LeaseClock()
     inside: list[float] = []
 

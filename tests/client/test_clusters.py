@@ -1,4 +1,4 @@
-"""A client whose endpoints lead to more than one cluster, or to a restored or a new one."""
+"""Tests a client whose endpoints lead to more than one cluster, or to a restored or a new one."""
 
 import asyncio
 from collections.abc import Iterator

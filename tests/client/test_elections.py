@@ -1,4 +1,4 @@
-"""Functions that run with a lock held, and elections."""
+"""Tests `synchronized()` and leader elections."""
 
 import asyncio
 from collections.abc import Iterator
@@ -142,7 +142,7 @@ def test_a_lock_that_is_shared_has_no_leader(client: LockdClient) -> None:
 
 
 class Happening:
-    """What the node tells watchers of elections that the test holds."""
+    """Publishes the events of a test's elections to the fake node's watchers."""
 
     def __init__(self, node: FakeNode) -> None:
         self.node = node

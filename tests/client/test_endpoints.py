@@ -1,4 +1,4 @@
-"""Which endpoints a client takes, from its arguments and the environment."""
+"""Checks how the client chooses endpoints from its arguments and the environment."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""The client without its sockets: links, attempts, ids, cancels; every step by hand."""
+"""Tests the engine's links, retries, request ids and cancellations step by step, without sockets."""
 
 import math
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ QUEUED = lockd_pb2.LockResponse(outcome=lockd_pb2.QUEUED)
 
 
 class Bench:
-    """An engine and its clock. Nodes answer when the test says so."""
+    """An engine with a manual clock, whose nodes respond only when the test says so."""
 
     def __init__(self, *endpoints: str) -> None:
         settings = Settings(endpoints=endpoints or ("a:1",))
@@ -49,7 +49,7 @@ class Bench:
         return link
 
     def out(self, link: Link | None = None) -> list[lockd_pb2.Operation]:
-        """What is written to the link now."""
+        """Returns the operations that the engine writes to a link now."""
         message = self.engine.take_outbox(link or self.link, self.time)
         return [] if message is None else list(message.operations)
 
@@ -57,7 +57,7 @@ class Bench:
         self.engine.received(link, lockd_pb2.StreamResponse(results=results, leader_address=leader), self.time)
 
     def open(self, link: Link | None = None, **status: Any) -> Link:
-        """The link's question is answered."""
+        """Opens a link by answering its first Status call."""
         link = link or self.link
         (question,) = self.out(link)
         assert question.WhichOneof("what") == "status"
@@ -262,7 +262,7 @@ def test_a_silent_node_with_waiters_is_asked_and_then_left(bench: Bench) -> None
 
 
 def test_a_node_is_not_left_before_its_question_could_be_written(bench: Bench) -> None:
-    """Whoever drives the engine may call due() before the stream's writer has had its turn."""
+    """The transport may run the engine's timers before the stream's writer has run."""
     bench.lock(wait=math.inf)
     link = bench.open()
     (sent,) = bench.out()
@@ -461,7 +461,7 @@ def test_a_session_that_is_lost_is_closed_and_not_revived() -> None:
     bench.out()
     bench.pass_time(30)
     assert lease.is_lost
-    bench.open()  # by another connection: the lock was not answered for so long
+    bench.open()  # over a new connection, because the lock call timed out
     assert fields(bench.out()) == ["close_session"]
 
 

@@ -1,4 +1,4 @@
-"""The client without its sockets: what newer credentials, and nodes that want another connection, do to its links."""
+"""Checks how the engine's links react to new credentials and to a node's request to reconnect, without sockets."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ UNAUTHENTICATED = 16
 
 
 class Renewing(Bench):
-    """A bench whose token is in a file."""
+    """A bench whose access token is in a file that the test can replace."""
 
     def __init__(self, folder: Path, *endpoints: str) -> None:
         super().__init__(*endpoints)
@@ -29,7 +29,7 @@ class Renewing(Bench):
         self.engine = Engine(settings.endpoints, Credentials(settings), timeout=10, rng=lambda: 1.0, random_bytes=bytes)
 
     def turn(self, token: str) -> None:
-        """Another token is in the file."""
+        """Writes a new access token to the file."""
         self.file.write_text(f"{token:t>40}")
 
     def refusal(self, endpoint: str = "localhost:1") -> Failure:
@@ -100,7 +100,7 @@ def test_an_old_link_that_ends_is_followed_by_the_one_that_is_being_opened(bench
 
 
 def test_a_refusal_of_an_old_token_is_asked_again_with_the_new_one(bench: Renewing) -> None:
-    """Also of a call that may be sent once: the node has done nothing."""
+    """This is safe even for a call without a request id, because the rejected call had no effect."""
     operation = bench.lock()
     link = bench.open()
     (sent,) = bench.out(link)

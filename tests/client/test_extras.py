@@ -1,4 +1,4 @@
-"""Errors about packages that are missing name a command that works."""
+"""Checks that the error for a missing optional dependency names a pip command that works."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What the client does when calls fail: which are sent again, under which id, and what is raised in the end."""
+"""Checks which failed calls the client retries, with which request id, and what it finally raises."""
 
 import gc
 import pickle
@@ -30,7 +30,7 @@ from tests.support.eventually import eventually, stretched
 WITHIN_S = 20.0
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 NO_LEADER = Fail(UNAVAILABLE, "NO_LEADER")
-BROKE_OFF = Fail(UNAVAILABLE)  # as a connection that breaks does, no reason comes with it
+BROKE_OFF = Fail(UNAVAILABLE)  # like a broken connection, this has no reason
 LOST = Fail(grpc.StatusCode.UNKNOWN, "OUTCOME_UNKNOWN")
 
 
@@ -49,7 +49,7 @@ def client(nodes: list[FakeNode]) -> Iterator[LockdClient]:
 
 @pytest.fixture
 def closed_port() -> Iterator[int]:
-    """Nothing listens there, and nothing else can take it meanwhile."""
+    """Reserves a port on which nothing listens."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         yield taken.getsockname()[1]
@@ -60,7 +60,7 @@ def lock_requests(*nodes: FakeNode) -> list[lockd_pb2.LockRequest]:
 
 
 def assert_same_request(first: lockd_pb2.LockRequest, second: lockd_pb2.LockRequest) -> None:
-    """The second is a further attempt at the first."""
+    """Checks that the second message is a retry of the first."""
     assert (first.attempt, second.attempt) == (1, 2)
     second.attempt = 1
     assert first == second
@@ -143,7 +143,7 @@ def test_a_clock_from_a_node_that_lags_is_read_again(nodes: list[FakeNode], clie
 
 
 def test_a_host_that_says_nothing_leaves_no_doubt_behind(nodes: list[FakeNode], client: LockdClient) -> None:
-    """Its kernel accepts connections and it never speaks: as a stopped process does."""
+    """The host accepts connections but never responds, like a stopped process."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = [f"127.0.0.1:{silent.getsockname()[1]}"]
         with (
@@ -175,7 +175,7 @@ def test_no_node_at_all(closed_port: int) -> None:
 
 
 def unavailable(call: Callable[[], object]) -> Unavailable:
-    """What it raises, unless a busy node had no time to answer the last attempt."""
+    """Returns the Unavailable error of a call, which a busy node that misses the last attempt could change."""
     while True:
         try:
             with pytest.raises(Unavailable) as raised:
@@ -278,7 +278,7 @@ def test_refusals(
     nodes: list[FakeNode], client: LockdClient, code: grpc.StatusCode, reason: str, kind: type[LockdError]
 ) -> None:
     client.is_locked("a")
-    nodes[0].before.extend([Fail(code, reason, "as the test asked")] * 5)  # it makes calls of its own
+    nodes[0].before.extend([Fail(code, reason, "as the test asked")] * 5)  # the client makes some calls of its own
     with pytest.raises(kind, match="as the test asked") as raised:
         client.try_lock("a", ttl=0)
     assert raised.value.reason == (reason or code.name)
@@ -316,11 +316,11 @@ def test_errors_survive_pickling() -> None:
 
 @pytest.mark.parametrize("streams", [True, False], ids=["stream", "unary"])
 def test_a_client_goes_on_after_there_were_no_more_threads(monkeypatch: pytest.MonkeyPatch, streams: bool) -> None:
-    """As in a container that is at its limit while the connection is made anew. gRPC needs threads for it, too."""
+    """A container may be at its thread limit while the client reconnects, and gRPC needs threads for that."""
     start, failed = threading.Thread.start, list[str]()
 
     def limited(thread: threading.Thread) -> None:
-        is_managed = thread.name == "lockd-stream" or "(_run)" in thread.name  # gRPC's that reads from a channel
+        is_managed = thread.name == "lockd-stream" or "(_run)" in thread.name  # gRPC's reader thread for the channel
         if is_managed and len(failed) < 3:
             failed.append(thread.name)
             raise RuntimeError("can't start new thread")
@@ -338,4 +338,4 @@ def test_a_client_goes_on_after_there_were_no_more_threads(monkeypatch: pytest.M
         assert client.is_locked("a")
         lock.release()  # it was not lost
     del client, lock
-    gc.collect()  # what gRPC could not begin must not be waited for
+    gc.collect()  # the client must not wait for a call that gRPC could not start

@@ -1,4 +1,4 @@
-"""Text, secrets and keys from files as people save them."""
+"""Tests reading text, secrets and keys from files that editors have altered."""
 
 import codecs
 import ssl
@@ -70,7 +70,7 @@ def test_a_chain_is_loaded_without_a_temporary_file(tmp_path: Path, monkeypatch:
     cert, key = (path.read_bytes() for path in Authority(tmp_path).node(1))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     load_chain(context, cert, key)
-    monkeypatch.delattr("os.memfd_create")  # macOS has none
+    monkeypatch.delattr("os.memfd_create")  # as on macOS
     load_chain(context, cert, key)
     with pytest.raises(ssl.SSLError):
         load_chain(context, key, cert)

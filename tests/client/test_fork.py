@@ -1,4 +1,4 @@
-"""Processes that fork after they used a client."""
+"""Tests clients in processes that fork."""
 
 import subprocess
 import sys
@@ -203,7 +203,7 @@ def test_a_thread_that_waits_for_a_lock_goes_on_waiting_after_a_fork(node: FakeN
 
 
 def test_a_handler_of_a_signal_that_comes_during_a_fork_runs_after_it(node: FakeNode) -> None:
-    """What a hook of the fork raises, Python drops; and the client would be left half way."""
+    """Python discards an exception in a fork hook, which would also leave the client half prepared."""
     out = run(
         """
         import os, signal
@@ -243,7 +243,7 @@ def test_a_handler_of_a_signal_that_comes_during_a_fork_runs_after_it(node: Fake
 
 @pytest.mark.parametrize("kind", ["LockdClient", "AsyncLockdClient"])
 def test_children_of_a_client_that_was_not_used_yet_are_different_clients(node: FakeNode, kind: str) -> None:
-    """As with Celery, or gunicorn's --preload: a lock that both ask for first, in the same words, is granted to one."""
+    """As with Celery or gunicorn's --preload, two children send identical first requests. Only one may get the lock."""
     out = run(
         f"""
         import asyncio, os

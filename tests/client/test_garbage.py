@@ -1,7 +1,7 @@
-"""What a client leaves behind is gone without a collection of garbage.
+"""Checks that the client frees gRPC's call objects without the help of the cyclic garbage collector.
 
-gRPC's finalizers of calls take a lock. At the interpreter's end, when Python collects once more, its threads are not
-there any more, and one of them may have had it: the process would never end.
+The finalizer of a call takes a lock. In the last collection at exit, gRPC's threads are gone, and one of them may have
+held that lock. The process would then hang.
 """
 
 import gc
@@ -28,7 +28,7 @@ def uncollected() -> Iterator[None]:
 
 
 def calls() -> set[int]:
-    """gRPC's, that are there."""
+    """Finds gRPC's call objects that are still alive."""
     return {id(each) for each in gc.get_objects() if isinstance(each, grpc.Call)}
 
 

@@ -1,4 +1,4 @@
-"""The client in processes in which gevent or eventlet has put greenlets in the place of threads."""
+"""Tests the client in processes where gevent or eventlet has replaced threads with greenlets."""
 
 import os
 import subprocess

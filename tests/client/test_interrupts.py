@@ -1,4 +1,4 @@
-"""Handlers of signals that raise, at every line of the client's code."""
+"""Interrupts the client with a signal handler that raises, at every line of its code."""
 
 import contextlib
 import itertools
@@ -18,7 +18,7 @@ from tests.support.eventually import eventually
 from tests.support.interrupting import Interrupted, handling, interrupt, interrupted_at
 
 PACKAGE = str(lockd_client.__path__[0])
-LINES_MIN = 100  # of the client's code that runs in the calling thread for an acquisition and a release
+LINES_MIN = 100  # lines of the client that the caller runs to acquire and release
 WITHIN_S = 10.0
 
 
@@ -76,7 +76,7 @@ def test_each_signal_that_came_is_handled_though_the_first_handler_raises(handle
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGCHLD, signal.SIGTSTP, signal.SIGPROF])
 def test_a_handler_may_call_the_client_wherever_the_signal_came(number: signal.Signals) -> None:
-    """Not before the client is done with its books; with the frame that was interrupted, as profilers need it."""
+    """The handler runs once the client's state is consistent, and gets the interrupted frame, which profilers need."""
     frames: list[FrameType | None] = []
     with FakeNode() as node, LockdClient(port=node.port) as client:
 
@@ -98,7 +98,7 @@ def test_a_handler_may_call_the_client_wherever_the_signal_came(number: signal.S
 
 
 def test_a_finalizer_that_calls_the_client_inside_its_bookkeeping_is_refused() -> None:
-    """Garbage is collected at any moment and in any thread; to wait there would be for ever."""
+    """A finalizer can run at any moment and in any thread, and would deadlock if it waited for the client."""
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a")
         assert lock.acquire()
@@ -113,7 +113,7 @@ def test_a_finalizer_that_calls_the_client_inside_its_bookkeeping_is_refused() -
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")  # Python 3.12 says that it is risky
 def test_a_child_that_another_thread_forks_gets_its_signals(handled: list[int]) -> None:
-    """While the main thread puts them off."""
+    """The fork happens while the main thread is deferring signals."""
     codes: list[int] = []
 
     def fork() -> None:
@@ -183,7 +183,7 @@ def test_an_interrupt_at_any_line_of_a_second_acquisition_keeps_the_first(handle
 
 
 def test_an_interrupt_at_any_line_of_the_wait_for_a_turn_leaves_the_turn_to_others(handled: list[int]) -> None:
-    """Of an object that another thread holds the lock by."""
+    """Another thread holds the lock through the same object."""
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, wait=0.01)
         taken, over = threading.Event(), threading.Event()

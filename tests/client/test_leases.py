@@ -1,4 +1,4 @@
-"""When leases are renewed and lost, on a clock moved by hand."""
+"""Checks when leases are renewed and lost, on a manual clock."""
 
 import math
 
@@ -18,8 +18,9 @@ spans = st.floats(0, 86_400)
 def test_the_deadline_is_never_late_whatever_the_clocks_rates(
     sent: float, remaining: float, waited: float, rate: float
 ) -> None:
-    """The lease ends no earlier than waited + remaining on the cluster's clock after the sending; this clock may run
-    faster or slower than it by twice the bound of each.
+    """On the cluster clock, the lease lasts at least `waited + remaining` after the request was sent.
+
+    The local clock may run faster or slower than that by twice the assumed drift of each clock.
     """
     here = (waited + remaining) * (1 - CLOCK_RATE_BOUND) / (1 + rate)
     assert deadline_of(sent, remaining, waited) <= sent + here

@@ -1,4 +1,4 @@
-"""The flows of locks and sessions, each step by hand: what happens between two of them."""
+"""Runs the flows of locks and sessions step by step, to test what can happen between two steps."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -20,7 +20,9 @@ WANTS = LockSpec(names=(("a", False),), ttl=0)
 
 
 class Driver:
-    """An engine that is nowhere connected. before: done once, by what another thread has done before it is inside."""
+    """A transport with an unconnected engine. `before` runs once before the engine is locked, to simulate another
+    thread.
+    """
 
     def __init__(self) -> None:
         settings = Settings(endpoints=("a:1",))
@@ -38,7 +40,7 @@ class Driver:
 
     @property
     def given_back(self) -> list[int]:
-        """The tokens that are being released in the background."""
+        """Returns the fencing tokens that are being released in the background."""
         messages = [operation.call.message for operation in self.engine.unfinished]
         return [message.token for message in messages if isinstance(message, lockd_pb2.UnlockRequest)]
 
@@ -54,7 +56,7 @@ def opened(driver: Driver) -> SessionState:
 
 
 def test_a_grant_in_a_session_that_is_lost_meanwhile_is_given_back() -> None:
-    """The lease is looked at, lost by the background thread, and only then would the lock be in its books."""
+    """The background thread loses the session after its lease was checked, but before the hold is recorded."""
     driver = Driver()
     session = opened(driver)
     lease = session.require_open()

@@ -1,4 +1,4 @@
-"""The blocking client's locks and sessions, against a node that does what the test says."""
+"""Tests the blocking client's locks and sessions against a scripted fake node."""
 
 import signal
 import threading
@@ -214,7 +214,7 @@ def test_what_is_lost_stays_lost_until_it_is_acquired_again(node: FakeNode, clie
 
 
 def test_after_a_long_wait_it_is_renewed_before_anybody_is_told(node: FakeNode, client: LockdClient) -> None:
-    """The margin for clocks grows with the wait: after an hour it is longer than the ttl."""
+    """The margin for clock drift grows with the wait, and after an hour it exceeds the TTL."""
     node.waited_ms, node.lease_remaining_ms = 0, 500
     with client.lock("a", ttl=30) as lock:
         assert lock.remaining() > 29
@@ -266,7 +266,7 @@ def test_an_outcome_that_stays_unknown_is_cancelled_in_the_background(node: Fake
 
 
 def test_a_release_in_doubt_goes_on_under_its_own_id(node: FakeNode) -> None:
-    """Under another one it would take a second count off a re-entrant hold."""
+    """With a new request id, the retry would release a second acquisition of a re-entrant lock."""
     with LockdClient(port=node.port, timeout=stretched(0.4)) as client:
         lock = client.lock("a", ttl=30)
         lock.acquire()
@@ -348,7 +348,7 @@ def test_every_thread_has_an_agent_of_its_own(node: FakeNode, client: LockdClien
         with client.lock(name):
             pass
 
-    for number in range(4):  # one after the other: the operating system gives idents again
+    for number in range(4):  # sequentially, so that the operating system reuses thread idents
         thread = threading.Thread(target=work, args=(str(number),))
         thread.start()
         thread.join(60)

@@ -1,4 +1,4 @@
-"""What errors say where a node answers and the cluster has no leader."""
+"""Checks the errors that the client raises when a node responds but the cluster has no leader."""
 
 import asyncio
 import pickle
@@ -15,7 +15,7 @@ from tests.client.fake_node import Fail, FakeNode
 
 @pytest.fixture
 def node() -> Iterator[FakeNode]:
-    """The one of three that is left. It refuses calls, and answers questions about itself."""
+    """Provides the last running node of three, which answers Status calls and rejects all others."""
     with FakeNode(leader_id=0) as node:
         node.peers = [lockd_pb2.Peer(node_id=number) for number in (2, 3)]
         node.before.extend([Fail(grpc.StatusCode.UNAVAILABLE, "NO_LEADER")] * 1000)
@@ -24,7 +24,7 @@ def node() -> Iterator[FakeNode]:
 
 @pytest.fixture(params=[True, False], ids=["all endpoints", "one endpoint"])
 def endpoints(request: pytest.FixtureRequest, node: FakeNode) -> Iterator[list[str]]:
-    """Nothing listens at the others, and nothing else can take their ports meanwhile."""
+    """Lists the node's endpoint, optionally with two reserved ports on which nothing listens."""
     with socket.socket() as second, socket.socket() as third:
         for taken in (second, third):
             taken.bind(("127.0.0.1", 0))

@@ -1,4 +1,4 @@
-"""When renewals end: with the lock, with its object, with the client, and never later."""
+"""Checks that renewals stop when the lock is released, its object is dropped, or the client is closed."""
 
 import asyncio
 import gc
@@ -15,7 +15,7 @@ from tests.support.eventually import async_eventually, eventually, stretched
 
 WITHIN_S = 10.0
 TTL_S = 0.3
-LONG_TTL_S = 1.5  # where a loss on a busy machine would be taken for the end that is looked for
+LONG_TTL_S = 1.5  # long enough that a busy machine does not lose the lock by accident
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def node() -> Iterator[FakeNode]:
 
 
 def renewed(node: FakeNode) -> list[int]:
-    """The tokens, in the order of the renewals."""
+    """Returns the fencing token of each renewal that the node has received, in order."""
     return [request.token for request in node.calls(lockd_pb2.RenewRequest)]
 
 
@@ -34,7 +34,7 @@ def kept_alive(node: FakeNode) -> int:
 
 
 def goes_on_alone(node: FakeNode) -> None:
-    """While another client's lock is renewed several times, nothing else is."""
+    """Checks that nothing else is renewed while another client's lock is renewed several times."""
     before, alive = len(renewed(node)), kept_alive(node)
     with LockdClient(port=node.port) as client, client.lock("another", ttl=stretched(TTL_S)) as another:
         eventually(lambda: renewed(node).count(another.token) > 3, WITHIN_S)
@@ -74,7 +74,7 @@ def test_a_lock_is_not_renewed_once_its_object_is_gone(node: FakeNode) -> None:
 
 
 def test_a_re_entrant_lock_ends_with_its_object_though_its_session_lives(node: FakeNode) -> None:
-    """No sooner than a lock with a lease of its own; whoever listens is told of a loss. Others in the session stay."""
+    """It ends no sooner than a lock with its own lease would, and reports a loss. Other locks in the session stay."""
     with LockdClient(port=node.port) as client:
         told: list[State] = []
         ttl = stretched(LONG_TTL_S)

@@ -1,4 +1,4 @@
-"""Request ids and marks, against a set."""
+"""Compares the client's record of answered request ids with a plain set."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""What failed attempts mean, and which endpoint's turn is next, on a clock moved by hand."""
+"""Checks how failed attempts are classified and which endpoint is tried next, on a manual clock."""
 
 import pytest
 
@@ -82,7 +82,7 @@ def test_only_what_may_have_been_sent_is_in_doubt(sent: bool, kind: type[LockdEr
 
 
 def test_who_asks_again_is_in_doubt_from_the_start() -> None:
-    """A refusal now says nothing of the call before, which may hold the lock."""
+    """A rejection of the retry says nothing about the earlier call, which may hold the lock."""
     asked_again = AttemptLog(Repeat.SAFE, in_doubt=True)
     assert isinstance(asked_again.failed(failure("RESOURCE_EXHAUSTED", "LIMIT_REACHED")), OutcomeUnknown)
     assert isinstance(asked_again.exhausted(), OutcomeUnknown)

@@ -1,4 +1,4 @@
-"""Tokens and certificates that are replaced while clients use them."""
+"""Tests replacing access tokens and certificates while clients are using them."""
 
 import asyncio
 import threading
@@ -200,13 +200,13 @@ def test_a_unary_call_that_is_to_come_by_another_connection() -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         client.status()
         node.before.append(Fail(grpc.StatusCode.UNAVAILABLE, "RECONNECT"))
-        assert client.Lock("a")  # it carries no id, so it goes out again only where nothing was done
+        assert client.Lock("a")  # it has no request id, so it is retried only if it had no effect
         node.before_status.append(Fail(grpc.StatusCode.UNAVAILABLE, "RECONNECT"))
         assert client.status(node.endpoint).node_id == 1
 
 
 def test_a_node_that_is_never_content(authority: Authority) -> None:
-    """Calls end with their timeout, and the node is asked a bounded number of times."""
+    """If a node always asks to reconnect, calls still time out after a limited number of attempts."""
     with FakeNode() as node, LockdClient(port=node.port, timeout=1.5) as client:
         node.before_status += [Fail(grpc.StatusCode.UNAVAILABLE, "RECONNECT")] * 1000
         with pytest.raises(Unavailable, match="RECONNECT"):

@@ -1,4 +1,4 @@
-"""Where a client's credentials come from: arguments, the environment, client.toml."""
+"""Checks how the client reads credentials from its arguments, the environment and client.toml."""
 
 import os
 from pathlib import Path
@@ -16,7 +16,7 @@ OTHER = "lockd_" + "o" * 40
 
 
 def config(folder: Path, text: str, mode: int = 0o600) -> dict[str, str]:
-    """An environment with that client.toml."""
+    """Writes a client.toml, and returns an environment that points to it."""
     path = folder / "client.toml"
     path.write_text(text)
     path.chmod(mode)
@@ -101,7 +101,7 @@ def test_a_file_that_is_wrong(tmp_path: Path, text: str, message: str) -> None:
 
 @pytest.mark.parametrize("mode", [0o440, 0o640])
 def test_a_token_in_a_file_for_a_group(tmp_path: Path, mode: int) -> None:
-    """As Kubernetes mounts a Secret for fsGroup."""
+    """Kubernetes mounts a Secret with these permissions if fsGroup is set."""
     assert resolve(Given(), config(tmp_path, f'token = "{TOKEN}"', mode)).token == TOKEN
 
 
@@ -135,7 +135,7 @@ def test_where_the_file_is(tmp_path: Path) -> None:
 
 
 def test_a_default_file_that_may_not_be_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """HOME is that of another user, as after sudo: whoever was told where the nodes are needs no file."""
+    """After sudo, HOME may be another user's. A client that has its endpoints does not need the file."""
     home = {"HOME": str(tmp_path)}
     path = tmp_path / ".config" / "lockd" / "client.toml"
 

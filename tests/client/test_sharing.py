@@ -1,4 +1,4 @@
-"""What threads share, what is held twice, what fails at its end: nothing is lost, left behind or another's."""
+"""Checks that shared lock objects, re-entrant holds and failed releases never lose, leak or steal a lock."""
 
 import gc
 import signal
@@ -48,7 +48,7 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
 def test_a_thread_that_waits_in_vain_takes_nothing_from_the_one_that_waits_with_it(
     node: FakeNode, client: LockdClient
 ) -> None:
-    """The first has the turn and waits at the node; the second gives up after the first has acquired."""
+    """The first thread has the object's mutex and waits at the node. The second times out after the first succeeds."""
     other = client.try_lock("a", ttl=0)
     lock = client.lock("a", wait=0.5)
     inside, may_end = threading.Event(), threading.Event()
@@ -215,7 +215,7 @@ def test_a_client_is_closed_though_its_end_is_interrupted(
 
 
 class Waiting:
-    """A thread that takes its turn, and ends it at once."""
+    """A thread that acquires a FifoMutex and releases it immediately."""
 
     def __init__(self, mutex: FifoMutex, order: list[str], name: str) -> None:
         self._mutex, self._order, self._name = mutex, order, name
@@ -265,13 +265,13 @@ def test_a_turn_that_was_taken_twice_ends_twice() -> None:
     mutex.release()
     assert (mutex.agent, mutex.acquire("another", 0)) == ("I", False)
     mutex.release()
-    mutex.release()  # nobody's
+    mutex.release()  # it is already free
     assert (mutex.agent, mutex.acquire("another", 0)) == ("", True)
 
 
 @contextmanager
 def handling(handler: Callable[[], object]) -> Iterator[None]:
-    """Of SIGUSR1."""
+    """Installs a handler for SIGUSR1 for the duration of the block."""
     before = signal.signal(signal.SIGUSR1, lambda _number, _frame: handler())
     try:
         yield
@@ -280,7 +280,7 @@ def handling(handler: Callable[[], object]) -> Iterator[None]:
 
 
 def signal_once(condition: Callable[[], object]) -> threading.Thread:
-    """From another thread, to the main one."""
+    """Sends a signal to the main thread from another thread."""
 
     def run() -> None:
         eventually(condition, WITHIN_S)
@@ -292,7 +292,7 @@ def signal_once(condition: Callable[[], object]) -> threading.Thread:
 
 
 def test_a_handler_of_a_signal_comes_before_the_wait_that_it_interrupted() -> None:
-    """Or it would wait for what cannot go on before it returns."""
+    """Otherwise the handler would wait for a call that cannot continue until the handler returns."""
     mutex, came = FifoMutex(), list[bool]()
 
     def handler() -> None:
@@ -315,7 +315,7 @@ def test_a_handler_of_a_signal_comes_before_the_wait_that_it_interrupted() -> No
 def test_a_handler_of_a_signal_may_use_the_lock_that_the_main_thread_waits_for(
     node: FakeNode, client: LockdClient, gets: bool
 ) -> None:
-    """Whether it gets it or not, the turn stays with the call that it interrupted, and ends with its release."""
+    """Whatever the handler gets, the interrupted call keeps the object's mutex until it releases the lock."""
     other, lock = client.try_lock("a", ttl=0), client.lock("a", ttl=30, reentrant=True)
     got: list[bool] = []
 
@@ -380,7 +380,7 @@ def test_of_two_threads_that_release_at_once_one_does(
         assert lock.acquire()
         threads = [threading.Thread(target=release) for _ in range(2)]
         monkeypatch.setattr(client._transport, "inside", coming)
-        with client._transport._mutex:  # both have seen that it is held when they come to it
+        with client._transport._mutex:  # both threads have already seen that the lock is held
             for thread in threads:
                 thread.start()
             eventually(lambda: {thread.name for thread in threads} <= set(came), WITHIN_S)  # noqa: B023  # it is called here

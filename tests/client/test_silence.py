@@ -1,4 +1,4 @@
-"""Connections that go silent while the node can be reached: calls, locks and watches go on by another connection."""
+"""Checks that calls, locks and watches move to a new connection when theirs goes silent although the node is up."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""A client whose first connection times out resolves the names of the other endpoints in parallel."""
+"""Checks that a client whose first connection times out resolves the other endpoints' names in parallel."""
 
 from lockd_client._core.links import UnaryCall
 from lockd_client._core.operation import CONNECT_S

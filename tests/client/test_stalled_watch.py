@@ -22,7 +22,7 @@ TIMEOUT_S = 60.0
 
 
 class FreezingNode(FakeNode):
-    """Promises progress messages and then sends nothing more. gRPC still answers pings."""
+    """A node that promises progress messages and then sends nothing, while gRPC still answers pings."""
 
     def Watch(self, request: lockd_pb2.WatchRequest, context: Any) -> Iterator[lockd_pb2.WatchResponse]:
         self._arrive(request, context)
@@ -57,7 +57,7 @@ both_clients = pytest.mark.parametrize("first_event", [first_event_blocking, fir
 
 @pytest.fixture
 def healthy() -> Iterator[FakeNode]:
-    """A node that has one event to tell."""
+    """Provides a working node that has one event to send."""
     event = lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED, wants=[lockd_pb2.Want(name="a")])
     with FakeNode(2, state=State(events=[event])) as node:
         yield node

@@ -1,4 +1,4 @@
-"""What a holder may believe while renewals fail, and renewals that depend on progress."""
+"""Checks the state of a hold while renewals fail, and renewals that depend on reported progress."""
 
 import asyncio
 import math
@@ -39,7 +39,7 @@ def client(node: FakeNode) -> Iterator[LockdClient]:
 
 
 def state_of(what: Lock | AsyncLock | AsyncSession) -> State | None:
-    """Asked anew: a type checker takes a property to stay what it was."""
+    """Returns a lock's state through a call, because a type checker assumes that a property does not change."""
     return what.state
 
 

@@ -1,4 +1,4 @@
-"""YAML whose values are what is written, and messages that name the cause and quote nothing."""
+"""Checks that YAML values stay as written, and that syntax errors give the cause without quoting the file."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""TLS and tokens against a node that asks for them."""
+"""Tests the client against a node that requires TLS and an access token."""
 
 import asyncio
 import socket
@@ -36,7 +36,7 @@ from tests.support.eventually import eventually
 
 
 def arrived(node: FakeNode) -> set[str | None]:
-    """What was asked on streams."""
+    """Returns the operations that the node received on streams."""
     return {operation.WhichOneof("what") for message in node.messages for operation in message.operations}
 
 
@@ -101,7 +101,7 @@ def test_without_cacert_nothing_changes(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def failing(node: FakeNode, **credentials: Any) -> list[Unavailable]:
-    """How calls fail there, of both clients."""
+    """Makes calls with both clients, and returns their errors."""
     with LockdClient(port=node.port, timeout=LONG_S, **credentials) as client:
         with pytest.raises(Unavailable) as blocking:
             client.try_lock("a", ttl=30)
@@ -198,7 +198,7 @@ def test_a_token_that_was_revoked(node: FakeNode, authority: Authority, token_fi
 
 
 def test_calls_in_flight_when_a_token_is_revoked(node: FakeNode, authority: Authority) -> None:
-    """What only reads was refused; what changes something may have been carried out."""
+    """A read is reported as rejected, but a write may have taken effect."""
     with LockdClient(port=node.port, timeout=LONG_S, token=TOKEN, cacert=authority.ca) as client:
         client.status()
         node.before += [node.hang, node.hang]

@@ -1,4 +1,4 @@
-"""Tokens that are made, listed and revoked by a client."""
+"""Tests creating, listing and revoking access tokens through the client."""
 
 import asyncio
 import hashlib

@@ -1,4 +1,4 @@
-"""How long a watch goes on without a node."""
+"""Checks how long a watch keeps retrying when no node responds."""
 
 from lockd_client._core.endpoint_picker import EndpointPicker
 from lockd_client._core.retry import Failure

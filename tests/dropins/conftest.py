@@ -1,4 +1,4 @@
-"""What the drop-ins run over: a node of lockd, and a Redis."""
+"""Provides the servers for the tests of the drop-in replacements: a lockd node and a Redis."""
 
 import contextlib
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from tests.support.cluster import Cluster, running
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Of one node."""
+    """Starts a cluster of one node."""
     with running(tmp_path_factory.mktemp("node"), 1) as cluster:
         yield cluster
 

@@ -1,6 +1,4 @@
-"""A process that uses lockd_client.distributed_lock: `python -m tests.dropins.distributed_lock_user`, driven by JSON
-lines. User is the other end of the pipes.
-"""
+"""Runs a process that uses `lockd_client.distributed_lock`, and that a test drives with JSON lines through `User`."""
 
 import atexit
 import gc
@@ -27,8 +25,9 @@ GETTERS = {"lock": get_lock, "read": get_read_lock, "write": get_write_lock}
 
 
 class User(Driven):
-    """What it did is the answer, or the name of the error. environment: besides what every process has, such as
-    ISF_DISTRIBUTED_LOCK_CONFIG.
+    """Drives one such process. Each command returns its result, or the name of the error that it raised.
+
+    `environment` has additional variables, such as ISF_DISTRIBUTED_LOCK_CONFIG.
     """
 
     def __init__(self, environment: Mapping[str, str]) -> None:
@@ -66,7 +65,7 @@ class Doing:
         return acquired
 
     def acquire_until_interrupted(self, name: str, after_s: float) -> bool:
-        """As if its user had pressed Ctrl-C so long after it began to wait."""
+        """Waits for the lock, and simulates Ctrl-C after the given time."""
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         signal.setitimer(signal.ITIMER_REAL, after_s)
         return get_lock(name).acquire()
@@ -76,7 +75,7 @@ class Doing:
         return "released"
 
     def count(self, name: str, file: str, rounds: int) -> int:
-        """Adds 1 to the number in the file so often, as nobody could who is not alone."""
+        """Increments the number in a file repeatedly, in a way that loses updates without mutual exclusion."""
         for _ in range(rounds):
             with get_lock(name):
                 number = int(Path(file).read_text())
@@ -84,14 +83,14 @@ class Doing:
         return rounds
 
     def in_a_fork(self, name: str, kind: str) -> list[Any]:
-        """What a child gets that releases what this process holds, and then acquires it itself."""
+        """Returns what happens when a forked child releases this process's lock and then tries to acquire it."""
         return in_a_child(
             lambda: [attempt(lambda: self.release(name, kind)), attempt(lambda: self.acquire(name, kind, 0.3))]
         )
 
     def in_a_fork_after_release(self, name: str) -> list[Any]:
-        """What a child gets that acquires, by another object, what this process held when it was forked, and does not
-        hold any more; and what this process gets then.
+        """Forks while holding the lock, and releases it. Returns whether the child, and then this process, can acquire
+        it.
         """
         return in_a_child(
             lambda: [self.acquire(name, "write", WITHIN_S)],
@@ -100,7 +99,7 @@ class Doing:
         )
 
     def end_in_a_fork(self) -> int:
-        """The exit code of a child that ends as programs do."""
+        """Returns the exit code of a forked child that exits normally."""
         child = os.fork()
         if not child:
             atexit._run_exitfuncs()
@@ -108,7 +107,7 @@ class Doing:
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
     def client_in_a_fork(self) -> list[Any]:
-        """Whether a child's client is its own."""
+        """Returns whether a forked child gets a client of its own."""
         before = get_locking_client()
         return in_a_child(lambda: [get_locking_client() is not before, get_locking_client().ping()])
 
@@ -119,7 +118,7 @@ def in_a_child(
     meanwhile: Callable[[], object] | None = None,
     after: Callable[[], object] | None = None,
 ) -> list[Any]:
-    """What a forked child answers, and then what `after` does while the child lives."""
+    """Returns the result of a function in a forked child, and the result of `after` while that child is alive."""
     (answering, answer), (ending, end) = os.pipe(), os.pipe()
     child = os.fork()
     if not child:
@@ -143,7 +142,7 @@ def in_a_child(
 def attempt(call: Any) -> Any:
     try:
         return call()
-    except (Exception, KeyboardInterrupt) as error:  # whatever it is, its name is the answer
+    except (Exception, KeyboardInterrupt) as error:  # the error's name is the result
         return type(error).__name__
 
 

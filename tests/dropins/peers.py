@@ -1,4 +1,4 @@
-"""Other lock services, real ones: each on a free port of loopback, in a folder of its own."""
+"""Starts real Redis and ZooKeeper servers, each on a free loopback port and in its own directory."""
 
 import contextlib
 import shutil
@@ -25,14 +25,14 @@ class Peer:
     process: subprocess.Popen[bytes]
 
     def kill(self) -> None:
-        """At once, as a crash."""
+        """Kills the server immediately, as in a crash."""
         self.process.kill()
         self.process.wait(EXIT_WITHIN_S)
 
 
 @contextlib.contextmanager
 def redis_server(port: int = 0) -> Iterator[Peer]:
-    """An empty Redis that keeps nothing. port: 0 for one that is free."""
+    """Starts an empty Redis without persistence. With port 0, it picks a free port."""
     program = shutil.which("redis-server")
     assert program, "redis-server is not installed (apt-get install redis-server)"
     port = port or free_port()
@@ -44,7 +44,7 @@ def redis_server(port: int = 0) -> Iterator[Peer]:
 
 @contextlib.contextmanager
 def zookeeper_server() -> Iterator[Peer]:
-    """An empty ZooKeeper of one node."""
+    """Starts an empty single-node ZooKeeper."""
     java = shutil.which("java")
     assert java, "java is not installed (apt-get install zookeeper)"
     assert ZOOKEEPER_JAR.exists(), f"{ZOOKEEPER_JAR} is not there (apt-get install zookeeper)"
@@ -68,7 +68,7 @@ def _running(command: Sequence[str], folder: Path, port: int, question: bytes, a
 
 
 def _ask(port: int, question: bytes) -> bytes:
-    """What it answers first; nothing where it does not answer yet."""
+    """Returns the server's first response, which is empty if it is not ready yet."""
     try:
         with socket.create_connection((HOST, port), timeout=ANSWER_WITHIN_S) as connection:
             connection.sendall(question)

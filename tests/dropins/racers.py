@@ -1,4 +1,4 @@
-"""Processes that want the same lock at the same moment, again and again."""
+"""Starts processes that repeatedly race for the same resource lock."""
 
 import multiprocessing
 from typing import Any
@@ -9,7 +9,7 @@ WITHIN_S = 90.0
 
 
 def race(url: str, resource_uri: str, lock_type: str, *, racers: int, rounds: int) -> list[list[int]]:
-    """The ids that were given out in each round. Whoever has one unlocks it when all have tried."""
+    """Returns the lock ids that were granted in each round. The winners unlock after all racers have tried."""
     context = multiprocessing.get_context("spawn")
     barrier, results = context.Barrier(racers, timeout=WITHIN_S), context.SimpleQueue()
     processes = [
@@ -40,7 +40,7 @@ def _run(url: str, name: str, resource_uri: str, lock_type: str, rounds: int, ba
 
 
 def _tried(locker: ResourceLocker, name: str, resource_uri: str, lock_type: str) -> int:
-    """0: somebody else has it."""
+    """Tries to take the lock, and returns its id, or 0 if another racer has it."""
     try:
         return locker.lock(name, resource_uri, lock_type).resource_lock_id
     except LockException:

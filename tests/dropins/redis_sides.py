@@ -1,4 +1,4 @@
-"""The original with a real Redis, and ours with a real node, for the tests that hold the two against each other."""
+"""Wraps redis-py's Lock on a real Redis, and lockd's replacement on a real node, so that tests can compare them."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +14,7 @@ from lockd_client.redis_lock import Lock
 from tests.dropins.peers import Peer
 from tests.support.cluster import Cluster
 
-TIMEOUT_S = 2.0  # the shortest that a node takes
+TIMEOUT_S = 2.0  # the shortest TTL that a node accepts
 WITHIN_S = 20.0
 
 
@@ -65,7 +65,7 @@ Side = OverRedis | OverLockd
 
 
 def check_not_held(lock: Any, kind: type[Exception]) -> None:
-    """kind: what exactly all calls raise that need a held lock."""
+    """Checks that every method which needs a held lock raises exactly the exception `kind`."""
     for call in (lock.release, lock.reacquire, partial(lock.extend, 10)):
         token = lock.local.token
         with pytest.raises(LockError) as caught:

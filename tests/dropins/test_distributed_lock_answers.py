@@ -1,4 +1,4 @@
-"""Requests that a server has carried out and whose answers were lost: libraries send them again."""
+"""Tests requests that a backend has executed but whose responses were lost, so that its library retries them."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +13,7 @@ from tests.support.eventually import eventually, stretched
 from tests.support.proxy import Proxy
 
 WITHIN_S = 30.0
-TTL_S = 60  # longer than any test waits: what is free before was given back
+TTL_S = 60  # longer than any test waits, so a free lock was released and did not expire
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +62,7 @@ def test_a_lock_in_redis_is_acquired_though_its_answer_was_lost(to_redis: Proxy,
 
 def test_a_lock_in_redis_is_released_though_its_answer_was_lost(to_redis: Proxy, tmp_path: Path) -> None:
     lock = get_lock(tmp_path / "x")
-    for scripts_before in (0, 1):  # release() looks whether it is still held, and deletes the key
+    for scripts_before in (0, 1):  # release() first checks ownership, and then deletes the key
         assert lock.acquire(blocking=False) is True
         left = iter(range(scripts_before + 1))
 

@@ -1,4 +1,4 @@
-"""Which server is used: the file, the environment, the order, and what is wrong with a configuration."""
+"""Checks how the backend is chosen from the configuration, and the errors for an invalid configuration."""
 
 import json
 import logging
@@ -67,7 +67,7 @@ def redis_at(port: int, **config: Any) -> dict[str, Any]:
 
 
 def test_the_first_that_answers_is_used(file: Path, one_redis: Peer) -> None:
-    """Those after it are not even asked."""
+    """The entries after it are not contacted."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -130,7 +130,7 @@ def test_the_server_is_looked_for_once_by_however_many_threads(one_redis: Peer) 
 
 
 def test_a_server_that_was_chosen_stays_chosen_and_its_end_is_an_error(tmp_path: Path) -> None:
-    """Going over to the next entry would let in those whom the first one keeps out."""
+    """Switching to the next entry would admit clients that the first server is keeping out."""
     with redis_server() as peer:
         update_config([redis_at(peer.port), FILE])
         lock = get_lock(tmp_path / "stays")
@@ -162,7 +162,7 @@ def test_a_child_looks_for_its_own_server(file: Path, one_redis: Peer) -> None:
 
 
 def test_the_examples_of_the_documentation_are_configurations() -> None:
-    """The second one is the default."""
+    """The second example is the default configuration."""
     text = (ROOT / "docs" / "adapters.md").read_text()
     first, second = (yaml.safe_load(part.split("```")[0]) for part in text.split("```yaml\n")[1:])
     assert [entry.given["type"] for entry in entries_of(first, "it")] == ["lockd", "redis", "zookeeper", "file"]
@@ -369,7 +369,7 @@ def test_what_is_wrong_is_named_with_its_file_entry_and_field(file: Path, text: 
 def test_what_the_client_has_to_say_of_its_arguments_names_the_entry(
     file: Path, config: dict[str, Any], what: str
 ) -> None:
-    """It is not passed over: what was meant may well be there."""
+    """The invalid entry is not skipped, because the intended server may well be running."""
     file.write_text(json.dumps([{"type": "lockd", "config": config}, FILE]))
     with pytest.raises(BadLockingConfig) as raised:
         get_lock("/x")
@@ -418,7 +418,7 @@ def test_names_that_differ_have_nodes_that_differ_one_level_deep() -> None:
 
 
 def config_of(file: Path, text: str) -> dict[str, Any]:
-    """Of the only entry, as it is used."""
+    """Returns the parsed settings of the configuration's only entry."""
     file.write_text(text)
     (entry,) = read_config()
     assert entry.given["config"] == entry.config
@@ -445,7 +445,7 @@ def test_a_file_as_windows_saves_it(file: Path, encoding: str) -> None:
 
 
 def test_a_server_that_refuses_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whom it does not refuse locks there, and would not see the locks of the next entry."""
+    """The clients that it accepts take their locks there, and would not see locks on the next entry's server."""
 
     def refuse(config: Mapping[str, Any]) -> Server:
         raise Refused("the token was revoked")

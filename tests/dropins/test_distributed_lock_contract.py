@@ -1,4 +1,4 @@
-"""What every kind of server keeps, between real processes: lockd, Redis, ZooKeeper, files."""
+"""Checks the guarantees that all backends (lockd, Redis, ZooKeeper and files) give, with real processes."""
 
 import json
 import signal
@@ -20,10 +20,10 @@ from tests.dropins.peers import redis_server, zookeeper_server
 from tests.support.cluster import running
 from tests.support.eventually import eventually
 
-REFUSED_S = 0.4  # that those wait who are not to get it
-LET_IN_S = 30.0  # that those wait at most who are to get it
+REFUSED_S = 0.4  # the wait of a process that should not get the lock
+LET_IN_S = 30.0  # the longest wait of a process that should get it
 OUTLASTED_S = 5.0  # longer than the leases and sessions of these tests last without renewal
-ENDED_S = 8.0  # kazoo waits 10 s for threads that a child has not
+ENDED_S = 8.0  # kazoo waits 10 s for threads that do not exist in a child
 PROCESSES = 4
 ROUNDS = 12
 
@@ -46,7 +46,7 @@ class Backend:
         return str(self.folder / word)
 
     def user(self) -> User:
-        """For one test alone."""
+        """Starts a process that uses this backend, for a single test."""
         return user_of(self.entry, self.folder)
 
 
@@ -58,7 +58,7 @@ def user_of(entry: dict[str, Any], folder: Path) -> User:
 
 @pytest.fixture(scope="module", params=["lockd", "redis", "zookeeper", "file"])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Any]]:
-    """Leases and sessions are short."""
+    """Starts each backend in turn, with short leases and sessions."""
     with ExitStack() as stack:
         match request.param:
             case "lockd":
@@ -76,7 +76,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture(scope="module")
 def first(server: tuple[str, Any], tmp_path_factory: pytest.TempPathFactory) -> Iterator[User]:
-    """Another process, which goes from test to test; each has names of its own."""
+    """Provides another process, which the tests share. Each test uses its own lock names."""
     with user_of({"type": server[0], "config": server[1]}, tmp_path_factory.mktemp("first")) as user:
         yield user
 
@@ -89,7 +89,7 @@ def second(server: tuple[str, Any], tmp_path_factory: pytest.TempPathFactory) ->
 
 @pytest.fixture
 def backend(server: tuple[str, Any], tmp_path: Path) -> Iterator[Backend]:
-    """Which this process uses, too."""
+    """Configures this process to use the backend under test too."""
     backend = Backend(*server, tmp_path)
     update_config([backend.entry])
     yield backend
@@ -215,7 +215,7 @@ def test_one_that_is_interrupted_while_it_waits_keeps_nobody_out(backend: Backen
 
 
 def test_a_holder_that_stood_still_for_too_long_is_told_so(backend: Backend, first: User) -> None:
-    """But for files: those stay locked."""
+    """The file backend is an exception, because its locks do not expire."""
     name = backend.name("stood still")
     with backend.user() as holder:
         assert holder.acquire(name) is True
@@ -256,7 +256,7 @@ def test_a_child_does_not_hold_what_its_parent_holds_and_cannot_give_it_back(bac
 
 
 def test_a_child_acquires_like_anybody_else_once_its_parent_has_released(backend: Backend) -> None:
-    """And keeps its parent out, for as long as it holds the lock, or lives."""
+    """The child then excludes its parent until it releases the lock or exits."""
     name = backend.name("after the fork")
     with backend.user() as parent:
         assert parent.acquire(name) is True
@@ -312,7 +312,7 @@ def test_a_lock_stays_held_as_long_as_its_process_lives_even_if_its_object_is_fo
 
 
 def test_a_thread_that_would_wait_for_itself_by_another_object(backend: Backend) -> None:
-    """lockd says so; the others know nothing of threads."""
+    """Only lockd detects this deadlock, because the other backends do not know about threads."""
     name = backend.name("itself")
     with get_lock(name):
         if backend.kind == "lockd":

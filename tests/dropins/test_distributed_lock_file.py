@@ -1,4 +1,4 @@
-"""Entries of type file, and InterProcessLockNoWritePermission: which file is locked for which path."""
+"""Checks which lock file the `file` backend and InterProcessLockNoWritePermission use for each path."""
 
 import os
 import stat
@@ -24,7 +24,7 @@ NOBODY = 65534
 
 @pytest.fixture(scope="module")
 def other(tmp_path_factory: pytest.TempPathFactory) -> Iterator[User]:
-    """Another process, which uses files."""
+    """Provides another process that uses the file backend."""
     config = tmp_path_factory.mktemp("other") / "locking.yml"
     config.write_text("[{type: file}]")
     with User({"ISF_DISTRIBUTED_LOCK_CONFIG": str(config)}) as user:
@@ -33,7 +33,7 @@ def other(tmp_path_factory: pytest.TempPathFactory) -> Iterator[User]:
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """In which everybody may look."""
+    """Provides a directory that every user may read."""
     with tempfile.TemporaryDirectory() as folder:
         os.chmod(folder, 0o755)
         yield Path(folder)
@@ -41,7 +41,7 @@ def folder() -> Iterator[Path]:
 
 @contextmanager
 def without_privileges() -> Iterator[None]:
-    """Root may write everywhere."""
+    """Drops root's privileges during the block, because root may write everywhere."""
     if os.geteuid() != 0:
         yield
         return
@@ -120,7 +120,7 @@ def test_ways_to_write_one_path(folder: Path, other: User, monkeypatch: pytest.M
 
 
 def test_a_link_is_not_what_it_points_to(folder: Path, other: User) -> None:
-    """What is protected by the name of a link may be the link."""
+    """A lock on a symbolic link's name may be meant to protect the link itself."""
     (folder / "current").symlink_to("nightly-1")
     with InterProcessLockNoWritePermission(folder / "current"):
         assert other.acquire(str(folder / "current"), timeout=0) is False
@@ -186,7 +186,7 @@ def test_lock_files_may_be_tidied_up_while_nobody_uses_them(folder: Path, other:
 def test_a_lock_file_that_is_tidied_up_between_its_opening_and_its_locking_is_not_taken(
     folder: Path, other: User, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever came next would have made another."""
+    """Otherwise the next process would create a new file and lock that."""
     path = folder / "data"
     removed: list[str] = []
 

@@ -1,4 +1,4 @@
-"""Handlers of signals that raise, at every line of the module, in the main thread of a process that lives on."""
+"""Interrupts `distributed_lock` with a signal handler that raises, at every line, in a process that keeps running."""
 
 import itertools
 import json
@@ -16,7 +16,7 @@ from tests.dropins.peers import redis_server
 from tests.support.interrupting import handling, interrupted_at
 
 PACKAGE = str(Path(distributed_lock.__file__).parent)
-LINES_MIN = 50  # of the module, for an acquisition and a release
+LINES_MIN = 50  # lines of the module that run to acquire and release
 WITHIN_S = 30.0
 
 

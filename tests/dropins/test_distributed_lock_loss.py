@@ -1,4 +1,4 @@
-"""Locks that are lost while they are held, and servers that fail under them."""
+"""Tests locks that are lost while they are held, and backends that fail in the meantime."""
 
 import os
 import signal
@@ -47,7 +47,7 @@ def zookeeper() -> Iterator[Peer]:
 
 
 def expire(client: KazooClient, peer: Peer) -> None:
-    """Ends its session, as ZooKeeper does after its timeout: another connection takes it over and closes it."""
+    """Expires a ZooKeeper session, by taking it over from another connection and closing it."""
     heir = KazooClient(f"{peer.host}:{peer.port}", client_id=client.client_id)
     heir.start(timeout=WITHIN_S)
     heir.stop()
@@ -91,7 +91,7 @@ def test_a_redis_whose_answers_stay_away_for_less_than_the_ttl_loses_nothing(one
 
 
 def test_a_renewal_that_fails_is_made_again(one_redis: Peer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once redis-py has given up repeating it."""
+    """The renewal is retried after redis-py's own retries have run out."""
     failures: list[Exception] = [redis.TimeoutError(), redis.ConnectionError()]
     extend = redis.lock.Lock.extend
 
@@ -110,7 +110,7 @@ def test_a_renewal_that_fails_is_made_again(one_redis: Peer, tmp_path: Path, mon
 
 
 def test_locks_in_redis_are_those_of_redis_py_under_the_same_key(one_redis: Peer, tmp_path: Path) -> None:
-    """Programs that use redis.Redis.lock() with the name are kept out, and keep out."""
+    """These locks and those of `redis.Redis.lock()` with the same name exclude each other."""
     lock = get_lock(tmp_path / "x")
     theirs = get_locking_client().lock(lock.name, timeout=30)
     with lock:

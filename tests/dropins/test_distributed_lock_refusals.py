@@ -1,6 +1,4 @@
-"""Servers that answer and do not take this client. If it went on to the next entry, others could hold the same lock in
-this one.
-"""
+"""Checks that a server which rejects this client is not skipped, since other clients may hold the lock there."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,7 +23,7 @@ def _as_in_a_new_process() -> Iterator[None]:
 
 
 def refused(kind: str, **config: Any) -> str:
-    """What is said of the entry."""
+    """Returns the error message for a configuration entry whose server rejects the client."""
     update_config([{"type": kind, "config": config}, FILE])
     with pytest.raises(BadLockingConfig) as error:
         get_lock("/x")
@@ -57,7 +55,7 @@ def test_a_redis_that_refuses_is_not_passed_over() -> None:
 
 
 def test_a_redis_that_speaks_tls_is_not_passed_over(tmp_path: Path) -> None:
-    """What speaks it here is a node. Nothing gets so far that it would tell."""
+    """A lockd node stands in for the TLS server. The client never gets far enough to notice."""
     with running(tmp_path, 1, tls="none") as cluster:
         port = int(cluster.endpoints()[0].rpartition(":")[2])
         assert "certificate verify failed" in refused("redis", host=HOST, port=port, ssl=True)
@@ -70,7 +68,7 @@ def test_a_zookeeper_that_refuses_is_not_passed_over() -> None:
 
 
 def test_what_closes_each_connection_at_once_does_not_answer() -> None:
-    """As what passes connections on to a server that is not there."""
+    """A proxy behaves like this when the server behind it is down."""
     with Proxy(free_port()) as proxy:
         at = {"host": HOST, "port": proxy.port}
         servers = [("lockd", at), ("redis", at), ("redis", {**at, "ssl": True})]

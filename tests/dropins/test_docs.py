@@ -1,4 +1,4 @@
-"""docs/: the example of each drop-in, as it stands but for the names of hosts and folders."""
+"""Runs the documented example of each drop-in replacement, with only host and directory names changed."""
 
 from pathlib import Path
 from typing import Any

@@ -1,4 +1,4 @@
-"""ResourceLocker: what code that used the library with a database relies on, and what that library got wrong."""
+"""Checks that ResourceLocker behaves as users of Ensembl's original library expect, without that library's bugs."""
 
 import contextlib
 import threading
@@ -25,7 +25,7 @@ DB = "mysql://user@server:3306/homo_sapiens_core_100_38"
 
 @pytest.fixture
 def locker(url: str) -> Iterator[ResourceLocker]:
-    """Everything that a test leaves behind goes with it."""
+    """Provides a ResourceLocker, and removes everything that the test leaves behind."""
     with ResourceLocker(url) as locker:
         yield locker
         for lock in locker.get_locks():
@@ -77,7 +77,7 @@ def test_reads_are_shared_each_under_an_id_of_its_own_also_of_one_client(locker:
 @pytest.mark.parametrize(("first", "second"), [("write", "read"), ("read", "write"), ("write", "write")])
 @pytest.mark.parametrize("who", [ANN, BOB])
 def test_a_write_is_alone_and_nobody_waits(locker: ResourceLocker, first: str, second: str, who: str) -> None:
-    """The same client is in its own way, too."""
+    """A write lock also conflicts with the same client's other locks."""
     lock = locker.lock(ANN, DB, first)
     with pytest.raises(LockException) as conflict:
         locker.lock(who, DB, second)
@@ -296,7 +296,7 @@ def test_resources_are_made_found_listed_and_deleted(locker: ResourceLocker) -> 
 
 
 def test_what_has_active_locks_stays(locker: ResourceLocker) -> None:
-    """Else every list of locks would meet a lock without a client."""
+    """Otherwise a listing would find a lock without a client."""
     lock = locker.lock(ANN, DB, "read")
     for client in (ANN, lock.client_id, lock.client):
         with pytest.raises(LockException, match=f"^Client {ANN} has active locks$"):

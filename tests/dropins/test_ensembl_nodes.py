@@ -1,4 +1,4 @@
-"""ResourceLocker: the nodes that it goes to, races for a lock, and callers that are asked who they are."""
+"""Tests ResourceLocker's URLs, races for a lock, and clusters with authentication."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -149,7 +149,7 @@ def as_caller(cluster: Cluster, token: str) -> ResourceLocker:
 
 
 def test_where_the_cluster_asks_who_calls(tmp_path: Path) -> None:
-    """A lock is its identity's; who may only read looks; who is bound to prefixes sees what is within them."""
+    """A lock belongs to its identity, a reader can only inspect, and a caller with prefixes sees only those names."""
     with (
         running(tmp_path, 1, tls="none") as cluster,
         as_caller(cluster, "admin") as admin,

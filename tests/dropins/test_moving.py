@@ -51,7 +51,7 @@ def test_the_etcd3_example_names_the_holder_after_a_timeout(
 
 
 def test_the_old_calls_and_the_new_lock(cluster: Cluster, client: LockdClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The section for users of the Go lockd."""
+    """Runs the examples in the section for users of the Go lockd."""
     monkeypatch.setenv("LOCKD_ENDPOINTS", cluster.nodes[1].endpoint)
     (both,) = examples(PAGE, "The Go lockd")
     held: list[bool] = []

@@ -1,6 +1,6 @@
-"""The shape of redis.lock.Lock: the original with a real Redis, and ours with a real node, side by side.
+"""Runs the same tests against `redis.lock.Lock` on a real Redis and against lockd's replacement on a real node.
 
-A test with `side` is run for both. Where they differ on purpose, test_redis_lock_differences.py says how.
+A test with the `side` fixture runs for both. test_redis_lock_differences.py covers the deliberate differences.
 """
 
 import contextlib
@@ -124,7 +124,7 @@ def test_extending_adds_to_what_is_left(side: Side) -> None:
         assert 58 < side.remaining() <= 60
     with side.lock(timeout=TIMEOUT_S) as lock:
         eventually(lambda: side.remaining() < TIMEOUT_S - 0.3, WITHIN_S)
-        assert lock.extend(0.1) is True  # though what is left is less than a node takes
+        assert lock.extend(0.1) is True  # although the remaining time is below a node's minimum TTL
 
 
 def test_reacquiring_begins_the_timeout_again(side: Side) -> None:
@@ -251,7 +251,7 @@ def test_where_nobody_answers_there_is_no_connection(side: Side) -> None:
 @pytest.mark.parametrize(("theirs", "ours"), [(redis.lock.Lock, Lock), (redis.asyncio.lock.Lock, AsyncLock)])
 @pytest.mark.parametrize("call", ["__init__", "acquire", "release", "extend", "reacquire", "locked", "owned"])
 def test_the_calls_have_the_same_arguments(theirs: type, ours: type, call: str) -> None:
-    """Of the newest redis-py: before 8.2 the asyncio lock's acquire() had no `sleep`."""
+    """This compares with the newest redis-py. Before 8.2, the asyncio lock's `acquire()` had no `sleep`."""
 
     def arguments(kind: type) -> list[tuple[str, Any]]:
         parameters = inspect.signature(getattr(kind, call)).parameters.values()

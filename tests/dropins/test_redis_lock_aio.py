@@ -1,6 +1,6 @@
-"""The shape of redis.asyncio.lock.Lock: the original with a real Redis, and ours with a real node, side by side.
+"""Runs the same tests against `redis.asyncio.lock.Lock` on a real Redis and against lockd's replacement on a real node.
 
-`run` runs a test's body for both; test_redis_lock.py looks closer at what the two shapes have in common.
+`run` executes a test's body for both. test_redis_lock.py covers the logic shared with the blocking lock in more detail.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from tests.support.eventually import async_eventually
 
 LockError, LockNotOwnedError = redis.exceptions.LockError, redis.exceptions.LockNotOwnedError
 
-TIMEOUT_S = 2.0  # the shortest that a node takes
+TIMEOUT_S = 2.0  # the shortest TTL that a node accepts
 WITHIN_S = 20.0
 
 Make = Callable[..., Any]
@@ -71,7 +71,7 @@ def run_ours(cluster: Cluster) -> Run:
 
 
 async def check_not_held(lock: Any, kind: type[Exception]) -> None:
-    """kind: what exactly all calls raise that need a held lock."""
+    """Checks that every method which needs a held lock raises exactly the exception `kind`."""
     for call in (lambda: lock.extend(10), lock.reacquire, lock.release):
         token = lock.local.token
         with pytest.raises(LockError) as caught:
@@ -142,7 +142,8 @@ def test_what_was_lost_is_not_owned(run: Run, timeout: float | None, caplog: pyt
         with caplog.at_level(logging.WARNING):
             async with make(timeout=timeout, raise_on_release_error=False) as lock:
                 await lose(make, lock)
-        (said,) = {each.name for each in caplog.records} - {"asyncio"}  # where gRPC may log of an earlier test's loop
+        # gRPC may log about an earlier test's event loop
+        (said,) = {each.name for each in caplog.records} - {"asyncio"}
         assert [each.name for each in caplog.records].count(said) == 1
 
     run(body)

@@ -1,4 +1,4 @@
-"""Where our redis.lock.Lock differs from the original, on purpose, and what there is not in the original."""
+"""Tests the deliberate differences between lockd's `redis_lock.Lock` and redis-py's, and its additional features."""
 
 import contextlib
 import importlib

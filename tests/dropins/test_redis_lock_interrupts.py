@@ -1,4 +1,4 @@
-"""Handlers of signals that raise, as Ctrl-C's does, at every line of the client's code under redis_lock.Lock."""
+"""Interrupts `redis_lock.Lock` with a signal handler that raises, as Ctrl-C's does, at every line of the client."""
 
 import contextlib
 import itertools
@@ -15,7 +15,7 @@ from tests.support.eventually import eventually
 from tests.support.interrupting import Interrupted, Tracing, handling, interrupted_at
 
 PACKAGE = str(lockd_client.__path__[0])
-LINES_MIN = 100  # of the client's code that runs in the calling thread for an acquisition and a release
+LINES_MIN = 100  # lines of the client that the caller runs to acquire and release
 WITHIN_S = 30.0
 
 each_timeout = pytest.mark.parametrize("timeout", [None, 60])
@@ -45,7 +45,7 @@ def test_an_interrupt_at_any_line_leaves_nothing_behind(handled: list[int], time
 
 @each_timeout
 def test_after_it_the_object_can_be_used_again(handled: list[int], timeout: float | None) -> None:
-    """It holds what it says that it holds."""
+    """After an interrupt, the object's token must match what it really holds."""
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = Lock(client, "a", timeout=timeout)
         for line in itertools.count(1):

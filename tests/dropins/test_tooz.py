@@ -1,4 +1,4 @@
-"""The driver for tooz: tooz's own tests against a node, and what they do not look at."""
+"""Runs tooz's own driver tests against a node, and tests what they do not cover."""
 
 import concurrent.futures
 import importlib
@@ -25,7 +25,7 @@ WITHIN_S = 20.0
 
 
 def stand_in(driver: str, name: str) -> None:
-    """tooz's tests make exceptions for drivers by their classes; their libraries are not needed for that."""
+    """Registers a stub of another driver, whose class tooz's tests refer to, so that its library is not needed."""
     module = types.ModuleType(f"tooz.drivers.{driver}")
     setattr(module, name, type(name, (), {}))
     sys.modules.setdefault(module.__name__, module)
@@ -43,7 +43,7 @@ LOCKS = [name for name in NAMES if name not in ELECTIONS + GROUPS]
 
 
 def job(*arguments: Any) -> Any:
-    """Of a process that is spawned: to find it, it loads this module, and with it the stand-ins."""
+    """Runs in a spawned process, which imports this module to find it, and thereby installs the stub drivers."""
     return their_job(*arguments)
 
 
@@ -96,7 +96,7 @@ def test_passes_the_tests_of_locks_that_come_with_tooz(
 def test_passes_the_tests_of_elections_that_come_with_tooz(
     result_of: Callable[[str], unittest.TestResult], monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    """They create and join the group first, which an election does not need here."""
+    """tooz's tests first create and join the group, which lockd's elections do not need."""
     for call in ("create_group", "join_group"):
         monkeypatch.setattr(LockdDriver, call, done)
     check_passed(result_of(name))
@@ -180,7 +180,7 @@ def test_a_thread_that_would_wait_for_itself_is_told_so(coordinator: LockdDriver
 
 
 def test_threads_that_share_an_object_release_their_own_hold(coordinator: LockdDriver, client: LockdClient) -> None:
-    """One lost it; its release must not free what the other has acquired since."""
+    """A thread that lost its hold must not release the hold that another thread has acquired since."""
     lock = coordinator.get_lock(b"own")
     lock.acquire()
     client.break_hold(lock.fencing_token, reason="a test")
@@ -277,7 +277,7 @@ def test_stopping_ends_though_the_heart_and_the_cluster_do_not_answer(tmp_path: 
         cluster.kill(1)
         with pytest.raises((coordination.ToozConnectionError, coordination.OperationTimedOut)):
             coordinator.heartbeat()
-        coordinator.heart.start()  # at once into a heartbeat that raises, and is repeated until one does not
+        coordinator.heart.start()  # the heartbeat raises immediately, and tooz repeats it until one succeeds
         coordinator.stop()
         assert not coordinator.is_started
 

@@ -1,4 +1,4 @@
-"""The databases, each started when a test first asks for it."""
+"""Provides the databases for the fence tests, each started when a test first needs it."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,13 +27,13 @@ def sqlite(tmp_path: Path) -> str:
 
 @pytest.fixture(params=["postgresql", "mariadb"])
 def server(request: pytest.FixtureRequest) -> str:
-    """The URL of a database that many write to at a time."""
+    """Returns the URL of a database server that supports concurrent writers."""
     url: str = request.getfixturevalue(request.param)
     return url
 
 
 @pytest.fixture(params=["sqlite", "postgresql", "mariadb"])
 def database(request: pytest.FixtureRequest) -> str:
-    """The URL of a database."""
+    """Returns the URL of each supported database in turn."""
     url: str = request.getfixturevalue(request.param)
     return url

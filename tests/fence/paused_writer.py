@@ -1,7 +1,7 @@
-"""A holder that is stopped between its last look at the lock and its write, and then writes:
-`python -m tests.fence.paused_writer ENDPOINT NAME RESOURCE`, a resource of resources.py in JSON.
+"""Runs a lock holder that is stopped between its last check of the lock and its write.
 
-It prints its token before, and after it what became of the write.
+Usage: `python -m tests.fence.paused_writer ENDPOINT NAME RESOURCE`, where RESOURCE is a resource from resources.py in
+JSON. It prints its fencing token before the pause, and the outcome of the write after it.
 """
 
 import json
@@ -13,7 +13,7 @@ from lockd_client import LockdClient, LockLost
 from lockd_client.fence import StaleToken
 from tests.fence.resources import Refused, write
 
-TTL_S = 2.0  # the least
+TTL_S = 2.0  # the minimum TTL
 
 
 def say(line: object) -> None:

@@ -1,5 +1,6 @@
-"""What a lock may protect, as plain values that another process can be told: {"kind": ..., where it is}. To write is
-the whole business of a holder: text, under a name and a token.
+"""Describes protected resources as JSON values, such as `{"kind": ..., ...}`, which can be passed to another process.
+
+A holder's only action is to write a string to a resource, with a lock name and a fencing token.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ Answer = tuple[int, dict[str, Any]]
 
 
 class Refused(Exception):
-    """An HTTP service did not do it. `status`, `problem`: what it said."""
+    """An HTTP service rejected the write. `status` and `problem` hold its response."""
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         super().__init__(status, problem)
@@ -41,7 +42,7 @@ class Refused(Exception):
 
 
 def write(resource: dict[str, Any], name: str, token: int, text: str) -> None:
-    """Raises StaleToken, Refused."""
+    """Writes a string to a resource through its fence. Raises StaleToken or Refused if the fence rejects it."""
     match resource["kind"]:
         case "sql":
             _write_row(resource["url"], name, token, text)
@@ -57,7 +58,7 @@ def write(resource: dict[str, Any], name: str, token: int, text: str) -> None:
 
 
 def read(resource: dict[str, Any], name: str) -> str:
-    """What was written last."""
+    """Returns the string that was last written to a resource."""
     if resource["kind"] != "sql":
         return Path(resource["path"]).read_text()
     rows = select(WRITTEN.c.text).where(WRITTEN.c.name == name).order_by(WRITTEN.c.id)
@@ -78,7 +79,7 @@ def put_over_http(url: str, headers: dict[str, str], text: str = "") -> Answer:
 async def put_to_asgi(
     app: FenceMiddleware, headers: dict[str, str], text: str = "", *, path: str = "/", method: str = "PUT"
 ) -> Answer:
-    """The one request of a server that has the application in its own process."""
+    """Sends one PUT request to an ASGI application in this process."""
     sent: list[Message] = []
 
     async def receive() -> Message:
@@ -99,7 +100,7 @@ def _write_row(url: str, name: str, token: int, text: str) -> None:
 
 
 def _service(resource: dict[str, Any]) -> FenceMiddleware:
-    """One of the processes of a service, with the marks that all of them share."""
+    """Builds one instance of a web service, whose marks are shared with the other instances."""
 
     async def store(scope: Scope, receive: Receive, send: Send) -> None:
         Path(resource["path"]).write_bytes((await receive())["body"])

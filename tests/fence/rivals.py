@@ -1,7 +1,8 @@
-"""Many writers at once, each a process: `python -m tests.fence.rivals RESOURCE TOKEN...`, a resource in JSON.
+"""Runs one of many concurrent writer processes: `python -m tests.fence.rivals RESOURCE TOKEN...`, with RESOURCE in
+JSON.
 
-It says "ready" and waits for a line; then it writes under each token in turn, and says which were refused. What was
-written, in the order in which it was, is the guard's record.
+It prints "ready" and waits for a line. It then writes with each token in turn, and prints the rejected ones. The
+resource records the accepted writes in order.
 """
 
 import json
@@ -22,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def append(resource: dict[str, Any], engine: Engine | None, token: int) -> None:
-    """Raises StaleToken."""
+    """Appends a token to the resource through its fence, or raises StaleToken."""
     if engine is None:
         with FileFence(resource["path"]).write(token) as path, path.open("a") as file:
             file.write(f"{token}\n")
@@ -47,7 +48,7 @@ def main(resource: dict[str, Any], tokens: Sequence[int]) -> None:
 
 
 def compete(resource: dict[str, Any], hands: Sequence[Sequence[int]]) -> list[int]:
-    """Lets one process play each hand of tokens, all at once. The tokens that were refused."""
+    """Starts one process for each list of tokens, runs them concurrently, and returns the rejected tokens."""
     with ExitStack() as stack:
         processes = []
         for hand in hands:

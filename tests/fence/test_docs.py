@@ -1,4 +1,4 @@
-"""docs/fencing.md: its examples, as they stand but for folders, statements, and libraries that are not here."""
+"""Runs the examples in docs/fencing.md, with stand-ins for directories, SQL statements and missing libraries."""
 
 import asyncio
 import sys
@@ -27,7 +27,7 @@ async def answer(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 class Application:
-    """Of the frameworks' kind."""
+    """A stand-in for a web framework's application object."""
 
     guarded: Any = None
 
@@ -40,7 +40,7 @@ class Application:
 
 @pytest.fixture
 def names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """What a holder's examples have left behind."""
+    """Returns the variables that the examples for a lock holder have defined."""
     sent: list[dict[str, str]] = []
     requests = types.SimpleNamespace(put=lambda _url, _data, headers: sent.append(headers))
     monkeypatch.setitem(sys.modules, "requests", requests)

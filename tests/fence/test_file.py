@@ -1,4 +1,4 @@
-"""FileFence: a mark beside a file, and who may be inside at a time."""
+"""Tests FileFence: its mark file, and which readers and writers may use the file at the same time."""
 
 import os
 import subprocess
@@ -229,7 +229,7 @@ def test_one_that_waited_is_compared_with_what_it_waited_for(path, wait):
 
 
 def run(program: str, path: Path) -> "subprocess.Popen[str]":
-    """In an interpreter of its own: this one may have threads, and is not to be forked."""
+    """Runs a script in a new interpreter, because this one may have threads and must not be forked."""
     opening = "import os, signal, sys\nfrom lockd_client.fence.file import *\nfence = FileFence(sys.argv[1])\n"
     command = [sys.executable, "-c", opening + textwrap.dedent(program), str(path)]
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT)

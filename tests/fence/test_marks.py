@@ -1,4 +1,4 @@
-"""Whatever the order in which tokens come: one that is lower than an exclusive one that has passed never passes."""
+"""Checks that, in any order of arrival, no token passes that is lower than an exclusive token that passed before it."""
 
 import pickle
 import subprocess
@@ -57,7 +57,7 @@ def marks(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Marks]:
 
 
 def passes(marks: Marks, name: str, token: int, shared: bool = False) -> int:
-    """0, or the highest token by which it was refused."""
+    """Checks a token, and returns 0 if it passed, or else the mark that rejected it."""
     try:
         marks.check(name, token, shared=shared)
     except StaleToken as error:
@@ -86,8 +86,8 @@ def threads_take_turns_often() -> Iterator[None]:
 
 
 def compete(marks: Marks, name: str, hands: list[list[int]]) -> list[tuple[int, int]]:
-    """Lets one thread play each hand of tokens. What passed: the token, and the highest that had passed before it was
-    asked.
+    """Checks each list of tokens in its own thread. Returns each accepted token with the highest one accepted before
+    it.
     """
     passed: list[tuple[int, int]] = []
     start = threading.Barrier(len(hands))
@@ -121,7 +121,7 @@ def test_marks_in_memory_are_compared_and_raised_in_one_step():
     rival = threading.Thread(target=marks.check, args=("a", 7))
 
     class Name(str):
-        """Between the comparison and the raising of its mark a rival comes with a higher token."""
+        """A lock name that lets a rival with a higher token run between the comparison and the update of the mark."""
 
         looks = 0
 
@@ -129,7 +129,7 @@ def test_marks_in_memory_are_compared_and_raised_in_one_step():
             self.looks += 1
             if self.looks == 2:
                 rival.start()
-                rival.join(rival_s)  # it waits for its turn, where it has to
+                rival.join(rival_s)  # the rival blocks if the update is atomic
             return super().__hash__()
 
     marks.check(Name("a"), 5)

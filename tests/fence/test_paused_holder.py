@@ -1,4 +1,4 @@
-"""A real node, and holders that are paused with the lock in their hands: the reason for fences, end to end."""
+"""Pauses real lock holders until their leases expire, and checks end to end that the fences reject their writes."""
 
 import json
 import signal
@@ -31,11 +31,11 @@ GUARDS = ["sqlite", "postgresql", "mariadb", "file", "asgi", "wsgi"]
 
 class Quiet(WSGIRequestHandler):
     def log_message(self, format: str, *arguments: Any) -> None:
-        """Nothing."""
+        """Suppresses the request log."""
 
 
 def http_service(file: Path, stack: ExitStack) -> str:
-    """A service of one process that stores what is put to it."""
+    """Runs a single-process HTTP service that stores the body of each PUT request."""
 
     def store(environ, start_response):
         file.write_bytes(environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"])))
@@ -54,7 +54,7 @@ def http_service(file: Path, stack: ExitStack) -> str:
 
 @dataclass
 class Paused:
-    """A holder that does not know that it is stopped. name: of the lock."""
+    """A holder process that has been stopped and does not know it. `name` is the name of its lock."""
 
     name: str
     resource: dict[str, Any]
@@ -71,7 +71,7 @@ class Paused:
         eventually(lambda: psutil.Process(self.process.pid).status() == psutil.STATUS_STOPPED, WITHIN_S)
 
     def go_on(self) -> Any:
-        """What became of its write."""
+        """Resumes the process, and returns the outcome of its write."""
         self.process.send_signal(signal.SIGCONT)
         answer = json.loads(self.out.readline())
         assert self.out.readline() == "lost\n", "only after the write does the client hear of it"
@@ -95,7 +95,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def holders(
     endpoint: str, postgresql: str, mariadb: str, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[dict[str, Paused]]:
-    """One for each guard, and one without: all are paused, and their leases run out, at the same time."""
+    """Pauses one holder for each fence, and one without a fence, so that all their leases expire together."""
     folder = tmp_path_factory.mktemp("protected")
     with ExitStack() as stack:
         resources: dict[str, dict[str, Any]] = {
@@ -117,7 +117,7 @@ def holders(
 
 
 def let_the_next_holder_write(endpoint: str, paused: Paused) -> int:
-    """Its token."""
+    """Acquires the lock, writes to the resource, and returns the new fencing token."""
     with LockdClient(endpoints=[endpoint]) as client, client.lock(paused.name, wait=WITHIN_S) as lock:
         write(paused.resource, paused.name, lock.token, "fresh")
         return lock.token

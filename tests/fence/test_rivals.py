@@ -1,4 +1,4 @@
-"""Processes that write at once: in the order of what was written no token is lower than one before it."""
+"""Checks that the tokens of accepted writes never decrease when several processes write concurrently."""
 
 import random
 from pathlib import Path
@@ -33,7 +33,7 @@ def written(resource: dict[str, Any]) -> list[int]:
 
 
 def a_little_late(token: int) -> float:
-    """When a token is used, on the scale of when it was granted."""
+    """Returns when a token is used, which is a random short time after it was granted."""
     return token + random.Random(token).gauss(0, 8)
 
 

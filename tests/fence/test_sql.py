@@ -1,4 +1,4 @@
-"""SqlFence: what two transactions see of each other, on SQLite, PostgreSQL and MariaDB."""
+"""Checks how concurrent transactions interact through SqlFence on SQLite, PostgreSQL and MariaDB."""
 
 import subprocess
 import sys
@@ -32,7 +32,7 @@ _numbers = count()
 
 @pytest.fixture
 def name() -> str:
-    """Of a lock that no test before has used."""
+    """Returns a lock name that no earlier test has used."""
     return f"lock {next(_numbers)}"
 
 
@@ -49,7 +49,7 @@ def engine(database: str) -> Engine:
 
 @pytest.fixture
 def shared_engine(server: str) -> Engine:
-    """Of a server."""
+    """Provides an engine for a database server that supports concurrent writers."""
     return engine_of(server)
 
 
@@ -59,7 +59,7 @@ def check(engine: Engine, name: str, token: int, **options: bool) -> None:
 
 
 def highest(engine: Engine, name: str) -> int:
-    """What refuses the lowest token says."""
+    """Returns a lock's mark, as reported by the rejection of the lowest token."""
     with engine.connect() as connection, pytest.raises(StaleToken) as refused:
         FENCE.check(connection, name, 1)
     return refused.value.highest
@@ -216,7 +216,7 @@ def test_so_is_the_autocommit_of_the_driver_alone_and_nothing_is_written(databas
 
 
 def test_a_transaction_that_the_caller_begins_is_one_whatever_the_drivers_setting(database, name):
-    """As SQLAlchemy's documents propose for SQLite."""
+    """SQLAlchemy's documentation recommends this setup for SQLite."""
     engine = engine_of(database, connect_args=OWN_AUTOCOMMIT[make_url(database).get_backend_name()])
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
     with engine.connect() as connection:
@@ -323,7 +323,7 @@ def test_a_waiting_stale_token_does_not_pass_at_any_isolation_level_either(serve
 
 
 def look(connection: Connection) -> None:
-    """From here on a transaction with a view of its own has it, of what is guarded and of the marks."""
+    """Reads the data and the marks, which fixes the transaction's snapshot of both."""
     connection.execute(select(WRITTEN)).all()
 
 

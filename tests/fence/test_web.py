@@ -1,4 +1,4 @@
-"""The header Lockd-Fence, and the middleware that judges it, for ASGI and for WSGI."""
+"""Tests the Lockd-Fence header, and the ASGI and WSGI middleware that checks it."""
 
 import asyncio
 import io
@@ -115,7 +115,7 @@ Ask = Callable[..., tuple[int, dict[str, Any]]]
 
 
 def accept(fences: tuple[Fence, ...]) -> None:
-    """A handler that does what it is asked."""
+    """Handles a request successfully."""
 
 
 def over_asgi(handler: Callable[[tuple[Fence, ...]], None], **options: Any) -> Ask:
@@ -170,7 +170,7 @@ def over_wsgi(handler: Callable[[tuple[Fence, ...]], None], **options: Any) -> A
 
 @pytest.fixture(params=[over_asgi, over_wsgi], ids=["asgi", "wsgi"])
 def guarded(request: pytest.FixtureRequest) -> Callable[..., Ask]:
-    """An application behind the middleware; its argument is a function that is given the holds that were checked."""
+    """Returns a factory that wraps a handler in the middleware. The handler is given the holds that were checked."""
     made: Callable[..., Ask] = request.param
     return made
 
@@ -363,7 +363,7 @@ def test_asgi_replaces_the_head_of_an_answer_that_is_streamed():
 
 
 def test_asgi_sends_the_head_at_once_where_the_request_is_under_no_hold():
-    """Whoever listens to events may wait long for the first one."""
+    """An event stream may take a long time to send the first part of its body."""
     sent: list[str] = []
 
     async def app(scope: asgi.Scope, receive: asgi.Receive, send: asgi.Send) -> None:
@@ -386,7 +386,7 @@ def test_asgi_sends_a_head_without_a_body():
 
 
 class Served:
-    """An answer of a WSGI application as a server takes it: the head goes with the first part that is not empty."""
+    """Consumes a WSGI response as a server does, which sends the headers with the first non-empty part."""
 
     def __init__(self, app: Any) -> None:
         self.heads: list[str] = []
@@ -435,7 +435,7 @@ def test_wsgi_leaves_an_error_to_the_server_once_a_part_of_the_answer_was_sent()
 
 
 def test_wsgi_hands_lists_and_files_over_as_they_are():
-    """A server that knows them sends them faster."""
+    """Servers send these types faster if they can recognize them."""
     made: list[Any] = [[b"{}"], (b"{}",), FileWrapper(io.BytesIO(b"{}"))]
     for answer in made:
         environ: dict[str, Any] = {"REQUEST_METHOD": "GET", "wsgi.file_wrapper": FileWrapper}

@@ -30,9 +30,7 @@ from lockd_client.clock import grpc_timeout, now
 from lockd_client.errors import ClientClosed
 from lockd_client.proto import lockd_pb2
 
-SLEEP_MAX_S = (
-    1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
-)
+SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 SHUTDOWN_S = 1.0
 """The time that calls in progress get to finish when the event loop shuts down."""

@@ -17,9 +17,7 @@ from lockd_client.clock import now
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 RESOLVE_AGAIN_S = 1.0
 """The minimum time between two DNS lookups of an unreachable node."""
-GIVE_UP_AFTER_S = (
-    2.0  # how long a node is asked again that closes connections while they are opened: it may be starting
-)
+GIVE_UP_AFTER_S = 2.0
 """A server that closes connections during the handshake is retried for this long, since it may be starting."""
 
 OPTIONS = (

@@ -36,9 +36,7 @@ BATCH_WAIT_S = 0.0001
 """The time within which a busy thread makes its next call after it got a response."""
 BATCH_MIN_CALLERS = 3
 """The writer waits for a batch to form only if more threads than this are making calls."""
-SLEEP_MAX_S = (
-    1.0  # the longest sleep while there are leases: what a machine sleeps counts in deadlines, but not in timers
-)
+SLEEP_MAX_S = 1.0
 """The longest sleep while leases are held. Timers stop while the machine is suspended, but leases do not."""
 
 T = TypeVar("T")
