@@ -175,7 +175,7 @@ def test_no_node_at_all(closed_port: int) -> None:
 
 
 def unavailable(call: Callable[[], object]) -> Unavailable:
-    """Returns the Unavailable error of a call, which a busy node that misses the last attempt could change."""
+    """Returns a call's Unavailable error. It retries after OutcomeUnknown, which a slow node can cause."""
     while True:
         try:
             with pytest.raises(Unavailable) as raised:

@@ -10,7 +10,7 @@ from tests.support.node import running
 
 def test_an_http_port_is_recognized() -> None:
     async def main() -> None:
-        async with running(http=True) as node, AsyncLockdClient(port=node.daemon.http_port) as client:
+        async with running(http_port=0) as node, AsyncLockdClient(port=node.daemon.http_port) as client:
             await client.is_locked("a")
 
     with pytest.raises(Unavailable) as raised:

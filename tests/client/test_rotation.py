@@ -63,10 +63,10 @@ def test_a_new_token_is_used_without_a_failed_call(node: FakeNode, authority: Au
         node.guard.tokens = {TOKEN, OTHER}
         replace(token_file, OTHER)
         eventually(lambda: used(node, OTHER), WITHIN_S)
-        load.condition()
+        load.wait_for_progress()
         node.guard.tokens = {OTHER}
         node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
-        load.condition()
+        load.wait_for_progress()
     assert load.failures == []
     assert len(set(node.peers_of_streams)) == 1  # a token needs no other connection
 
@@ -77,7 +77,7 @@ def test_a_token_that_is_revoked_after_it_was_replaced(node: FakeNode, authority
         replace(token_file, OTHER)
         node.guard.tokens = {OTHER}
         node.break_streams(UNAUTHENTICATED, "UNAUTHENTICATED", TOKEN)
-        load.condition()
+        load.wait_for_progress()
         assert used(node, OTHER)
     assert load.failures == []
 
@@ -106,12 +106,12 @@ def test_new_certificates_are_used_without_a_failed_call(authority: Authority, t
             guard.tls = later.node(1)
             new_cert, new_key = later.client("ann")
             replace(cert, new_cert.read_bytes())
-            load.condition()
+            load.wait_for_progress()
             replace(key, new_key.read_bytes())
             eventually(lambda: len(set(node.peers_of_streams)) == 3, WITHIN_S)
             replace(authority.ca, later.ca.read_bytes())
             eventually(lambda: len(set(node.peers_of_streams)) == 4, WITHIN_S)
-            load.condition()
+            load.wait_for_progress()
         assert load.failures == []
 
 
@@ -190,7 +190,7 @@ def test_another_connection_to_the_same_node(authority: Authority) -> None:
         for turn in range(2, 5):
             node.break_streams(reason="RECONNECT")
             eventually(lambda turn=turn: len(set(node.peers_of_streams)) == turn, WITHIN_S)  # type: ignore[misc]
-            load.condition()
+            load.wait_for_progress()
             eventually(lambda: not retired(client), WITHIN_S)
         assert load.failures == []
         assert other.peers_of_streams == []

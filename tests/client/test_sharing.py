@@ -300,7 +300,7 @@ def test_a_handler_of_a_signal_comes_before_the_wait_that_it_interrupted() -> No
         came.append(mutex.acquire("handler", WITHIN_S))
         mutex.release()
 
-    holder = threading.Thread(target=mutex.take, args=("holder", 0))
+    holder = threading.Thread(target=mutex.acquire, args=("holder", 0))
     holder.start()
     holder.join()
     with handling(handler):

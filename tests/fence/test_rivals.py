@@ -33,7 +33,7 @@ def written(resource: dict[str, Any]) -> list[int]:
 
 
 def a_little_late(token: int) -> float:
-    """Returns when a token is used, which is a random short time after it was granted."""
+    """Returns the time at which a token is used, which is its grant order plus random noise."""
     return token + random.Random(token).gauss(0, 8)
 
 
