@@ -66,7 +66,7 @@ class _Reloadable(Generic[T]):
 class Credentials:
     """A client's current access token and TLS files. It is not thread-safe.
 
-    `edition` increases each time the token or a certificate changes. The constructor raises InvalidArgument if a file
+    `version` increases each time the token or a certificate changes. The constructor raises InvalidArgument if a file
     is unusable, or if the token would be sent without TLS.
     """
 

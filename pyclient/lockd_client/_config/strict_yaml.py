@@ -1,7 +1,8 @@
 """Loads YAML without guessing types, so that each field can parse its own value.
 
 YAML 1.1 reads `02100` as 1088, `1:30` as 90 and `no` as false, even in a password. Here every scalar stays a string.
-Fields of a known type parse it with `whole()`, `number()` or `truth()`, and `native()` guesses the type for the others.
+Fields of a known type parse it with `as_int()`, `as_number()` or `as_bool()`, and `infer_types()`
+guesses the type for the others.
 """
 
 import re

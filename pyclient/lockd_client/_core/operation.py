@@ -218,7 +218,7 @@ class LinkState(Enum):
 class Link:
     """A logical connection to one node, which is either a stream or a series of unary calls.
 
-    `outbox` has the operations to write to the stream, and `flying` those that await a response, by attempt key. Unary
+    `outbox` has the operations to write to the stream, and `in_flight` those awaiting a response, by attempt key. Unary
     calls are in neither, because they finish whatever happens to the link. The link was opened with the credentials of
     `credentials_version`, or newer ones.
     """

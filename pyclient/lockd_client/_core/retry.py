@@ -81,7 +81,7 @@ class Failure:
         reason: The node's `lockd-reason`, if it sent one.
         details: A message for people.
         sent: False only if the call certainly never left this process.
-        patience: The seconds after which an endpoint that keeps failing in this way counts as permanently unusable.
+        give_up_after: The seconds after which an endpoint that keeps failing like this counts as permanently unusable.
         is_unusable: Whether the channel must be discarded, whatever the state of the node.
         is_unresponsive: Whether nothing at all arrived on the connection, which may be dead although the node is up.
     """

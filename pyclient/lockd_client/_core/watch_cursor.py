@@ -70,7 +70,7 @@ class WatchCursor:
     def failed(self, failure: Failure, time: float) -> LockdError | None:
         """Records a failed connection, and returns the error to raise.
 
-        None means that the caller should connect to `route.endpoint`, no earlier than `route.not_before`.
+        None means that the caller should connect to `picker.endpoint`, no earlier than `picker.not_before`.
         """
         if self._is_connected:
             self._is_connected, self._without_since = False, time
