@@ -47,7 +47,7 @@ class CarelessOperator(Operator):
         own = node.data.rename(folder / "own")
         volume.rename(node.data)
         event = f"Node {id} does not belong here"
-        before = len(node.renewals(event))
+        before = len(node.said(event))
         self.cluster.start(id)
 
         message = self.cluster.wait_for_log(id, event, after=before)["event"]
@@ -79,7 +79,7 @@ class CarelessOperator(Operator):
         self.cluster.empty_data_directory(id)
         copy.rename(node.data)
         event = f"the data directory of node {id} has gone back in time"
-        before = len(node.renewals(event))
+        before = len(node.said(event))
         self.cluster.start(id)
 
         moved_to = Path(self.cluster.wait_for_log(id, event, after=before)["moved_to"])

@@ -296,7 +296,7 @@ class Operator:
         return f"{size // 1024} KiB"
 
     def renew_certificates(self) -> str:
-        renewals = {id: len(node.renewals("certificates renewed")) for id, node in self.cluster.nodes.items()}
+        renewals = {id: len(node.said("certificates renewed")) for id, node in self.cluster.nodes.items()}
         for id in self.cluster.nodes:
             self.lockd("certs", "node", "--id", str(id), "--renew")
         for id, before in renewals.items():
