@@ -10,5 +10,5 @@ def test_each_part_has_one_place_on_the_page_that_it_is_written_to() -> None:
         re.findall(r"<!-- bench/compare.py --part (\w+) -->", page.read_text())
         for page in (compare.MANUAL, compare.DETAILS)
     )
-    assert sorted(in_manual) == sorted(compare.IN_THE_MANUAL)
-    assert sorted(in_manual + in_details) == sorted(compare.PARTS)
+    assert sorted(in_manual) == sorted([*compare.IN_THE_MANUAL, "machine"])
+    assert sorted(in_manual + in_details) == sorted([*compare.PARTS, "cpu", "machine"])

@@ -162,7 +162,7 @@ def test_certificates_with_which_no_node_starts(cluster: Cluster, foreign: Autho
         (expired, "expired"),
         (client, "client"),
         (another, "node 3"),
-        (foreign.node(3), "authority"),
+        (foreign.node(3), "was not issued by a CA"),
     ]:
         with configured(cluster, tls=tls(*pair, authority.ca)):
             run = cluster.run_to_its_end(3)

@@ -143,7 +143,7 @@ def test_http_origins_come_and_go(tmp_path: Path) -> None:
 def test_a_file_that_is_wrong_is_not_taken(cluster: Cluster) -> None:
     with logs(cluster, "cluster.yml is invalid and was not reloaded") as said:
         hang_up(cluster, auth={"tokens": [{"name": "admin", "role": "king", "file": "pki/admin.token"}]})
-    assert "auth.tokens[0].role: is 'king'" in said[0]["reason"]
+    assert "auth.tokens[0].role: must be read, lock or admin, not 'king'" in said[0]["reason"]
     assert said[0]["level"] == "error"
     with logs(cluster, "cluster.yml is invalid and was not reloaded") as said:
         cluster.file.unlink()

@@ -181,4 +181,4 @@ def test_the_file_is_read_as_the_daemon_reads_it(script):
     script.cluster.write_text("\ufeff" + script.cluster.read_text().replace(port, f"port: 0{script.ports[0]}", 1))
     script.start()
     assert script.code() == 1
-    assert f"run_cluster: {script.cluster}: nodes[0].port: is '0" in script.output()
+    assert f"run_cluster: {script.cluster}: nodes[0].port: must be a decimal integer, not '0" in script.output()
