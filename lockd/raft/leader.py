@@ -2,13 +2,12 @@
 
 import random
 from collections.abc import Sequence
-from operator import attrgetter
 
 import structlog
 
 from lockd.clock import Clock
 from lockd.machine import versions
-from lockd.machine.commands import Batch, BeginEpoch, ChangeMember, Command, Entry
+from lockd.machine.commands import Batch, BeginEpoch, ChangeMember, Entry
 from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
@@ -22,9 +21,6 @@ from lockd.raft.settings import Settings
 from lockd.raft.version_gate import VersionGate
 
 log = structlog.get_logger("lockd.raft.leading")
-
-
-_get_node = attrgetter("call.node")
 
 
 class Leader:
@@ -96,9 +92,8 @@ class Leader:
             return
         # Under load a learner is fully caught up only now and then, so this is checked before every entry.
         change = members.next_change() if is_check_due or members.roster.learners else None
-        if not (
-            self.queue.queues or change or members.is_due or self.wants_checkpoint or needs_clock_entry(state, stamp_ms)
-        ):
+        has_work = self.queue.queues or change or members.is_due or self.wants_checkpoint
+        if not has_work and not needs_clock_entry(state, stamp_ms):
             return
         taken = self._decide_member_changes(change, self.queue.take(BATCH_BYTES, BATCH_WEIGHT))
         wall_ms = int(1000 * self._settings.wall())
@@ -115,9 +110,7 @@ class Leader:
         return codec.encode_begin(epoch, version, self._rng.randrange(1, 2**64), self._journal.last + 1)
 
     def _decide_member_changes(self, own: ChangeMember | None, taken: list[Proposal]) -> list[Proposal]:
-        """Validates the membership changes in a batch, and adds the leader's `own` change. An entry may make only
-        one.
-        """
+        """Validates a batch's membership changes and adds the leader's `own`. Only one may take effect per entry."""
         is_busy = own is not None
         for proposal in taken:
             for position, command in enumerate(proposal.commands):
@@ -130,15 +123,11 @@ class Leader:
     def note_applied(self, entry: Entry, applied: Applied, state: State) -> None:
         """Starts the leader's clock when its BeginEpoch is applied, and records which nodes' calls were answered."""
         active_term, scalars = self.active_term, state.scalars
-        if (
-            active_term
-            and isinstance(entry, BeginEpoch)
-            and active_term.term == entry.epoch == scalars.epoch
-            and not active_term.begun
-        ):
+        is_current_begin = isinstance(entry, BeginEpoch) and entry.epoch == scalars.epoch
+        if is_current_begin and active_term and active_term.term == scalars.epoch and not active_term.begun:
             active_term.begin(scalars.clock_ms, self._clock.monotonic())
         if self._engine.is_leader:
-            self.answered_nodes.update(map(_get_node, applied.answers))
+            self.answered_nodes.update(answer.call.node for answer in applied.answers)
             self.answered_nodes.discard(self._members.me)
 
     def send_commit_index(self, *, is_idle: bool) -> None:
@@ -155,11 +144,8 @@ def entry_of(
     taken: Sequence[Proposal], epoch: int, stamp_ms: int, wall_ms: int, version: int, *, is_checkpoint: bool = False
 ) -> tuple[bytes, Batch]:
     """Returns the batch for these proposals, both encoded for the log and decoded. `version` is the one in force."""
-    commands: list[Command] = []
-    packed: list[bytes] = []
-    for proposal in taken:
-        commands += proposal.commands
-        packed += proposal.encoded
+    commands = [command for proposal in taken for command in proposal.commands]
+    packed = [data for proposal in taken for data in proposal.encoded]
     if version >= versions.PACKED:
         data = pb.Entry(
             epoch=epoch, stamp_ms=stamp_ms, packed=packed, wall_ms=wall_ms, checkpoint=is_checkpoint

@@ -54,9 +54,9 @@ class Outbox:
 
     def _send(self, messages: list[tuple[int, int, Content]]) -> None:
         wanted, storage_id, origin = self._version_gate.wanted, self._journal.storage_id, self._origin()
-        supported = (
-            self._version_gate.knows if self._journal.is_id_ready else min(self._version_gate.knows, IDENTITY - 1)
-        )
+        supported = self._version_gate.knows
+        if not self._journal.is_id_ready:
+            supported = min(supported, IDENTITY - 1)
         for peer, term, content in messages:
             if peer in self._connected and (peer not in self._ignored or type(content) is PeerStatus):
                 self._sequences[peer] += 1

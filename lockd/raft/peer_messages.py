@@ -177,20 +177,14 @@ def _encode_raft(message: pb.Envelope, raft: Message) -> None:
             for data, index, term in raft["entries"]:
                 append.entries.add(index=index, term=term, data=data)
         case "next_node_idx":
-            response = message.next_node_idx
-            response.next_index, response.reset, response.success = (
-                raft["next_node_idx"],
-                raft["reset"],
-                raft["success"],
-            )
+            ack = message.next_node_idx
+            ack.next_index, ack.reset, ack.success = raft["next_node_idx"], raft["reset"], raft["success"]
         case "request_vote":
             message.request_vote.CopyFrom(
                 pb.RequestVote(last_index=raft["last_log_index"], last_term=raft["last_log_term"])
             )
-        case "response_vote":
-            message.response_vote.SetInParent()
-        case "timeout_now":
-            message.timeout_now.SetInParent()
+        case "response_vote" | "timeout_now" as kind:
+            getattr(message, kind).SetInParent()
         case "pre_vote":
             message.pre_vote.CopyFrom(
                 pb.PreVote(round=raft["round"], last_index=raft["last_log_index"], last_term=raft["last_log_term"])
@@ -209,16 +203,8 @@ def decode(data: bytes) -> Envelope:
     if kind is None:
         raise CodecError("an envelope without content")
     term, sequence, body = message.term, message.sequence, getattr(message, kind)
-    content: Content
-    if kind == "next_node_idx":
-        _check_numbers(term, sequence, body.next_index)
-        content = {"type": kind, "next_node_idx": body.next_index, "reset": body.reset, "success": body.success}
-    elif kind == "append_entries":
-        _check_numbers(term, sequence, body.commit_index, body.prev_index, body.prev_term)
-        content = _decode_append(term, body)
-    else:
-        _check_numbers(term, sequence)
-        content = _decode_other(kind, term, body)
+    _check_numbers(term, sequence)
+    content = _decode_content(kind, term, body)
     origin = Origin(message.cluster_id, message.cluster_since, message.life, message.writes, message.writes_at_start)
     return Envelope(term, sequence, content, message.machine_version, message.disk, message.wanted_version, origin)
 
@@ -228,9 +214,14 @@ def _check_numbers(*numbers: int) -> None:
         raise CodecError(f"an envelope has the number {max(numbers)}; the limit is {NUMBER_MAX}")
 
 
-def _decode_other(kind: str, term: int, body: Any) -> Content:
-    """Decodes any peer message other than AppendEntries and its response."""
+def _decode_content(kind: str, term: int, body: Any) -> Content:
     match kind:
+        case "append_entries":
+            _check_numbers(body.commit_index, body.prev_index, body.prev_term)
+            return _decode_append(term, body)
+        case "next_node_idx":
+            _check_numbers(body.next_index)
+            return {"type": kind, "next_node_idx": body.next_index, "reset": body.reset, "success": body.success}
         case "propose":
             return Propose([(each.command, each.credential) for each in body.proposals])
         case "ask":
@@ -264,12 +255,7 @@ def _decode_other(kind: str, term: int, body: Any) -> Content:
             return {"type": kind, "round": body.round}
         case "request_vote":
             _check_numbers(body.last_index, body.last_term)
-            return {
-                "type": kind,
-                "term": term,
-                "last_log_index": body.last_index,
-                "last_log_term": body.last_term,
-            }
+            return {"type": kind, "term": term, "last_log_index": body.last_index, "last_log_term": body.last_term}
         case _:
             return {"type": kind, "term": term}
 
@@ -295,7 +281,7 @@ def _decode_restored(term: int, body: pb.Manifest) -> SnapshotManifest:
 
 def _decode_append(term: int, body: pb.AppendEntries) -> Message:
     entries = []
-    for expected, entry in enumerate(body.entries[:], body.prev_index + 1):
+    for expected, entry in enumerate(body.entries, body.prev_index + 1):
         data, index, entry_term = entry.data, entry.index, entry.term
         entries.append((data, index, entry_term))
         if index != expected or entry_term > term:

@@ -5,7 +5,6 @@ results.
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -37,8 +36,6 @@ Told = tuple[int, Outcome | RaftError]
 """A call's number and its result."""
 
 OnResults = Callable[[Sequence[Told]], None]
-
-_get_number: Callable[[Command], int] = attrgetter("call.number")
 
 
 class Patience(Struct, frozen=True, gc=False):
@@ -147,9 +144,9 @@ class Calls:
         `credential` is empty without authentication and for the node's own commands. `queue_key` selects the caller's
         queue on the leader (proposal_queue.py).
         """
-        numbers = list(map(_get_number, commands))
-        batch = PendingBatch(dict(zip(numbers, commands, strict=True)), on_results, timeout, credential, lane)
-        self.batches.update(dict.fromkeys(numbers, batch))
+        by_number = {command.call.number: command for command in commands}
+        batch = PendingBatch(by_number, on_results, timeout, credential, lane)
+        self.batches.update(dict.fromkeys(by_number, batch))
         self._unsent[batch] = None
         self._may_wait = self._may_wait or Acquire in map(type, commands)
         if timeout.work_s is not None:
@@ -218,9 +215,8 @@ class Calls:
         for number, batch in [(number, batch) for number, batch in self.batches.items() if batch.is_queued]:
             if batch.commands:  # an earlier callback may have abandoned this call too
                 self._drop(batch, number)
-                batch.on_results(
-                    [(number, NodeStopping("this node is stopping; retry on another node with the same request ID"))]
-                )
+                error = NodeStopping("this node is stopping; retry on another node with the same request ID")
+                batch.on_results([(number, error)])
 
     def _drop(self, batch: PendingBatch, number: int) -> Command:
         del self.batches[number]
@@ -248,11 +244,8 @@ class Calls:
     # -- timeouts
 
     def _start_timer(self, batch: PendingBatch, seconds: float) -> None:
-        loop, timer, slack_s = (
-            asyncio.get_running_loop(),
-            self._latest_timer,
-            min(TIMER_SLACK_S, TIMER_SLACK_RATIO * seconds),
-        )
+        loop, timer = asyncio.get_running_loop(), self._latest_timer
+        slack_s = min(TIMER_SLACK_S, TIMER_SLACK_RATIO * seconds)
         if timer is None or not 0 <= timer.at - loop.time() - seconds <= slack_s:
             if timer and not timer.batches:
                 timer.handle.cancel()

@@ -1,7 +1,7 @@
 """Defines the storage and network interfaces that a replica needs. The daemon and the simulator implement them."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import Protocol
+from typing import Any, Protocol
 
 
 class View(Protocol):
@@ -89,5 +89,5 @@ class Link(Protocol):
         """
 
 
-Offload = Callable[[Callable[[], object]], Awaitable[object]]
+Offload = Callable[[Callable[[], object]], Awaitable[Any]]
 """Runs a blocking function in the node's single worker thread."""

@@ -3,7 +3,6 @@
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import compress, repeat
-from operator import attrgetter
 
 import structlog
 
@@ -31,8 +30,6 @@ Authorizer = Callable[[str, Command | None], Refusal | None]
 
 Without a command it only checks that the credential has not been revoked.
 """
-
-_get_call: Callable[[Command], Call] = attrgetter("call")
 
 
 def allow_all(_credential: str, _command: Command | None) -> None:
@@ -67,7 +64,7 @@ class ProposalQueue:
 
     def put(self, proposal: Proposal, *, is_authorized: bool = True) -> None:
         """Queues a proposal. Pass `is_authorized=False` for one from another node, whose state may be out of date."""
-        calls = list(map(_get_call, proposal.commands))
+        calls = [command.call for command in proposal.commands]
         if not self._calls.isdisjoint(calls):
             _keep(proposal, [call not in self._calls for call in calls])
             if not proposal.commands:
@@ -113,7 +110,7 @@ class ProposalQueue:
             if proposal.credential and (refusal := self._authorizer(proposal.credential, None)):
                 _deny(proposal, [refusal] * len(proposal.commands))
             taken.append(queues[key].popleft())
-            self._calls.difference_update(map(_get_call, proposal.commands))
+            self._calls.difference_update(command.call for command in proposal.commands)
             self._bytes[key] -= proposal.size
             if not queues[key]:
                 del queues[key], self._bytes[key]

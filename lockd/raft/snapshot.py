@@ -61,9 +61,7 @@ class Snapshots:
 
     async def _create(self, view: View, index: int, term: int) -> None:
         try:
-            manifest = await self._offload(lambda: self._write(view, index, term))
-            assert isinstance(manifest, SnapshotManifest)
-            self.newest = manifest
+            self.newest = manifest = await self._offload(lambda: self._write(view, index, term))
             await self._offload(lambda: self._remove_created(but=_created_name(index, term)))
             log.info("snapshot created", index=index, term=term, bytes=manifest.size)
         finally:
@@ -99,7 +97,6 @@ class Snapshots:
         name = _created_name(manifest.index, manifest.term)
         while offset < manifest.size and self.newest == manifest:
             chunk = await self._offload(partial(self._files.read, name, offset, CHUNK_BYTES))
-            assert isinstance(chunk, bytes)
             offset += len(chunk)
             yield chunk
 
@@ -125,8 +122,7 @@ class Snapshots:
             if abandoned and abandoned.sha256 != manifest.sha256:
                 await self._remove_fetched(abandoned)
             await self._receive(link, peer, manifest, name)
-            snapshot = await self._offload(lambda: self._read(manifest, name))
-            assert isinstance(snapshot, LoadedSnapshot)
+            snapshot: LoadedSnapshot = await self._offload(lambda: self._read(manifest, name))
             return snapshot
         except LinkError as error:
             self._partial = manifest
@@ -150,7 +146,6 @@ class Snapshots:
 
     async def _receive(self, link: Link, peer: int, manifest: SnapshotManifest, name: str) -> None:
         offset = await self._offload(lambda: self._files.size(name))
-        assert isinstance(offset, int)
         if offset >= manifest.size:
             return
         async for chunk in link.fetch(peer, manifest.sha256, offset):

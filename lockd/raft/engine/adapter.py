@@ -376,11 +376,8 @@ class Engine:
         now = self._clock.monotonic()
         if now - self._transfer_asked_at < TRANSFER_EVERY_S:
             return True
-        up_to_date = [
-            peer
-            for peer in sorted(transferees & self._raft.connected_members)
-            if self.match_index(peer) == self.journal.last
-        ]
+        connected = sorted(transferees & self._raft.connected_members)
+        up_to_date = [peer for peer in connected if self.match_index(peer) == self.journal.last]
         if not up_to_date:
             return False
         self._transfer_asked_at, self._transfers = now, self._transfers + 1

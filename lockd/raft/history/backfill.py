@@ -33,7 +33,6 @@ async def export(history: History) -> AsyncIterator[bytes]:
         yield _encode_chunk([(HEAD, view.head.encoded())])
         records = (record for table in (WALL, SIZES, WAITS, TIMES, ROWS) for record in view.scan(table))
         while chunk := await history.offload(partial(_next_chunk, records)):
-            assert isinstance(chunk, bytes)
             yield chunk
 
 

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from functools import cached_property
 from heapq import merge
 from operator import itemgetter
-from types import TracebackType
 from typing import Self
 
 from lockd.raft.history.recorder import History
@@ -42,9 +41,7 @@ class HistoryView:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._view.close()
 
 

@@ -93,6 +93,6 @@ class Joiner:
             self._is_searching = False
         if self._journal.joined or self.waits:
             return  # a log entry has added this store, or must do so
-        if self._members.epoch >= highest_term:
+        if self._members.scalars.epoch >= highest_term:
             self._members.join_by_node_id(self._voters)
             log.info("rejoined with an empty store", applied=self._journal.applied)

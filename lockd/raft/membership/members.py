@@ -98,7 +98,7 @@ class Members:
         """The latest join request of each node, by node ID."""
         self._removed_storage_id = 0
         self._is_file_checked = False
-        self.settled_configuration = Roster({})
+        self.settled_config = Roster({})
         """The configuration that committed the last applied batch. A quorum knows it, and needs no removed node."""
         self.transfer_until = float("-inf")
         """The time until which this leader tries to transfer leadership to any other voter."""
@@ -117,11 +117,6 @@ class Members:
         return self.journal.storage_id or self.me
 
     @property
-    def epoch(self) -> int:
-        """The epoch of the applied state."""
-        return self._state.scalars.epoch
-
-    @property
     def scalars(self) -> Scalars:
         """The single values of the applied state, such as its clock, version and cluster ID."""
         return self._state.scalars
@@ -129,9 +124,7 @@ class Members:
     @property
     def is_member(self) -> bool:
         """Whether this node, with its current storage ID, is a voter or a learner."""
-        return self._is_among(self.me, self.storage_id, self.roster.voters) or self._is_among(
-            self.me, self.storage_id, self.roster.learners
-        )
+        return self._is_among(self.me, self.storage_id, [*self.roster.voters, *self.roster.learners])
 
     def update_from(self, state: State) -> None:
         """Updates the configuration from the applied state."""
@@ -203,13 +196,13 @@ class Members:
         A new voter is remembered once it has joined. One that the file leaves out is forgotten once all remaining
         voters count without it. Until then the file may be wrong, so the next one is compared with the real voters.
         """
-        voters, founders = frozenset(self.roster.voters), self.journal.known_voters
-        if voters == founders or not founders or not self.journal.joined or self.roster.is_listed:
+        voters, known = frozenset(self.roster.voters), self.journal.known_voters
+        if voters == known or not known or not self.journal.joined or self.roster.is_listed:
             return
         if all(voters_of_peers.get(peer) == voters for peer in self.others):
             self.journal.set_known_voters(voters)
-        elif joined := {peer for peer in voters - founders if voters_of_peers.get(peer)}:
-            self.journal.set_known_voters(founders | joined)
+        elif joined := {peer for peer in voters - known if voters_of_peers.get(peer)}:
+            self.journal.set_known_voters(known | joined)
 
     # -- messages from peers
 
@@ -229,7 +222,7 @@ class Members:
             self._removed_storage_id = content.storage_id
             return None
         if storage_id in self.roster.gone:
-            if storage_id in self.settled_configuration.gone:  # until then the others may need its vote
+            if storage_id in self.settled_config.gone:  # until then the others may need its vote
                 self._send(peer, RemovalNotice(storage_id))
             return None
         if isinstance(content, LogQuery) and content.wants_admission:
@@ -244,10 +237,8 @@ class Members:
 
     def report(self) -> LogReport:
         """Returns this node's answer to a LogQuery."""
-        journal, configuration = self.journal, self.roster
-        return LogReport(
-            not journal.joined, journal.last, is_listed=configuration.is_listed, members=frozenset(configuration.voters)
-        )
+        journal, config = self.journal, self.roster
+        return LogReport(not journal.joined, journal.last, is_listed=config.is_listed, members=frozenset(config.voters))
 
     def query_if_removed(self, now: float, leader_contact_at: float, connected: Iterable[int]) -> None:
         """Sends a LogQuery to the peers if this node may have been removed, so that they can confirm it.
@@ -280,17 +271,15 @@ class Members:
         voters = self.roster.voters.keys()
         if not self.journal.joined or 2 * len(voters & self.configured_nodes) > len(voters):
             return
-        if self.roster.is_listed and (
-            not self.is_member or self.configured_nodes - voters - self.roster.learners.keys()
-        ):
+        unknown = self.configured_nodes - voters - self.roster.learners.keys()
+        if self.roster.is_listed and (not self.is_member or unknown):
             return  # the members may have changed while this node was down; it cannot win an election by this file
         raise VotersDropped(
             f"cluster.yml names only {name_nodes(self.configured_nodes)}, but the data directory of node {self.me} "
-            f"belongs to a cluster in which {name_nodes(voters)} vote. "
-            "Starting without a majority of them could give a lock two "
-            "holders. Start this node with a file that names all members. To make the cluster smaller, use `lockd "
-            "member remove`. If the other nodes are lost for good, take a backup from this node (`lockd backup`) and "
-            "make a new cluster from it (`lockd restore`)"
+            f"belongs to a cluster in which {name_nodes(voters)} vote. Starting without a majority of them could give "
+            "a lock two holders. Start this node with a file that names all members. To make the cluster smaller, use "
+            "`lockd member remove`. If the other nodes are lost for good, take a backup from this node "
+            "(`lockd backup`) and make a new cluster from it (`lockd restore`)"
         )
 
     # -- a leader's changes
@@ -303,7 +292,7 @@ class Members:
     @property
     def is_due(self) -> bool:
         """Whether the last membership change still needs an entry to be committed by the new configuration."""
-        return self.roster.is_listed and self.settled_configuration != self.roster
+        return self.roster.is_listed and self.settled_config != self.roster
 
     def next_change(self) -> c.ChangeMember | None:
         """Returns the change that the leader should make unasked, if any: replace a lost store or promote a learner."""
@@ -312,15 +301,11 @@ class Members:
         return next((change for change in self._automatic_changes() if not change.refused), None)
 
     def _automatic_changes(self) -> Iterator[c.ChangeMember]:
-        configuration, call = self.roster, c.Call(self.me, 0, 0)
+        config, call = self.roster, c.Call(self.me, 0, 0)
         for node in self._join_requests:
-            if (
-                configuration.disk_of(node)
-                and self.joining_storage_id(node)
-                and self._silence_s(node) > REPLACED_AFTER_S
-            ):
+            if config.disk_of(node) and self.joining_storage_id(node) and self._silence_s(node) > REPLACED_AFTER_S:
                 yield self.decide(c.ChangeMember(call=call, part=LEARNS, node=node))
-        ready = [node for node in configuration.learners if self.engine.match_index(node) >= self.journal.applied]
+        ready = [node for node in config.learners if self.engine.match_index(node) >= self.journal.applied]
         if ready and self._should_promote(ready):
             yield self.decide(c.ChangeMember(call=call, part=VOTES, node=ready[0]))
 
@@ -343,15 +328,11 @@ class Members:
         """
         if is_busy:
             return replace(change, refused=BUSY, is_passing=True)
-        node, part, configuration = change.node, change.part, self.roster
+        node, part, config = change.node, change.part, self.roster
         if part == GONE and node == self.me and self.others:
             self.transfer_until = self._clock.monotonic() + TRANSFER_S
-            return replace(
-                change, refused=f"node {node} is the leader, and is transferring leadership first", is_passing=True
-            )
-        founders = (
-            {} if configuration.is_listed else {voter: self._storage_id_of(voter) for voter in configuration.voters}
-        )
+            return replace(change, refused=f"node {node} must transfer leadership first", is_passing=True)
+        founders = {} if config.is_listed else {voter: self._storage_id_of(voter) for voter in config.voters}
         storage_id = self.joining_storage_id(node) if part == LEARNS else self._storage_id_of(node)
         if reason := self._refusal_reason(node, part, storage_id, founders):
             return replace(change, refused=reason)
@@ -364,7 +345,7 @@ class Members:
 
     def _refusal_reason(self, node: int, part: int, storage_id: int, founders: Mapping[int, int]) -> str:
         """Returns the reason why a change must be refused, or an empty string if it is safe."""
-        configuration = self.roster
+        config = self.roster
         if part == LEARNS and node in self.followers | {self.me} and self.is_responsive(node):
             return f"node {node} is a member, and is still running with its data"
         if silent := [voter for voter, its_storage_id in founders.items() if not its_storage_id]:
@@ -373,12 +354,10 @@ class Members:
             return f"node {node} is not waiting to join" if part == LEARNS else f"node {node} is not a member"
         if part == LEARNS and node not in self.followers:
             connected = self._join_requests[node].connected
-            if unreachable := [
-                voter for voter in sorted(configuration.voters) if voter not in connected and self.is_responsive(voter)
-            ]:
-                peer = unreachable[0]
-                return f"node {node} and node {peer} cannot reach each other: each must be in the other's cluster.yml"
-        after = {*configuration.voters, node} if part == VOTES else {*configuration.voters} - {node}
+            for peer in sorted(config.voters.keys() - connected):
+                if self.is_responsive(peer):
+                    return f"node {node} and node {peer} cannot reach each other: check the cluster.yml of both"
+        after = {*config.voters, node} if part == VOTES else {*config.voters} - {node}
         responsive = [voter for voter in sorted(after) if self.is_responsive(voter)]
         if 2 * len(responsive) > len(after):
             return ""

@@ -100,24 +100,21 @@ class RestoreBootstrap:
         if any(not _is_restoring(report) and not _is_empty(report) for _, report in self._reports.values()):
             return False
         waiting = {peer: report.restored for peer, (_, report) in self._reports.items() if _is_restoring(report)}
-        if (
-            len(self._reports) == len(self._others)
-            and len({(each.index, each.term) for each in waiting.values() if each}) == 1
-        ):
+        restore_points = {(each.index, each.term) for each in waiting.values() if each}
+        if len(self._reports) == len(self._others) and len(restore_points) == 1:
             for peer, manifest in sorted(waiting.items()):
                 if manifest and manifest.size and not self._compaction.snapshots.is_fetching:
                     fetch(peer, manifest)
         return True
 
     def _step_restored(self, restored: RestorePoint) -> bool:
-        # Only a peer that has heard this node counts, so that two restored nodes both stop.
         """Starts the cluster on a node with the backup's state, once every peer has reported the same state."""
+        # Only a peer that has heard from this node counts, so that two restored nodes both stop.
         foreign = self._monitor.identity.foreign & self._others & self._monitor.statuses.keys()
         if foreign and not any(not report.blank and _restore_point(report) for _, report in self._reports.values()):
             raise Fatal(self._conflict_message(sorted(foreign)))
-        missing = sorted(self._others - self._reports.keys())
-        if missing:
-            self._log_once(f"restored: waiting for all members; missing: {', '.join(map(str, missing))}")
+        if missing := sorted(self._others - self._reports.keys()):
+            self._log_once(f"restored: waiting for all members; missing: {name_nodes(missing)}")
             return True
         ours = restored.index, restored.term
         same = {peer for peer, (_, report) in self._reports.items() if _restore_point(report) == ours}
@@ -128,9 +125,7 @@ class RestoreBootstrap:
             raise Fatal(self._conflict_message(conflicting))
         if empty:
             self._compaction.request_snapshot()
-            self._log_once(
-                f"restored: sending the state to the other members; missing: {', '.join(map(str, sorted(empty)))}"
-            )
+            self._log_once(f"restored: sending the state to {name_nodes(empty)}")
             return True
         self._engine.abstain_through(max((term for term, _ in self._reports.values()), default=restored.term))
         self._members.join_by_node_id(self._members.configured_nodes)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from hashlib import blake2b
 from itertools import islice
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from lockd.machine.state import State
 from lockd.machine.tables import TABLES
@@ -100,7 +100,7 @@ class Digests:
     async def _hash(self, index: int, view: View, unstored: Mapping[bytes, bytes | None]) -> None:
         records, total = _overlaid(view, unstored), 0
         try:
-            while part := cast(int, await self._offload(partial(_sum_of_hashes, islice(records, SLICE_RECORDS)))):
+            while part := await self._offload(partial(_sum_of_hashes, islice(records, SLICE_RECORDS))):
                 total += part
                 await asyncio.sleep(SLICE_PAUSE_S)
         finally:
