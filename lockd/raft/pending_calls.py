@@ -158,11 +158,11 @@ class Calls:
     ) -> None:
         """Submits a single command, and passes each of its results to a callback. See submit_all()."""
 
-        def hear(results: Sequence[Told]) -> None:
+        def on_results(results: Sequence[Told]) -> None:
             for _, outcome in results:
                 on_result(outcome)
 
-        self.submit_all([command], Patience(timeout_s), hear, credential, lane)
+        self.submit_all([command], Patience(timeout_s), on_results, credential, lane)
 
     async def propose(self, command: Command, timeout_s: float | None, credential: str = "") -> Outcome:
         """Commits a command through the current leader, and returns its outcome.
@@ -171,7 +171,7 @@ class Calls:
         """
         future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
 
-        def done(outcome: Outcome | RaftError) -> None:
+        def on_result(outcome: Outcome | RaftError) -> None:
             if future.done() or isinstance(outcome, Queued):
                 return
             if isinstance(outcome, RaftError):
@@ -179,7 +179,7 @@ class Calls:
             else:
                 future.set_result(outcome)
 
-        self.submit(command, done, timeout_s, credential)
+        self.submit(command, on_result, timeout_s, credential)
         try:
             return await future
         except asyncio.CancelledError:

@@ -380,8 +380,8 @@ def test_a_taken_port_is_named():
 @pytest.mark.parametrize(
     ("me", "addresses", "secret", "complaint"),
     [
-        (3, {1: ("h", 1)}, SECRET, "node 3 has no address"),
-        (0, {0: ("h", 1)}, SECRET, "node ids are 1 to"),
+        (3, {1: ("h", 1)}, SECRET, "no entry for node 3"),
+        (0, {0: ("h", 1)}, SECRET, "node IDs must be from 1 to"),
         (1, {1: ("h", 1)}, b"", "secret; it is empty"),
     ],
 )
