@@ -146,6 +146,3 @@ class Proxy:
                     sink.sendall(data)
         if not connection.is_silent:
             connection.shut_down()
-
-
-Way = Proxy
