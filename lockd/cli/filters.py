@@ -6,8 +6,7 @@ An owner is a free-form label. By default, it is user@host:pid of the process th
 import re
 from typing import TYPE_CHECKING
 
-import click
-
+from lockd.cli.output.terminal import print_stderr
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -34,7 +33,7 @@ def visible_prefixes_with_note(client: "LockdClient", prefix: str) -> tuple[str,
     """Returns `visible_prefixes()`, and prints a note on stderr if they cover less than the user asked for."""
     visible = visible_prefixes(client, prefix)
     if visible != (prefix,):
-        click.echo(f"showing only the prefixes that your access token allows: {escaped(', '.join(visible))}", err=True)
+        print_stderr(f"showing only the prefixes that your access token allows: {escaped(', '.join(visible))}")
     return visible
 
 

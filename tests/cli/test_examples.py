@@ -52,7 +52,7 @@ def test_the_examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
             "PYTHONPATH": FOLDERS,
             "LOCKD_ENDPOINTS": cluster.nodes[1].endpoint,
             "LOGNAME": "ann",
-            "COLUMNS": "80",
+            "COLUMNS": "120",
             "TZ": "UTC",
         }
         for command, shown in commands():

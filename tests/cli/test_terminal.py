@@ -88,10 +88,11 @@ def test_tables_fit_a_terminal_and_are_whole_in_a_pipe(endpoint: str) -> None:
     run(endpoint, "unlock", LONG, "--token", token.strip())
 
 
-def test_explain_does_not_break_words(endpoint: str) -> None:
+def test_reports_and_errors_do_not_break_words(endpoint: str) -> None:
     token = run(endpoint, "lock", "vault", "--reason", "the nightly backup " * 8).stdout.strip()
-    _, text = read(endpoint, "explain", "vault")
-    assert (max(map(len, text.splitlines())) <= WIDTH, text.split().count("backup")) == (True, 8), text
+    for command in ("explain", "lock"):
+        _, text = read(endpoint, command, "vault")
+        assert (max(map(len, text.splitlines())) <= WIDTH, text.split().count("backup")) == (True, 8), text
     run(endpoint, "unlock", "vault", "--token", token)
 
 

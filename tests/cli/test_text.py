@@ -116,6 +116,9 @@ def test_prose_is_wrapped_between_words_and_a_command_stays_in_one_piece() -> No
     line = "  the nightly backup holds it: lockd unlock a --token 1"
     assert wrapped(line, 20) == ["  the nightly backup", "    holds it:", "    lockd unlock a --token 1"]
     assert wrapped(line, float("inf")) == [line]
+    assert wrapped("  lockd unlock a --token 1", 10) == ["  lockd unlock a --token 1"]
+    assert wrapped("lockd: failed; see `lockd member list`.", 20) == ["lockd: failed; see", "  `lockd member list`."]
+    assert wrapped("lockd: lockd has no option --wat", 20) == ["lockd: lockd has no", "  option --wat"]
     assert wrapped("東京 東京 東京", 10) == ["東京 東京", "  東京"]
 
 

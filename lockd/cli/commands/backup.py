@@ -24,6 +24,7 @@ from lockd.cli.output import terminal
 from lockd.cli.output.hints import see
 from lockd.cli.output.locks import as_json
 from lockd.cli.output.progress import Progress
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import counted, duration
 from lockd.cli.params import DurationRange
 from lockd.escape import escaped
@@ -67,9 +68,9 @@ def backup_command(file: str, output: str, cluster: Cluster, timeout: float) -> 
             f"no node reached a leader, so the backup may lack the cluster's latest changes. It has the data of node "
             f"{head.node}; {see('status')}."
         )
-        click.echo(f"lockd: warning: {warning}", err=True)
+        print_stderr(f"lockd: warning: {warning}")
         if kept:
-            click.echo(f"lockd: the previous backup was kept as {escaped(kept)}", err=True)
+            print_stderr(f"lockd: the previous backup was kept as {escaped(kept)}")
     if target.is_stdout:
         return
     if output == "json":

@@ -7,6 +7,7 @@ import click
 
 from lockd.cli import exits
 from lockd.cli.completion.shells import SCRIPTS
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 
@@ -35,7 +36,7 @@ def completion_command(shell: str | None, install: bool) -> None:
         path = _install(name)
     except OSError as error:
         exits.fail(f"{escaped(str(error.filename))}: {error.strerror}", exits.IO)
-    click.echo(f"Installed {escaped(str(path))}. Open a new shell to use it.", err=True)
+    print_stderr(f"Installed {escaped(str(path))}. Open a new shell to use it.")
 
 
 def _install(shell: str) -> Path:

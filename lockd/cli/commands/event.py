@@ -382,6 +382,6 @@ def delete_command(process: str, id: str, yes: bool, access: Access) -> None:
     with connected(access) as service:
         if not yes:
             job = service.call("Get", pb.GetRequest(process=process, id=id), pb.GetResponse).job
-            click.echo("\n".join(_details(job)), err=True)
+            print_stderr("\n".join(_details(job)))
             terminal.confirm("Delete it?")
         service.call("Delete", pb.DeleteRequest(process=process, id=id), pb.DeleteResponse)

@@ -20,7 +20,7 @@ from lockd.cli.output.locks import (
     info_json,
     is_free,
 )
-from lockd.cli.output.terminal import print_wrapped
+from lockd.cli.output.terminal import print_stderr, print_wrapped
 from lockd.cli.output.text import duration
 from lockd.cli.params import NAME
 from lockd.escape import escaped
@@ -56,7 +56,7 @@ def explain_command(name: str, output: str, cluster: Cluster, timeout: float) ->
         ]
         click.echo(as_json({"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole}))
     elif is_free(found.lock):
-        click.echo(f"{escaped(name)} is free: it has no holder and no waiters", err=True)
+        print_stderr(f"{escaped(name)} is free: it has no holder and no waiters")
     else:
         print_wrapped(*_lines(found))
 

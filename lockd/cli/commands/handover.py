@@ -496,7 +496,7 @@ def delete_command(id_or_database: str, yes: bool, access: Access) -> None:
         token = _resolve_id(service, id_or_database)
         if not yes:
             found = service.call("Get", pb.GetRequest(token=token), pb.GetResponse).handover
-            click.echo("\n".join(_details(found)), err=True)
+            print_stderr("\n".join(_details(found)))
             terminal.confirm("Delete it?")
         service.call("Delete", pb.DeleteRequest(token=token), pb.DeleteResponse)
 

@@ -187,7 +187,7 @@ def lock_command(
         attempt.show(output)
     except (OSError, KeyboardInterrupt):
         if attempt.token:
-            click.echo(attempt.unprinted_token_message(), err=True)
+            print_stderr(attempt.unprinted_token_message())
         raise
     is_interactive = is_terminal(sys.stderr)
     if not attempt.token:
@@ -270,7 +270,7 @@ def break_command(
             exits.fail(_wrong_token_message(name, token, info.holders), exits.ANSWER_IS_NO)
         if not reason.strip() and not may_ask:
             exits.fail("break requires --reason, which is recorded in the lock's history", exits.USAGE)
-        click.echo(describe_holder(hold), err=True)
+        print_stderr(describe_holder(hold))
         if not reason.strip() or (reason == WHY and may_ask):
             reason = click.prompt("Reason for breaking it (others will see this)", err=True)
         if not yes:
@@ -302,7 +302,7 @@ def _missing_token_message(command: str, name: str, info: "LockInfo", reason: st
     """Returns the message for `unlock` or `break` without --token: each holder, and the command that frees the lock."""
     if not info.holders:
         note_wildcard(name, "list")
-        return f"{command} requires --token. Besides, {escaped(name)} is not held, so there is nothing to {command}"
+        return f"{command} requires --token ({escaped(name)} is not held, so there is nothing to {command})"
     return "\n".join(
         line for each in info.holders for line in (describe_holder(each), *_release_hint(each, command, reason))
     )

@@ -96,7 +96,7 @@ def list_command(
         if is_terminal(sys.stdout) and any(CUT in line for line in lines):
             print_stderr(SHORTENED)
     else:
-        click.echo("no matching locks are held" if prefix or owner or mode else "no locks are held", err=True)
+        print_stderr("no matching locks are held" if prefix or owner or mode else "no locks are held")
     if not held and not waiting:
         note_wildcard(prefix, "list")
 
@@ -130,7 +130,7 @@ def info_command(name: str, output: str, cluster: Cluster, timeout: float) -> No
         click.echo("\n".join(waiters_table(info.waiters, info.clock_ms)))
     for count, shown in ((info.holders_count, len(info.holders)), (info.waiters_count, len(info.waiters))):
         if count > shown:
-            click.echo(f"only {shown} of {count} are shown", err=True)
+            print_stderr(f"only {shown} of {count} are shown")
 
 
 @click.command("wait", short_help="Wait until a lock is free, without acquiring it.")

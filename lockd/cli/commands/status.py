@@ -108,13 +108,13 @@ def status_command(wait: float | None, output: str, cluster: Cluster, timeout: f
     for line in filter(
         None, [several_clusters(answers), *(escaped(each.message) for each in reported_problems(statuses))]
     ):
-        click.echo(f"lockd: {line}", err=True)
+        print_stderr(f"lockd: {line}")
     unreachable = [escaped(shorten_grpc_error(answer.error)) for answer in answers if answer.status is None]
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):
         exits.fail("\n".join([why_no_leader(answers), *unreachable]), exits.UNAVAILABLE)
     used_up = [finding.what for finding in quotas(statuses)]
     for line in (*unreachable, *expiring(answers, cluster.cluster), *pending_upgrade(answers), *used_up):
-        click.echo(f"lockd: {line}", err=True)
+        print_stderr(f"lockd: {line}")
     if missing:
         exits.fail("\n".join([f"the cluster is not ready after {duration(wait or 0)}:", *missing]), exits.ANSWER_IS_NO)
     if output == "text" and terminal.is_terminal(sys.stdout):

@@ -20,6 +20,7 @@ from lockd.cli.options import (
 from lockd.cli.output import terminal
 from lockd.cli.output.hints import command_line, note_wildcard, see
 from lockd.cli.output.locks import as_json
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import aligned, shell_word
 from lockd.cli.params import TEXT
 from lockd.escape import escaped
@@ -118,7 +119,7 @@ def create_command(
                 err=True,
             )
             raise
-    click.echo(_how_to_use(made, out), err=True)
+    print_stderr(_how_to_use(made, out))
 
 
 @token_command.command("list", short_help="List access tokens.")
@@ -137,7 +138,7 @@ def list_command(output: str, cluster: Cluster, timeout: float) -> None:
             "\n".join(aligned(_HEADINGS, [_row(token) for token in tokens], terminal.width(), flexible=_FLEXIBLE))
         )
     else:
-        click.echo("no access tokens have been created", err=True)
+        print_stderr("no access tokens have been created")
 
 
 @token_command.command("revoke", short_help="Revoke an access token.")
@@ -238,5 +239,5 @@ def _confirm_revocation(client: "LockdClient", id: int) -> None:
     if token is None:
         exits.fail(_not_found(id), exits.ANSWER_IS_NO)
     for line in aligned(_HEADINGS, [_row(token)]):
-        click.echo(line, err=True)
+        print_stderr(line)
     terminal.confirm(f"Revoke the token of {escaped(token.name)}?")

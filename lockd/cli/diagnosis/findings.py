@@ -190,7 +190,7 @@ def limits(statuses: Statuses) -> Iterator[Finding]:
                     "limits",
                     f"node {status.node_id} refused {counted(count, 'call')} since it started, because of "
                     f"{escaped(limit)}",
-                    f"Find the client that got LIMIT_REACHED. If it needs more, raise limits.{escaped(limit)} in "
+                    f"Find the client that hit the limit. If it needs more, raise limits.{escaped(limit)} in "
                     "cluster.yml.",
                 )
         if status.state_bytes_max and status.state_bytes > STATE_WARNING_RATIO * status.state_bytes_max:

@@ -26,33 +26,31 @@ def is_terminal(stream: TextIO | None) -> bool:
     return stream is not None and not stream.closed and stream.isatty()
 
 
-def width() -> float:
-    """Returns the width of the terminal on stdout. For a pipe or a file it is infinite, so nothing is shortened."""
-    if not is_terminal(sys.stdout):
+def width(stream: TextIO | None = None) -> float:
+    """Returns the width of the terminal on a stream, by default stdout.
+
+    For a pipe or a file the width is infinite, so that nothing is shortened or wrapped.
+    """
+    stream = stream or sys.stdout
+    if not is_terminal(stream):
         return math.inf
-    try:
-        return int(os.environ.get("COLUMNS", "")) or _reported_width()
-    except ValueError:
-        return _reported_width()
+    with suppress(ValueError):
+        if columns := int(os.environ.get("COLUMNS", "")):
+            return columns
+    with suppress(OSError):
+        return os.get_terminal_size(stream.fileno()).columns or math.inf
+    return math.inf
 
 
-def print_wrapped(*lines: str) -> None:
-    """Prints lines of prose on stdout. On a terminal, long lines are broken between words."""
-    for line in lines:
-        click.echo("\n".join(wrapped(line, width())))
-
-
-def _reported_width() -> float:
-    """Returns the width that the terminal reports, or infinity if it reports none."""
-    try:
-        return os.get_terminal_size(sys.stdout.fileno()).columns or math.inf
-    except OSError:
-        return math.inf
+def print_wrapped(*lines: str, err: bool = False) -> None:
+    """Prints lines of prose on stdout, or with `err` on stderr. On a terminal, long lines are broken between words."""
+    limit = width(sys.stderr if err else sys.stdout)
+    click.echo("\n".join(part for line in lines for part in wrapped(line, limit)), err=err)
 
 
 def print_stderr(text: str) -> None:
-    """Prints a line on stderr, and ignores a failure to do so."""
-    write_stderr(lambda: click.echo(text, err=True))
+    """Prints a message on stderr, wrapped if that is a terminal. A failure to write is ignored."""
+    write_stderr(lambda: print_wrapped(*text.split("\n"), err=True))
 
 
 def log_time() -> str:

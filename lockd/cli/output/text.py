@@ -1,6 +1,7 @@
 """Formats durations, times, tables and shell arguments. Nothing in this module does I/O."""
 
 import math
+import re
 import shlex
 import unicodedata
 from collections.abc import Iterable, Sequence
@@ -12,6 +13,8 @@ CUT = "…"
 """This character replaces the middle of a value that was shortened."""
 
 _TENTHS_BELOW_S = 10.0
+_TRAILING_COMMAND = re.compile(r"(?<=:)(?<!^lockd:) (?=lockd )")
+_WORD = re.compile(r"(?:`[^`]*`|[^ ])+")  # A command in backticks counts as one word.
 _NO_WIDTH = ("Mn", "Me", "Cf")
 _GAP = "  "  # between two columns
 _MIN_CELL_WIDTH = 10
@@ -150,21 +153,21 @@ def _blocks(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]
 def wrapped(line: str, width: float) -> list[str]:
     """Breaks a line between words to fit in `width` columns. Continuation lines are indented by two more spaces.
 
-    A `lockd` command that ends the line after a colon is put on a line of its own and never broken, so that it can be
-    copied. With an infinite width, as for a pipe, the line is returned unchanged.
+    Commands are never broken, so that they can be copied. One that ends a long line, after a colon, gets a line of its
+    own.
     """
-    if math.isinf(width):
+    if columns(line) <= width or line.lstrip().startswith(("lockd ", "export ")):
         return [line]
-    text, colon, command = line.partition(": lockd ")
+    text, *command = _TRAILING_COMMAND.split(line, maxsplit=1)
     indent = " " * (len(text) - len(text.lstrip(" ")))
-    first, *words = (text.lstrip(" ") + colon[:1]).split(" ")
+    first, *words = _WORD.findall(text) or [""]
     lines = [indent + first]
     for word in words:
         if columns(f"{lines[-1]} {word}") > width:
             lines.append(f"{indent}  {word}")
         else:
             lines[-1] += f" {word}"
-    return [*lines, f"{indent}  lockd {command}"] if colon else lines
+    return [*lines, *(f"{indent}  {each}" for each in command)]
 
 
 def shell_word(text: str) -> str:
