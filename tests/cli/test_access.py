@@ -194,7 +194,7 @@ def test_a_cluster_file_without_a_token_leaves_it_to_the_environment(
     [
         (None, "cluster.yml: --cluster: cannot be read: No such file"),
         ("a: [", "cluster.yml: the file: is neither YAML nor JSON"),
-        ("nodes: []", "cluster.yml: nodes: is a list of nodes"),
+        ("nodes: []", "cluster.yml: nodes: must be a list of nodes"),
         ("nodes: [{id: 1, host: h}]\ntsl: {}", "cluster.yml: tsl: is not a valid field; did you mean tls?"),
     ],
 )

@@ -57,7 +57,7 @@ def test_whatever_is_there_is_left_alone(data: Path):
     data.mkdir()
     (data / "notes.txt").write_text("mine")
     code, _, why = restore(data)
-    assert (code, "notes.txt is there" in why) == (74, True)
+    assert (code, "it contains notes.txt" in why) == (74, True)
     (data / "notes.txt").unlink()
     (data / "lost+found").mkdir()
     (data / ".restoring-abc").mkdir()

@@ -243,7 +243,7 @@ def test_restore_reads_standard_input(tmp_path: Path):
     assert (tmp_path / "data" / "store").is_dir()
     command = [sys.executable, "-m", "lockd", "restore", "--check", "-"]
     piped = subprocess.run(command, input=SAMPLE, capture_output=True, check=True)
-    assert piped.stdout.startswith(b"standard input is whole: 11 locks")
+    assert piped.stdout.startswith(b"standard input is valid: 11 locks")
 
 
 @pytest.mark.parametrize(

@@ -167,7 +167,7 @@ def edited(old: str, new: str) -> None:
         (
             "node-{id}.key",
             "../pki/node-{id}.crt",
-            "tls.key of node 1: pki/../pki/node-1.crt is tls.cert of node 1, too",
+            "tls.key of node 1: pki/../pki/node-1.crt is also used as tls.cert of node 1",
         ),
         ("pki/ca.crt", "pki/ca-{id}.crt", "tls.ca: differs between nodes; all nodes must share one CA"),
         (
@@ -175,9 +175,9 @@ def edited(old: str, new: str) -> None:
             "pki/ca.key",
             "pki/ca.key cannot be a CA certificate, because the CA's key would have the same name",
         ),
-        ("pki/peer.secret", "pki/ca.key", "peer_secret_file: pki/ca.key is the key of tls.ca, too"),
-        ("pki/admin.token", "pki/peer.secret", "auth.tokens[0].file: pki/peer.secret is peer_secret_file, too"),
-        ("role: admin", "role: root", "auth.tokens[0].role: is 'root'"),
+        ("pki/peer.secret", "pki/ca.key", "peer_secret_file: pki/ca.key is also used as the key of tls.ca"),
+        ("pki/admin.token", "pki/peer.secret", "auth.tokens[0].file: pki/peer.secret is also used as peer_secret_file"),
+        ("role: admin", "role: root", "auth.tokens[0].role: must be read, lock or admin, not 'root'"),
         ("id: 2", "id: 1", "nodes: two nodes have the id 1"),
         ("port: 2090", "prot: 2090", "nodes[1].prot: is not a valid field"),
         ("host: 127.0.0.1", "host: 'a b'", "host: 'a b' is not a host name or an address"),
@@ -340,7 +340,7 @@ def test_an_authority_that_has_expired(folder: Path) -> None:
     root = forge.authority(days=(-9, -1))
     Path("ca.crt").write_bytes(root.cert)
     Path("ca.key").write_bytes(root.key)
-    assert "cannot issue: it expired at 2" in refused(exits.CONFIG, *NODE)
+    assert "cannot issue certificates: it expired at 2" in refused(exits.CONFIG, *NODE)
 
 
 @pytest.mark.parametrize(
@@ -349,10 +349,18 @@ def test_an_authority_that_has_expired(folder: Path) -> None:
         (exits.USAGE, ("node", "--id", "1"), "pass either --cluster FILE or --ca DIR"),
         (exits.USAGE, ("client", "a", "--ca", "x", "--cluster", "y"), "pass either --cluster FILE or --ca DIR"),
         (exits.USAGE, ("node", "--ca", "pki", "--id", "1"), "pass each of the node's names and addresses"),
-        (exits.USAGE, ("node", "--ca", "pki", "--id", "0", "--host", "a"), "--id is 0; it takes 1 to "),
-        (exits.USAGE, ("node", "--ca", "pki", "--id", str(ID_MAX + 1), "--host", "a"), f"; it takes 1 to {ID_MAX}"),
-        (exits.USAGE, ("client", "a", "--ca", "pki", "--days", "0"), "--days is 0; it takes 1 to 3650"),
-        (exits.USAGE, ("client", "a", "--ca", "pki", "--days", "4000"), "--days is 4000; it takes 1 to 3650"),
+        (exits.USAGE, ("node", "--ca", "pki", "--id", "0", "--host", "a"), "--id is 0; it must be between 1 and "),
+        (
+            exits.USAGE,
+            ("node", "--ca", "pki", "--id", str(ID_MAX + 1), "--host", "a"),
+            f"; it must be between 1 and {ID_MAX}",
+        ),
+        (exits.USAGE, ("client", "a", "--ca", "pki", "--days", "0"), "--days is 0; it must be between 1 and 3650"),
+        (
+            exits.USAGE,
+            ("client", "a", "--ca", "pki", "--days", "4000"),
+            "--days is 4000; it must be between 1 and 3650",
+        ),
         (exits.CONFIG, ("node", "--ca", "pki", "--id", "1", "--host", "a b"), "--host: 'a b' is not a host name"),
         (exits.CONFIG, ("node", "--ca", "pki", "--id", "1", "--host", "é"), "--host: 'é' is not a host name"),
         (exits.CONFIG, ("node", "--cluster", "cluster.yml", "--id", "9"), "--id: 9 is not a listed node"),

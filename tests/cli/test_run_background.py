@@ -180,7 +180,7 @@ import os, sys
 import lockd.cli.run.child as child
 from lockd.cli import main
 
-child.below = lambda *_, **__: []
+child.descendants = lambda *_, **__: []
 exists = os.path.exists
 os.path.exists = lambda path: path != "/proc/self/stat" and exists(path)
 main()
