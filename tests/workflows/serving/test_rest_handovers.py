@@ -129,12 +129,12 @@ def test_a_rejected_request_gets_the_reason_and_is_reported(
     run(go())
 
 
-def test_what_is_no_json_is_not_looked_at(tmp_path: Path) -> None:
+def test_a_body_that_is_not_json_is_refused(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             assert (await service.http.post("/handovers", content=b"src_uri=x")).status_code == 415
             answer = await service.http.post("/handovers", content=b"[", headers={"content-type": "application/json"})
-            assert (answer.status_code, "no JSON" in answer.json()["error"]) == (400, True)
+            assert (answer.status_code, "not valid JSON" in answer.json()["error"]) == (400, True)
 
     run(go())
 
