@@ -568,8 +568,6 @@ class AsyncLockdClient(_Administration):
         cursor.request()
         return stream_events(self._transport, cursor)
 
-    # ---- closing
-
     async def close(self) -> None:
         """Stop renewing locks and close the connections. It is safe to call this twice.
 
@@ -589,8 +587,6 @@ class AsyncLockdClient(_Administration):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         await self.close()
-
-    # ---- internals
 
     def _lock(
         self,

@@ -5,7 +5,6 @@ import math
 import weakref
 from collections.abc import Callable
 from datetime import timedelta
-from functools import cached_property
 from types import TracebackType
 from typing import Self
 
@@ -21,31 +20,9 @@ from lockd_client.errors import DeadlockError, LockdError, NotOwned
 from lockd_client.values import CycleLink
 
 
-class _Loss:
-    """A flag that is set when a lock or session is lost, with an `asyncio.Event` that is created on demand.
-
-    The flag does not refer to the lock object, so the lock can be garbage-collected when the user drops it.
-    """
-
-    is_set = False
-    _event: asyncio.Event | None = None
-
-    def event(self) -> asyncio.Event:
-        if self._event is None:
-            self._event = asyncio.Event()
-            if self.is_set:
-                self._event.set()
-        return self._event
-
-    def set(self, _is_inherited: bool) -> None:
-        self.is_set = True
-        if self._event is not None:
-            self._event.set()
-
-    def clear(self) -> None:
-        self.is_set = False
-        if self._event is not None:
-            self._event.clear()
+def _setter(event: asyncio.Event) -> Callable[[bool], None]:
+    """Returns a loss callback that refers only to the event, so that the lock object can be garbage-collected."""
+    return lambda _is_inherited: event.set()
 
 
 class AsyncLock(_Lock):
@@ -75,7 +52,8 @@ class AsyncLock(_Lock):
         session: Callable[[], Flow[SessionState]] | None,
         progress_within: float = math.inf,
     ) -> None:
-        self._loss = _Loss()
+        self.lost = asyncio.Event()
+        """An `asyncio.Event` that is set when the lock is lost, and cleared when it is acquired again."""
         self._wait = time_limit(wait, "wait")
         self._transport = transport
         self._agent = agent
@@ -84,25 +62,18 @@ class AsyncLock(_Lock):
             transport,
             wants,
             auto_renew=auto_renew,
-            signal=self._loss.set,
+            signal=_setter(self.lost),
             session=session,
             progress_within=progress_within,
         )
         self._taken_by = ""  # the task that holds or is acquiring the lock
-        self._mutex: asyncio.Lock | None = None  # held by that task; created when a second task arrives
+        self._mutex = asyncio.Lock()  # held by that task
         self.in_session: AsyncSession | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
 
     def __del__(self) -> None:
         if hasattr(self, "_holding"):  # it is missing if the constructor raised
             self._holding.abandon()
-
-    @cached_property
-    def lost(self) -> asyncio.Event:
-        """An event that is set when the lock is lost, and cleared when it is acquired again."""
-        return self._loss.event()
-
-    # ---- acquiring and releasing
 
     async def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         """Acquire the lock, and return whether it was acquired.
@@ -124,14 +95,12 @@ class AsyncLock(_Lock):
     async def _acquire(self, wait: float, *, must_succeed: bool = False) -> bool:
         agent = self._agent()
         end = math.inf if wait == math.inf else now() + wait
-        if self._mutex is None and not self._taken_by:
-            self._taken_by = agent
-        elif not await self._lock_mutex(agent, wait):
+        if not await self._lock_mutex(agent, wait):
             return False
         again = self._holding.count > 0
         try:
             if not again:
-                self._loss.clear()
+                self.lost.clear()
             acquired = await self._transport.run(self._holding.acquire(agent, end, must_succeed=must_succeed))
         except BaseException:
             self._unlock_mutex(again)
@@ -177,8 +146,6 @@ class AsyncLock(_Lock):
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return await self._transport.run(self._holding.locked())
 
-    # ---- sharing the object between tasks
-
     async def _lock_mutex(self, agent: str, wait: float) -> bool:
         """Waits until no other task is using this object. Returns False if `wait` seconds pass first."""
         if self._taken_by == agent:
@@ -187,9 +154,6 @@ class AsyncLock(_Lock):
             if wait:
                 own = CycleLink(owner="", session_id=0, agent=agent, name=self._holding.wants.names[0][0])
                 raise DeadlockError("This task already holds the lock through the same object.", cycle=[own])
-        if self._mutex is None:
-            self._mutex = asyncio.Lock()
-            await self._mutex.acquire()  # does not block; taken on behalf of the current user
         if not self._mutex.locked():
             await self._mutex.acquire()
         elif not wait:
@@ -206,7 +170,7 @@ class AsyncLock(_Lock):
     def _unlock_mutex(self, is_held: bool) -> None:
         if not is_held:
             self._taken_by = ""
-            if self._mutex is not None:
+            if self._mutex.locked():
                 self._mutex.release()
 
 
@@ -218,11 +182,10 @@ class AsyncSession(_Session):
     """
 
     def __init__(self, transport: AioTransport, ttl: float | timedelta, owner: str | None) -> None:
-        loss = _Loss()
-        self.lost = loss.event()
+        self.lost = asyncio.Event()
         """An `asyncio.Event` that is set when the session is lost."""
         self._transport = transport
-        self.hold = SessionState(transport, ttl, owner, loss.set)
+        self.hold = SessionState(transport, ttl, owner, _setter(self.lost))
         weakref.finalize(self, self.hold.abandon).atexit = False
 
     async def close(self) -> None:

@@ -162,8 +162,6 @@ class ResourceLocker:
         """
         self._delete(Kind.RESOURCE, resource.resource_id if isinstance(resource, Resource) else resource)
 
-    # ---- closing
-
     def close(self) -> None:
         """Close the connections. Locks stay held. It is safe to call this twice."""
         self._client.close()
@@ -175,8 +173,6 @@ class ResourceLocker:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.close()
-
-    # ---- internals
 
     def _run(self, flow: Flow[T]) -> T:
         return self._client._transport.run(flow)

@@ -87,8 +87,6 @@ class Lock(_Lock):
         self.in_session: Session | None = None
         """The session of the lock, if any. This reference keeps the session alive."""
 
-    # ---- acquiring and releasing
-
     def acquire(self, blocking: bool = True, timeout: float | timedelta = -1) -> bool:
         """Acquire the lock, and return whether it was acquired.
 
@@ -160,8 +158,6 @@ class Lock(_Lock):
     def locked(self) -> bool:
         """Ask the cluster whether anyone holds the lock, or any lock in the set."""
         return self._transport.run(self._holding.locked())
-
-    # ---- internals
 
     def _acquire(self, wait: float, before: list[tuple[int, int]], *, must_succeed: bool = False) -> bool:
         """Acquires the lock.

@@ -198,8 +198,6 @@ class AioTransport:
         self._engine.reset_after_fork()
         self._engine.is_closed |= self.loop is not None
 
-    # ---- internals
-
     def _begin(self) -> asyncio.AbstractEventLoop:
         """Binds the transport to the running event loop on first use, and returns that loop."""
         loop = asyncio.get_running_loop()

@@ -123,8 +123,6 @@ class Credentials:
             return failure
         return replace(failure, code="UNAVAILABLE", reason=RECONNECT)
 
-    # ---- internals
-
     def _read_token(self) -> str | None:
         path = self._settings.token_file
         if path is None:

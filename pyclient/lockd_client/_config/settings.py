@@ -140,9 +140,9 @@ def _from_environment(environment: Mapping[str, str]) -> _Layer:
 
 
 def _path(value: object, name: str, folder: Path = Path()) -> Path:
-    if not isinstance(value, str | Path):
+    if not isinstance(value, str | os.PathLike):
         raise InvalidArgument(f"{name} must be a path, not {value!r}")
-    if not str(value):
+    if not os.fspath(value):
         raise InvalidArgument(f"{name} is empty; it must be a path")
     try:
         return folder / Path(value).expanduser()

@@ -44,31 +44,6 @@ class Operation:
     take as long as its wait. If its link breaks, the timeout starts again.
     """
 
-    __slots__ = (
-        "_attempt_log",
-        "attempt_s",
-        "attempts",
-        "began",
-        "call",
-        "credentials_version",
-        "deadline",
-        "done",
-        "ended",
-        "identified",
-        "ids",
-        "is_background",
-        "is_parked",
-        "key",
-        "last",
-        "link",
-        "not_before",
-        "reconnects",
-        "request",
-        "result",
-        "sent",
-        "timeout",
-    )
-
     def __init__(self, call: Call[Any], done: "Callable[[Operation], None]", time: float, timeout: float) -> None:
         self.call = call
         self.done = done

@@ -45,14 +45,7 @@ def cancel(request: RequestId, timeout: float | None = None) -> Call[None]:
         write_id(message, request)
     except (AttributeError, TypeError, ValueError) as error:
         raise InvalidArgument(f"request must be a valid RequestId, not {request!r}") from error
-    return Call(
-        method=CANCEL,
-        message=message,
-        decode=lambda _answer, _sent: None,
-        repeat=Repeat.SAFE,
-        timeout=timeout,
-        on_abandon=OnAbandon.FINISH,
-    )
+    return Call(CANCEL, message, lambda _answer, _sent: None, Repeat.SAFE, timeout=timeout, on_abandon=OnAbandon.FINISH)
 
 
 class RequestIds:

@@ -12,7 +12,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from random import random
 from typing import Any, ClassVar
@@ -101,9 +101,7 @@ class Service:
         if self._timeout > 86_400:
             raise InvalidArgument(f"timeout must be at most 86400 seconds, not {self._timeout:g}")
         parts = urlsplit(self.uri)
-        paths: dict[str, Any] = {name: _path(getattr(access, name)) for name in ("token_file", "cacert", "cert", "key")}
-        given = Given(host="localhost", token=access.token, insecure=access.insecure, **paths)
-        settings = resolve(given, os.environ)
+        settings = resolve(Given(host="localhost", **asdict(access)), os.environ)
         if parts.scheme == "http":  # ignore the TLS settings, which may be meant for lockd itself
             settings = replace(settings, cacert=None, cert=None, key=None)
         endpoint = f"{parts.hostname}:{parts.port or 80}"
@@ -207,10 +205,6 @@ def _checked_uri(uri: object) -> str:
     if "@" in parts.netloc:
         raise InvalidArgument(f"uri contains a user or a password; {form}. Use token= to authenticate")
     return uri if uri.endswith("/") else uri + "/"
-
-
-def _path(value: str | os.PathLike[str] | None) -> str | None:
-    return None if value is None else os.fspath(value)
 
 
 def _failure(error: urllib.error.HTTPError) -> LockdError:

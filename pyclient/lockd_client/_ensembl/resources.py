@@ -7,17 +7,14 @@ behaviour.
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from lockd_client._core.lock_state import LockSpec, lock
 from lockd_client._rpc import calls, registry
-from lockd_client._rpc.calls import OnAbandon
+from lockd_client._rpc.calls import Flow, OnAbandon
 from lockd_client._rpc.registry import Entry, Kind, Removal
 from lockd_client.errors import InvalidArgument
 from lockd_client.values import Holder, LockAnswer, Mode, UnlockAnswer
-
-if TYPE_CHECKING:
-    from lockd_client._rpc.calls import Flow
 
 CLIENT_NAME_MAX = 64  # characters
 RESOURCE_URI_MAX = 512  # bytes of UTF-8
@@ -119,7 +116,7 @@ class ResourceLock:
 
 def locking(
     client_name: object, resource_uri: object, lock_type: object, roll_back: Callable[[int], None]
-) -> "Flow[ResourceLock]":
+) -> Flow[ResourceLock]:
     """Takes a resource lock without waiting, and then registers its client and its resource.
 
     Registration comes second because nobody can delete either entry once the lock is held. If it fails, `roll_back` is
@@ -145,7 +142,7 @@ def locking(
     return ResourceLock(answer.token, lock_type, created, client, resource)
 
 
-def unlocking(lock_id: int) -> "Flow[None]":
+def unlocking(lock_id: int) -> Flow[None]:
     """Releases a resource lock. Raises Missing if it does not exist, or LockException if another identity holds it."""
     if 0 < lock_id <= TOKEN_MAX:
         answer: UnlockAnswer = yield calls.unlock(lock_id)
@@ -156,13 +153,13 @@ def unlocking(lock_id: int) -> "Flow[None]":
     raise Missing(f"No lock found for ID {lock_id}")
 
 
-def lock_of(lock_id: int) -> "Flow[ResourceLock | None]":
+def lock_of(lock_id: int) -> Flow[ResourceLock | None]:
     found = (yield registry.hold(lock_id)) if 0 < lock_id <= TOKEN_MAX else ()
     locks = yield from _locks(found[:1])
     return next(iter(locks), None)
 
 
-def locks_of(client_name: str | None, resource_uri: str | None, lock_type: object) -> "Flow[list[ResourceLock]]":
+def locks_of(client_name: str | None, resource_uri: str | None, lock_type: object) -> Flow[list[ResourceLock]]:
     mode = MODES.get(lock_type) if isinstance(lock_type, str) else None
     if lock_type is not None and mode is None:
         return []
@@ -175,7 +172,7 @@ def locks_of(client_name: str | None, resource_uri: str | None, lock_type: objec
     return (yield from _locks(sorted(found, key=lambda holder: (holder.token, holder.name))))
 
 
-def _held(client_name: str | None, resource_uri: str | None, mode: Mode | None) -> "Flow[list[Holder]]":
+def _held(client_name: str | None, resource_uri: str | None, mode: Mode | None) -> Flow[list[Holder]]:
     """Fetches the holds that may match the filters. The caller must still filter the result."""
     if resource_uri is not None:
         return list((yield calls.get(resource_uri, LOCKS_PER_RESOURCE_MAX)).holders)
@@ -189,7 +186,7 @@ def _held(client_name: str | None, resource_uri: str | None, mode: Mode | None) 
             return found
 
 
-def _locks(held: Collection[Holder]) -> "Flow[list[ResourceLock]]":
+def _locks(held: Collection[Holder]) -> Flow[list[ResourceLock]]:
     clients = yield from _ids(Kind.CLIENT, {holder.owner for holder in held})
     resources = yield from _ids(Kind.RESOURCE, {holder.name for holder in held})
     return [
@@ -204,7 +201,7 @@ def _locks(held: Collection[Holder]) -> "Flow[list[ResourceLock]]":
     ]
 
 
-def _ids(kind: Kind, names: Collection[str]) -> "Flow[Mapping[str, int]]":
+def _ids(kind: Kind, names: Collection[str]) -> Flow[Mapping[str, int]]:
     """Returns the registry id of each of the names that is registered."""
     if len(names) > LOOKUPS_MAX:
         return {entry.name: entry.id for entry in (yield from entries(kind))}
@@ -219,7 +216,7 @@ def _ids(kind: Kind, names: Collection[str]) -> "Flow[Mapping[str, int]]":
 # ---- clients and resources
 
 
-def entry_of(kind: Kind, name: str) -> "Flow[Entry]":
+def entry_of(kind: Kind, name: str) -> Flow[Entry]:
     """Returns the registry entry for a name, and creates it if necessary.
 
     It looks the name up first, so that finding an existing entry needs no write permission.
@@ -228,11 +225,11 @@ def entry_of(kind: Kind, name: str) -> "Flow[Entry]":
     return entry or Entry((yield registry.register(kind, name)), name)
 
 
-def entry_by_id(kind: Kind, id: int) -> "Flow[Entry | None]":
+def entry_by_id(kind: Kind, id: int) -> Flow[Entry | None]:
     return (yield registry.find(kind, id=id)) if 0 < id <= ID_MAX else None
 
 
-def entries(kind: Kind) -> "Flow[list[Entry]]":
+def entries(kind: Kind) -> Flow[list[Entry]]:
     """Returns all registry entries of one kind, sorted by id."""
     found: list[Entry] = []
     after = 0
@@ -243,7 +240,7 @@ def entries(kind: Kind) -> "Flow[list[Entry]]":
             return found
 
 
-def deleting(kind: Kind, which: int | str) -> "Flow[None]":
+def deleting(kind: Kind, which: int | str) -> Flow[None]:
     """Deletes a registry entry by id or name. Raises Missing if there is none, or LockException if it is in use.
 
     It looks the entry up first. If the entry is then missing at removal, an attempt whose response was lost has removed

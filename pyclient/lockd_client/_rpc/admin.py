@@ -68,12 +68,7 @@ def list_tokens(after: int) -> Call[tuple[list[AccessToken], int]]:
 
 def revoke_token(id: int) -> Call[bool]:
     message = build(lockd_pb2.RevokeTokenRequest, token_id=id)
-    return Call(
-        method=methods.REVOKE_TOKEN,
-        message=message,
-        decode=lambda answer, _: bool(answer.revoked),
-        repeat=Repeat.SAFE,
-    )
+    return Call(methods.REVOKE_TOKEN, message, lambda answer, _: bool(answer.revoked), Repeat.SAFE)
 
 
 def change_member(node_id: int, *, lets_in: bool, endpoint: str = "") -> Call[MemberChange]:
@@ -94,11 +89,7 @@ def set_quota(prefix: str, identity: str, holds: int | None, waiters: int | None
         lockd_pb2.SetQuotaRequest, prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions
     )
     return Call(
-        method=methods.SET_QUOTA,
-        message=message,
-        decode=lambda answer, _: translate.quota(answer.quota),
-        repeat=Repeat.SAFE,
-        identified=True,
+        methods.SET_QUOTA, message, lambda answer, _: translate.quota(answer.quota), Repeat.SAFE, identified=True
     )
 
 
@@ -113,10 +104,4 @@ def list_quotas() -> Call[tuple[Quota, ...]]:
 
 def remove_quota(prefix: str, identity: str) -> Call[bool]:
     message = build(lockd_pb2.RemoveQuotaRequest, prefix=prefix, identity=identity)
-    return Call(
-        method=methods.REMOVE_QUOTA,
-        message=message,
-        decode=lambda answer, _: bool(answer.removed),
-        repeat=Repeat.SAFE,
-        identified=True,
-    )
+    return Call(methods.REMOVE_QUOTA, message, lambda answer, _: bool(answer.removed), Repeat.SAFE, identified=True)

@@ -122,13 +122,7 @@ def unlock(
     check_type(request, RequestId, "request")
     message = build(lockd_pb2.UnlockRequest, token=token, name=name, force=force, reason=reason, owner=owner)
     return Call(
-        method=methods.UNLOCK,
-        message=message,
-        decode=_unlock_answer,
-        repeat=Repeat.SAFE,
-        identified=True,
-        request=request,
-        on_abandon=on_abandon,
+        methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, identified=True, request=request, on_abandon=on_abandon
     )
 
 
@@ -143,9 +137,7 @@ def _unlock_answer(message: lockd_pb2.UnlockResponse, _sent: float) -> UnlockAns
 
 def renew(token: int, ttl: float | timedelta, timeout: float | None = None) -> Call[RenewAnswer]:
     message = build(lockd_pb2.RenewRequest, token=token, ttl_ms=milliseconds(seconds(ttl, "ttl")))
-    return Call(
-        method=methods.RENEW, message=message, decode=translate.renew_answer, repeat=Repeat.SAFE, timeout=timeout
-    )
+    return Call(methods.RENEW, message, translate.renew_answer, Repeat.SAFE, timeout=timeout)
 
 
 def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Opened]:
@@ -155,13 +147,7 @@ def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Op
         ttl_ms=milliseconds(seconds(ttl, "ttl")),
         owner=default_owner() if owner is None else owner,
     )
-    return Call(
-        method=methods.OPEN_SESSION,
-        message=message,
-        decode=translate.opened,
-        repeat=Repeat.SAFE,
-        identified=True,
-    )
+    return Call(methods.OPEN_SESSION, message, translate.opened, Repeat.SAFE, identified=True)
 
 
 def keep_alive(session_id: int, timeout: float | None = None) -> Call[RenewAnswer]:
@@ -174,13 +160,12 @@ def keep_alive(session_id: int, timeout: float | None = None) -> Call[RenewAnswe
     )
 
 
-def close_session(session_id: int, timeout: float | None = None) -> Call[None]:
+def close_session(session_id: int) -> Call[None]:
     return Call(
         method=methods.CLOSE_SESSION,
         message=lockd_pb2.CloseSessionRequest(session_id=session_id),
         decode=lambda _answer, _sent: None,
         repeat=Repeat.SAFE,
-        timeout=timeout,
         on_abandon=OnAbandon.FINISH,
     )
 
@@ -188,31 +173,18 @@ def close_session(session_id: int, timeout: float | None = None) -> Call[None]:
 def holders(name: str) -> Call[tuple[Holder, ...]]:
     message = build(lockd_pb2.IsLockedRequest, name=name)
     return Call(
-        method=methods.IS_LOCKED,
-        message=message,
-        decode=lambda answer, _: translate.holders_of(answer.holders, answer.clock_ms),
-        repeat=Repeat.READ,
+        methods.IS_LOCKED, message, lambda answer, _: translate.holders_of(answer.holders, answer.clock_ms), Repeat.READ
     )
 
 
 def is_locked(name: str) -> Call[bool]:
     message = build(lockd_pb2.IsLockedRequest, name=name)
-    return Call(
-        method=methods.IS_LOCKED,
-        message=message,
-        decode=lambda answer, _: bool(answer.is_locked),
-        repeat=Repeat.READ,
-    )
+    return Call(methods.IS_LOCKED, message, lambda answer, _: bool(answer.is_locked), Repeat.READ)
 
 
 def get(name: str, limit: int) -> Call[LockInfo]:
     message = build(lockd_pb2.GetRequest, name=name, limit=limit)
-    return Call(
-        method=methods.GET,
-        message=message,
-        decode=lambda answer, _: translate.lock_info(name, answer),
-        repeat=Repeat.READ,
-    )
+    return Call(methods.GET, message, lambda answer, _: translate.lock_info(name, answer), Repeat.READ)
 
 
 _FILTERS = {
@@ -234,19 +206,12 @@ def page(prefix: str, after: str, *, owner: str, mode: Mode | None, waiters: boo
         mode=_FILTERS[mode],
         with_waiters=waiters,
     )
-    return Call(
-        method=methods.LIST, message=message, decode=lambda answer, _: translate.page_of(answer), repeat=Repeat.READ
-    )
+    return Call(methods.LIST, message, lambda answer, _: translate.page_of(answer), Repeat.READ)
 
 
 def check_token(name: str, token: int) -> Call[TokenCheck]:
     message = build(lockd_pb2.CheckTokenRequest, name=name, token=token)
-    return Call(
-        method=methods.CHECK_TOKEN,
-        message=message,
-        decode=lambda answer, _: translate.token_check(answer),
-        repeat=Repeat.READ,
-    )
+    return Call(methods.CHECK_TOKEN, message, lambda answer, _: translate.token_check(answer), Repeat.READ)
 
 
 def status(endpoint: str = "") -> Call[Status]:
@@ -262,14 +227,9 @@ def status(endpoint: str = "") -> Call[Status]:
 def by_name(method: Method[lockapi_pb2.LockName, lockapi_pb2.LockResult], name: str) -> Call[bool]:
     """Returns a Lock or Unlock call in the Go lockd's protocol, which has no request ids."""
     message = build(lockapi_pb2.LockName, name=name)
-    return Call(method=method, message=message, decode=lambda answer, _: bool(answer.success), repeat=Repeat.ONCE)
+    return Call(method, message, lambda answer, _: bool(answer.success), Repeat.ONCE)
 
 
 def is_locked_by_name(name: str) -> Call[bool]:
     message = build(lockapi_pb2.LockName, name=name)
-    return Call(
-        method=methods.IS_LOCKED_BY_NAME,
-        message=message,
-        decode=lambda answer, _: bool(answer.is_locked),
-        repeat=Repeat.READ,
-    )
+    return Call(methods.IS_LOCKED_BY_NAME, message, lambda answer, _: bool(answer.is_locked), Repeat.READ)

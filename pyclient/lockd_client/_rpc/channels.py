@@ -156,8 +156,6 @@ class PooledChannel:
     The code that reads a response sets `has_responded`.
     """
 
-    __slots__ = ("calls", "channel", "created", "endpoint", "has_responded", "pem")
-
     def __init__(self, endpoint: str, channel: Any, pem: Pem | None) -> None:
         self.endpoint = endpoint
         self.channel = channel

@@ -35,15 +35,13 @@ _KINDS = {Kind.CLIENT: lockd_pb2.CLIENT, Kind.RESOURCE: lockd_pb2.RESOURCE}
 def register(kind: Kind, name: str) -> Call[int]:
     """Returns the call that registers a name if necessary, and whose result is the name's id."""
     message = build(lockd_pb2.RegisterRequest, kind=_KINDS[kind], name=name)
-    return Call(method=methods.REGISTER, message=message, decode=lambda answer, _: int(answer.id), repeat=Repeat.SAFE)
+    return Call(methods.REGISTER, message, lambda answer, _: int(answer.id), Repeat.SAFE)
 
 
 def unregister(kind: Kind, id: int) -> Call[Removal]:
     """Returns the call that removes a registry entry. A retry after a lost response may report it as missing."""
     message = build(lockd_pb2.UnregisterRequest, kind=_KINDS[kind], id=id)
-    return Call(
-        method=methods.UNREGISTER, message=message, decode=lambda answer, _: _removal(answer), repeat=Repeat.SAFE
-    )
+    return Call(methods.UNREGISTER, message, lambda answer, _: _removal(answer), Repeat.SAFE)
 
 
 def _removal(answer: lockd_pb2.UnregisterResponse) -> Removal:
@@ -57,12 +55,7 @@ def find(kind: Kind, *, name: str = "", id: int = 0) -> Call[Entry | None]:
     if not name and not id:
         raise InvalidArgument("either name or id is required")
     message = build(lockd_pb2.ListRegisteredRequest, kind=_KINDS[kind], limit=1, name=name, id=id)
-    return Call(
-        method=methods.LIST_REGISTERED,
-        message=message,
-        decode=lambda answer, _: next(iter(_entries(answer)), None),
-        repeat=Repeat.READ,
-    )
+    return Call(methods.LIST_REGISTERED, message, lambda answer, _: next(iter(_entries(answer)), None), Repeat.READ)
 
 
 def page(kind: Kind, after: int) -> Call[tuple[list[Entry], int]]:
@@ -86,9 +79,4 @@ def hold(token: int) -> Call[tuple[Holder, ...]]:
     if token <= 0:
         raise InvalidArgument(f"token must be positive, not {token}")
     message = build(lockd_pb2.ListRequest, token=token)
-    return Call(
-        method=methods.LIST,
-        message=message,
-        decode=lambda answer, _: translate.page_of(answer).holders,
-        repeat=Repeat.READ,
-    )
+    return Call(methods.LIST, message, lambda answer, _: translate.page_of(answer).holders, Repeat.READ)

@@ -114,8 +114,6 @@ class DistributedLock:
         words = [repr(self.name), *(["shared"] if self.shared else []), *(["held"] if self._hold else [])]
         return f"<DistributedLock {' '.join(words)}>"
 
-    # ---- internals
-
     def _check_fork(self, hold: Hold | None = None) -> None:
         """Resets the object in a forked child, and raises LockLost if the parent had the hold `hold`."""
         if self._process != os.getpid():

@@ -92,7 +92,7 @@ class SqlFence:
         check_not_stale(highest, name, token)
 
     def _raised(self, connection: Connection, dialect: str, key: str | bytes, token: int) -> int:
-        """Raises the stored mark to at least `token`, locks its row, and returns the resulting mark."""
+        """Increases the stored mark to at least `token`, locks its row, and returns the resulting mark."""
         table, values = self.table, {"name": key, "token": token}
         if dialect in _MYSQL:
             new = mysql.insert(table).values(values)
