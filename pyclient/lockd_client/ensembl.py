@@ -69,8 +69,6 @@ class ResourceLocker:
         self.url = url or os.environ.get(ENVIRONMENT, "")
         self._client = LockdClient(**options_of(self.url, "url" if url else ENVIRONMENT))
 
-    # ---- locks
-
     def lock(self, client_name: str, resource_uri: str, lock_type: str) -> ResourceLock:
         """Lock a resource without waiting. The client and the resource are registered if necessary.
 
@@ -108,8 +106,6 @@ class ResourceLocker:
         """
         return self._run(resources.locks_of(client_name, resource_uri, lock_type))
 
-    # ---- clients
-
     @overload
     def get_client(self, name: str) -> Client: ...
     @overload
@@ -134,8 +130,6 @@ class ResourceLocker:
         Raises ValueError if the client does not exist, or LockException if it holds or is waiting for a lock.
         """
         self._delete(Kind.CLIENT, client.client_id if isinstance(client, Client) else client)
-
-    # ---- resources
 
     @overload
     def get_resource(self, uri: str) -> Resource: ...
@@ -191,9 +185,6 @@ def _client(entry: Entry) -> Client:
 
 def _resource(entry: Entry) -> Resource:
     return Resource(entry.id, entry.name)
-
-
-# ---- parsing arguments
 
 
 def options_of(url: str, source: str) -> dict[str, Any]:

@@ -157,9 +157,6 @@ def _boolean(environment: Mapping[str, str], name: str) -> bool:
     return value in _YES
 
 
-# ---- client.toml
-
-
 def _from_file(environment: Mapping[str, str], *, is_needed: bool) -> _Layer:
     """Reads the settings in client.toml, whose paths are relative to its directory.
 

@@ -18,7 +18,6 @@ _INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,29}|[1-9][0-9]{0,2}(_[0-9]{3
 _DECIMAL: Final = re.compile(r"[-+]?((0|[1-9][0-9]{0,29})\.[0-9]*|\.[0-9]+)")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _QUOTED: Final = re.compile(r"(?<=alias |nchor |e tag |andle )'.*'")
-_NEEDS_QUOTES: Final = "here; text that begins with *, & or ! needs quotes"
 
 
 class Plain(str):

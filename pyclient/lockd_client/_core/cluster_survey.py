@@ -73,8 +73,6 @@ class ClusterSurvey(Recovery):
             self.clusters.note_failure(link.endpoint)
         super()._give_up(link, failure, time)
 
-    # ---- surveys
-
     def _survey(self, known: dict[str, Report], time: float) -> None:
         """Starts a survey of all endpoints, unless one is running."""
         if self.clusters.is_surveying:
@@ -140,8 +138,6 @@ class ClusterSurvey(Recovery):
         if message != self._warned:
             self._warned = message
             self.links.actions.append(Warn(message))
-
-    # ---- effects on calls
 
     def _start_afresh(self, time: float) -> None:
         """Drops all leases and calls of the old cluster, because the new one may reuse their tokens and session IDs."""

@@ -46,8 +46,6 @@ class Recovery(ABC):
     @abstractmethod
     def _finish(self, operation: Operation, result: Answer | LockdError, time: float) -> None: ...
 
-    # ---- time
-
     def due(self, time: float) -> None:
         """Runs the timers that are due: link and call timeouts, renewals and lease expiries."""
         self._requests.give_up(time)
@@ -94,8 +92,6 @@ class Recovery(ABC):
         silence = self.links.unanswered(link, operation.call.endpoint, operation.sent, time)
         if link is not None and silence is not None:
             self._give_up(link, silence, time)
-
-    # ---- attempts and links
 
     def _failed(self, operation: Operation, failure: Failure, time: float) -> None:
         """Retries or fails a call after a node rejected an attempt, or after the connection of a unary

@@ -111,9 +111,6 @@ class ResourceLock:
         }
 
 
-# ---- locks
-
-
 def locking(
     client_name: object, resource_uri: object, lock_type: object, roll_back: Callable[[int], None]
 ) -> Flow[ResourceLock]:
@@ -213,9 +210,6 @@ def _ids(kind: Kind, names: Collection[str]) -> Flow[Mapping[str, int]]:
     return ids
 
 
-# ---- clients and resources
-
-
 def entry_of(kind: Kind, name: str) -> Flow[Entry]:
     """Returns the registry entry for a name, and creates it if necessary.
 
@@ -254,9 +248,6 @@ def deleting(kind: Kind, which: int | str) -> Flow[None]:
         raise Missing(f"No {kind.lower()} found for {'name' if isinstance(which, str) else 'ID'} {which}")
     if (yield registry.unregister(kind, entry.id)) is Removal.IN_USE:
         raise LockException(f"{kind.capitalize()} {entry.name} has active locks")
-
-
-# ---- validation and messages
 
 
 def client_name_of(what: str, value: object) -> str:
