@@ -4,8 +4,8 @@
 
     client = EventClient("http://localhost:2191/")
     started = client.submit_event({"type": "new_assembly", "genome": "homo_sapiens"})
-    for each in started["processes"]:
-        client.retrieve_job(each["process"], each["job"])["status"]
+    for job in started["processes"]:
+        client.retrieve_job(job["process"], job["job"])["status"]
 
 An existing script needs only this import and the new URI. docs/ensembl-clients.md lists the other differences.
 """

@@ -117,34 +117,36 @@ def _milliseconds(moment: float, name: str) -> int:
         raise InvalidArgument(f"{name} must be a Unix time in seconds, not {moment!r}") from None
 
 
-def _lasted(each: lockd_pb2.HistoryEntry, clock_ms: int) -> float:
+def _lasted(entry: lockd_pb2.HistoryEntry, clock_ms: int) -> float:
     """Returns the duration of a history entry in seconds.
 
     The cluster clock does not advance while the cluster is idle, so for a current hold this also consults the local
     clock.
     """
-    lasted = max(0, (each.ended_ms or clock_ms) - each.began_ms) / 1000
-    return lasted if each.ended_ms or not each.began_unix_ms else max(lasted, time.time() - each.began_unix_ms / 1000)
+    lasted = max(0, (entry.ended_ms or clock_ms) - entry.began_ms) / 1000
+    return (
+        lasted if entry.ended_ms or not entry.began_unix_ms else max(lasted, time.time() - entry.began_unix_ms / 1000)
+    )
 
 
 def _entries(answer: lockd_pb2.HistoryResponse) -> Iterable[HistoryEntry]:
-    for each in answer.entries:
+    for entry in answer.entries:
         yield HistoryEntry(
-            name=each.name,
-            mode=translate.mode_of(each.mode),
-            others=tuple((want.name, translate.mode_of(want.mode)) for want in each.others),
-            token=each.token,
-            owner=each.owner,
-            identity=each.identity,
-            session_id=each.session_id,
-            reason=each.reason,
-            began=each.began_unix_ms / 1000 if each.began_unix_ms else None,
-            lasted=_lasted(each, answer.clock_ms),
-            waited=each.waited_ms / 1000,
-            end=translate.event_kind(each.end) if each.end else None,
-            why=each.why,
-            by=each.by,
-            by_identity=each.by_identity,
-            by_credential=each.by_credential,
-            revision=each.revision,
+            name=entry.name,
+            mode=translate.mode_of(entry.mode),
+            others=tuple((want.name, translate.mode_of(want.mode)) for want in entry.others),
+            token=entry.token,
+            owner=entry.owner,
+            identity=entry.identity,
+            session_id=entry.session_id,
+            reason=entry.reason,
+            began=entry.began_unix_ms / 1000 if entry.began_unix_ms else None,
+            lasted=_lasted(entry, answer.clock_ms),
+            waited=entry.waited_ms / 1000,
+            end=translate.event_kind(entry.end) if entry.end else None,
+            why=entry.why,
+            by=entry.by,
+            by_identity=entry.by_identity,
+            by_credential=entry.by_credential,
+            revision=entry.revision,
         )

@@ -172,7 +172,7 @@ class Lock(_Lock):
         try:
             if self._process != os.getpid():
                 self._process = os.getpid()
-                holding.leave_to_parent()
+                holding.forget_inherited_hold()
             count = holding.count
             if not count:
                 self.lost.clear()

@@ -86,7 +86,7 @@ def _settings(netloc: str, options: Mapping[str, Any]) -> _Settings:
         raise tooz.ToozError(f"lockd has no option {', '.join(unknown)}; the options are {', '.join(sorted(_OPTIONS))}")
     if "@" in netloc:
         raise tooz.ToozError("lockd:// takes no user and password; use the option token_file, or token")
-    endpoints = [each for part in (netloc, *options.get("hosts", ())) for each in part.split(",") if each]
+    endpoints = [item for part in (netloc, *options.get("hosts", ())) for item in part.split(",") if item]
     timeout = _seconds(options, "timeout", DEFAULT_CALL_TIMEOUT_S)
     client = {name: options[name] for name in _TEXTS if name in options} | {
         "endpoints": endpoints or None,
@@ -188,7 +188,7 @@ class LockdLock(locking.Lock):
         client = self._coord.client
         holders = client.get(self.key, limit=_HOLDERS_MAX).holders
         reason = f"broken through tooz by {self._coord.owner}"
-        answers = [client.break_hold(each.token, reason=reason, owner=self._coord.owner) for each in holders]
+        answers = [client.break_hold(item.token, reason=reason, owner=self._coord.owner) for item in holders]
         return any(answers)
 
     @property

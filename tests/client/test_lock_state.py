@@ -35,7 +35,7 @@ class Driver:
             self.before.pop()()
         yield self.engine
 
-    def fire(self, callback: Callable[[], object]) -> None:
+    def schedule_callback(self, callback: Callable[[], object]) -> None:
         callback()
 
     @property

@@ -7,7 +7,7 @@ from lockd_client._core.request_ids import GIVE_UP_S, NOT_AFTER_MS, RANGES_MAX, 
 
 
 def covered(requests: RequestIds) -> set[int]:
-    below, ranges = requests.mark()
+    below, ranges = requests.acknowledgements()
     return set(range(1, below)) | {each for first, last in ranges for each in range(first, last + 1)}
 
 
@@ -19,7 +19,7 @@ def test_the_mark_says_what_was_answered(answered: list[int]) -> None:
         requests.answered(sequence)
         said.add(sequence)
         assert covered(requests) == said
-        below, ranges = requests.mark()
+        below, ranges = requests.acknowledgements()
         edges = [below - 1, *(edge for each in ranges for edge in each)]
         assert edges == sorted(edges)
         gaps = zip([below - 1, *(last for _, last in ranges)], [first for first, _ in ranges], strict=False)
@@ -31,7 +31,7 @@ def test_the_mark_is_bounded_and_never_says_too_much(answered: set[int]) -> None
     requests = RequestIds(bytes(16))
     for sequence in answered:
         requests.answered(sequence)
-    assert len(requests.mark()[1]) <= RANGES_MAX
+    assert len(requests.acknowledgements()[1]) <= RANGES_MAX
     assert covered(requests) <= answered
 
 
@@ -44,8 +44,8 @@ def test_ids_count_from_one_and_outlive_the_clock_by_four_minutes() -> None:
 
 def test_a_doubtful_one_is_given_up_after_a_while() -> None:
     requests = RequestIds(bytes(16))
-    requests.doubtful(1, 100.0)
-    requests.give_up(100.0 + GIVE_UP_S - 1)
-    assert requests.mark() == (1, ())
-    requests.give_up(100.0 + GIVE_UP_S)
-    assert requests.mark() == (2, ())
+    requests.keep_open(1, 100.0)
+    requests.expire(100.0 + GIVE_UP_S - 1)
+    assert requests.acknowledgements() == (1, ())
+    requests.expire(100.0 + GIVE_UP_S)
+    assert requests.acknowledgements() == (2, ())

@@ -44,8 +44,8 @@ class _Administration:
         found: tuple[AccessToken, ...] = ()
         after = 0
         while True:
-            those, after = await self._transport.ask(admin.list_tokens(after))
-            found += tuple(those)
+            page, after = await self._transport.ask(admin.list_tokens(after))
+            found += tuple(page)
             if not after:
                 return found
 

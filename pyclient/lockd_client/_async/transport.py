@@ -23,7 +23,7 @@ from lockd_client._core.links import Action, CancelCall, Close, Open, Replace, U
 from lockd_client._core.operation import Answer, Link, Operation
 from lockd_client._core.retry import Failure
 from lockd_client._rpc import channels, methods
-from lockd_client._rpc.calls import Call, alone
+from lockd_client._rpc.calls import Call, single_call
 from lockd_client._rpc.channels import Channels, PooledChannel, grpc
 from lockd_client._runtime import greenlets
 from lockd_client.clock import grpc_timeout, now
@@ -76,7 +76,7 @@ class AioTransport:
         self._shutdown_generator: AsyncGenerator[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
-        self._fired: list[Callable[[], object]] = []
+        self._callbacks_due: list[Callable[[], object]] = []
         self._channels = Channels(credentials, partial(channels.make, grpc.aio))
         self._streams: dict[Link, _Stream] = {}
         self._unary: dict[int, Any] = {}
@@ -89,7 +89,7 @@ class AioTransport:
 
     async def ask(self, call: Call[T]) -> T:
         """Makes one call and returns its result. If the task is cancelled, `call.on_abandon` decides what happens."""
-        return await self.run(alone(call))
+        return await self.run(single_call(call))
 
     async def run(self, flow: Generator[Call[Any], Any, T]) -> T:
         """Makes the calls that a flow yields, in order, and returns the flow's result."""
@@ -151,10 +151,10 @@ class AioTransport:
     def is_idle(self) -> bool:
         """Whether every result has been read by its task and no callback is pending."""
         has_result = any(operation.result is not None for operation in self._pending_calls.values())
-        return not (has_result or self._fired)
+        return not (has_result or self._callbacks_due)
 
-    def fire(self, callback: Callable[[], object]) -> None:
-        self._fired.append(callback)
+    def schedule_callback(self, callback: Callable[[], object]) -> None:
+        self._callbacks_due.append(callback)
         self._wake(-math.inf)
 
     @contextmanager
@@ -259,7 +259,7 @@ class AioTransport:
         """Schedules `_on_timer()` for `moment`, unless it is already scheduled earlier."""
         if moment >= self._wakes_at or self.loop is None or self.loop.is_closed():
             return
-        if self._engine.is_closed and not self._fired:
+        if self._engine.is_closed and not self._callbacks_due:
             return
         if self._timer is not None:
             self._timer.cancel()
@@ -276,8 +276,8 @@ class AioTransport:
                 engine.due(now())
 
     def _run_callbacks(self) -> None:
-        fired, self._fired = self._fired, []
-        for callback in fired:
+        callbacks, self._callbacks_due = self._callbacks_due, []
+        for callback in callbacks:
             try:
                 callback()
             except Exception as error:  # noqa: BLE001  # a user's callback must not stop the renewals

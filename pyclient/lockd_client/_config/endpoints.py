@@ -96,7 +96,7 @@ def choose_endpoints(
     if endpoints is None:
         given = [part for part in environment.get(ENVIRONMENT, "").split(",") if part.strip()]
         endpoints = given or ([endpoint_of(DEFAULT_HOST, DEFAULT_PORT)] if in_file is None else in_file)
-    chosen = tuple(dict.fromkeys(parse_endpoint(each) for each in endpoints))
+    chosen = tuple(dict.fromkeys(parse_endpoint(address) for address in endpoints))
     if not chosen:
         raise InvalidArgument("endpoints must not be empty")
     return chosen

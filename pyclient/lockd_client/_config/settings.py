@@ -83,7 +83,7 @@ def checked_token(token: object, name: str) -> str:
 
 def resolve(given: Given, environment: Mapping[str, str]) -> Settings:
     """Combines the arguments, the environment and client.toml. Raises InvalidArgument if a setting is invalid."""
-    has_endpoints = any(each is not None for each in (given.host, given.port, given.endpoints))
+    has_endpoints = any(item is not None for item in (given.host, given.port, given.endpoints))
     has_endpoints |= bool(environment.get(ENVIRONMENT, "").strip())
     levels = (
         _from_arguments(given),
@@ -94,9 +94,9 @@ def resolve(given: Given, environment: Mapping[str, str]) -> Settings:
     names: dict[str, str] = {}
     for group in (("token", "token_file"), ("cacert",), ("cert", "key")):
         for level in levels:
-            if any(level.values.get(each) is not None for each in group):
-                values |= {each: level.values.get(each) for each in group}
-                names = dict(level.names) | names | {each: level.names[each] for each in group}
+            if any(level.values.get(item) is not None for item in group):
+                values |= {item: level.values.get(item) for item in group}
+                names = dict(level.names) | names | {item: level.names[item] for item in group}
                 break
     _check(values, names)
     in_file = levels[-1].values.get("endpoints")
@@ -223,7 +223,7 @@ def _checked_content(content: dict[str, Any], path: Path, mode: int, names: Mapp
             f"{files.how_to_close(path)}"
         )
     endpoints = content.get("endpoints")
-    if endpoints is not None and not (isinstance(endpoints, list) and all(isinstance(each, str) for each in endpoints)):
+    if endpoints is not None and not (isinstance(endpoints, list) and all(isinstance(item, str) for item in endpoints)):
         raise InvalidArgument(f'{names["endpoints"]} must be a list, as in ["db1:2080", "db2:2080"]')
     return content | {
         name: _path(content[name], names[name], path.parent) for name in _PATHS if content.get(name) is not None

@@ -40,11 +40,11 @@ def load(text: str) -> Any:
         return yaml.load(text, _Loader)  # noqa: S506  # _Loader is a SafeLoader
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        place = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
+        position = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
         what = _QUOTED.sub(
             "here (text that begins with *, & or ! needs quotes)", error.problem or error.context or "it cannot be read"
         )
-        raise BadFile(f"is not YAML: {place}{what}{_hint(text, mark)}") from None
+        raise BadFile(f"is not YAML: {position}{what}{_hint(text, mark)}") from None
     except (yaml.YAMLError, RecursionError) as error:
         what = "it is nested too deeply" if isinstance(error, RecursionError) else "it has control characters"
         raise BadFile(f"is not YAML: {what}") from None
@@ -55,9 +55,9 @@ def refuse_repeated(keys: Sequence[object], lines: Sequence[int] = ()) -> None:
 
     `lines` optionally has the line number of each key, for the message.
     """
-    for place, key in enumerate(keys):
-        if key in keys[:place]:
-            raise RepeatedKey(f"{f'line {lines[place]}: ' if lines else ''}{key} appears twice")
+    for position, key in enumerate(keys):
+        if key in keys[:position]:
+            raise RepeatedKey(f"{f'line {lines[position]}: ' if lines else ''}{key} appears twice")
 
 
 def whole(value: object) -> int | None:
@@ -87,9 +87,9 @@ def truth(value: object) -> bool | None:
 def native(value: Any) -> Any:
     """Converts, recursively, each unquoted scalar that looks like a number or a boolean to that type."""
     if isinstance(value, dict):
-        return {native(key): native(each) for key, each in value.items()}
+        return {native(key): native(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [native(each) for each in value]
+        return [native(item) for item in value]
     if not isinstance(value, Plain):
         return value
     found = next((found for read in (number, truth) if (found := read(value)) is not None), None)

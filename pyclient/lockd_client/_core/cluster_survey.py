@@ -3,7 +3,7 @@
 from abc import abstractmethod
 from typing import Any
 
-from lockd_client._core.clusters import Clusters, Decision, Fit, Report
+from lockd_client._core.clusters import Clusters, Decision, Membership, Report
 from lockd_client._core.links import Warn
 from lockd_client._core.operation import CONNECT_S, Answer, Link, LinkState, Operation
 from lockd_client._core.recovery import Recovery
@@ -12,7 +12,7 @@ from lockd_client._rpc import calls, methods
 from lockd_client.errors import ClusterMismatch, LockdError, SessionLost, Unavailable
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 
-_VOID_ANSWERS: dict[methods.Method[Any, Any], Any] = {
+_LOCAL_ANSWERS: dict[methods.Method[Any, Any], Any] = {
     methods.UNLOCK: lockd_pb2.UnlockResponse(outcome=lockd_pb2.NOT_HELD),
     methods.UNLOCK_BY_NAME: lockapi_pb2.LockResult(success=False),
     methods.RENEW: lockd_pb2.RenewResponse(outcome=lockd_pb2.NOT_HELD),
@@ -52,26 +52,28 @@ class ClusterSurvey(Recovery):
         """Returns whether a node belongs to the client's cluster, and drops its link if it does not."""
         report = Report.of(status)
         is_named_leader = link is self.links.standby and not self.clusters.id
-        fit = self.clusters.judge(report, time, was_ours=link.state is not LinkState.OPENING or is_named_leader)
-        if fit is Fit.OURS:
+        membership = self.clusters.classify(
+            report, time, was_ours=link.state is not LinkState.OPENING or is_named_leader
+        )
+        if membership is Membership.OURS:
             if self.clusters.is_provisional:
                 self._survey({link.endpoint: report}, time)
             return True
-        if fit is Fit.FOREIGN:
+        if membership is Membership.FOREIGN:
             than = "its peers" if report.is_misplaced else "this client"
             reason, details = MISMATCH, f"the node belongs to another cluster ({report.id or 'no ID'}) than {than}"
             if self.clusters.has_chosen:
                 self._survey({link.endpoint: report}, time)
         else:
             reason, details = NO_LEADER, "the node is not part of a working cluster yet"
-        self._give_up(link, Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=reason, details=details), time)
+        self._fail_link(link, Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=reason, details=details), time)
         self._conclude_if_due(time)
         return False
 
-    def _give_up(self, link: Link, failure: Failure, time: float) -> None:
+    def _fail_link(self, link: Link, failure: Failure, time: float) -> None:
         if link.state is LinkState.OPENING and not failure.from_node:
             self.clusters.note_failure(link.endpoint)
-        super()._give_up(link, failure, time)
+        super()._fail_link(link, failure, time)
 
     def _survey(self, known: dict[str, Report], time: float) -> None:
         """Starts a survey of all endpoints, unless one is running."""
@@ -108,11 +110,11 @@ class ClusterSurvey(Recovery):
                 f"the endpoints now lead to cluster {clusters.id or 'without an ID'} instead of cluster {before}: all "
                 "locks and sessions of this client are lost"
             )
-            self._start_afresh(time)
+            self._switch_cluster(time)
         elif decision is Decision.MOVE and before:
             self._warn(f"cluster {before} was restored from a backup, and this client now uses cluster {clusters.id}")
         if decision is Decision.UNDECIDED:
-            self._stay_out(time)
+            self._disconnect_undecided(time)
         elif clusters.conflict:
             self._warn(clusters.conflict)
         if decision in (Decision.MOVE, Decision.START_AFRESH):
@@ -121,7 +123,7 @@ class ClusterSurvey(Recovery):
             self.disconnect(time)
         self._dispatch(time)
 
-    def _stay_out(self, time: float) -> None:
+    def _disconnect_undecided(self, time: float) -> None:
         """Disconnects from the first node and fails the waiting calls, because no cluster could be chosen."""
         self._clock = None
         if self.clusters.is_split:
@@ -132,14 +134,14 @@ class ClusterSurvey(Recovery):
         for link in list(self.links.all):
             details = "the client has not yet determined which cluster the node belongs to"
             failure = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=MISMATCH, details=details)
-            self._give_up(link, failure, time)
+            self._fail_link(link, failure, time)
 
     def _warn(self, message: str) -> None:
         if message != self._warned:
             self._warned = message
             self.links.actions.append(Warn(message))
 
-    def _start_afresh(self, time: float) -> None:
+    def _switch_cluster(self, time: float) -> None:
         """Drops all leases and calls of the old cluster, because the new one may reuse their tokens and session IDs."""
         self._replaced_at = time
         for lease in self.leases.take_all():
@@ -149,14 +151,14 @@ class ClusterSurvey(Recovery):
             if operation.result is not None or call.endpoint:
                 continue
             session_id: int = getattr(call.message, "session_id", 0)
-            if session_id or call.method in _VOID_ANSWERS:
-                self._end_void(operation, time)
+            if session_id or call.method in _LOCAL_ANSWERS:
+                self._answer_locally(operation, time)
             elif call.request is None and not operation.key:
                 operation.forget_request(self._requests)  # Its ID has a time limit by the old cluster's clock.
 
-    def _end_void(self, operation: Operation, time: float) -> None:
+    def _answer_locally(self, operation: Operation, time: float) -> None:
         """Answers a call about a lock or session of a replaced cluster locally, without sending it."""
-        answer = _VOID_ANSWERS.get(operation.call.method)
+        answer = _LOCAL_ANSWERS.get(operation.call.method)
         lost = SessionLost("Its cluster was replaced by a new one.")
         self._finish(operation, lost if answer is None else Answer(answer, time), time)
 

@@ -57,7 +57,7 @@ class Report:
             disconnected=frozenset(peer.address for peer in status.peers if not peer.connected),
             has_problems=bool(status.problems),
             is_misplaced=any(
-                each.kind == "foreign_node" and each.node_id == status.node_id for each in status.problems
+                item.kind == "foreign_node" and item.node_id == status.node_id for item in status.problems
             ),
         )
 
@@ -66,7 +66,7 @@ class Report:
         return 0 < self.known_version < other.version_in_force
 
 
-class Fit(Enum):
+class Membership(Enum):
     """The relation between a node and the cluster that the client has chosen."""
 
     OURS = auto()
@@ -135,7 +135,7 @@ class Clusters:
 
     # ---- connections
 
-    def judge(self, report: Report, time: float, *, was_ours: bool) -> Fit:
+    def classify(self, report: Report, time: float, *, was_ours: bool) -> Membership:
         """Decides whether a node belongs to the client's cluster and may be used.
 
         `was_ours` means that the node was accepted before on the same connection, or that such a node named it as its
@@ -143,20 +143,20 @@ class Clusters:
         """
         chosen = self._chosen
         if report.is_misplaced and (chosen is None or report.id != chosen.id):
-            return Fit.FOREIGN
+            return Membership.FOREIGN
         if chosen is None:
             if report.id or report.known_version:
                 self._chosen, self.is_provisional = report, True
                 self._recheck_at = time + self._recheck_s
-            return Fit.OURS
+            return Membership.OURS
         if report.id == chosen.id or (was_ours and not chosen.id):
             self._chosen = report
-            return Fit.OURS
+            return Membership.OURS
         if report.id:
-            return Fit.NOT_YET if self._continues(report) and not report.has_leader else Fit.FOREIGN
+            return Membership.NOT_YET if self._continues(report) and not report.has_leader else Membership.FOREIGN
         if was_ours or not report.known_version:  # Without a version, there is nothing to tell the node apart by.
-            return Fit.OURS
-        return Fit.FOREIGN if report.is_too_old_for(chosen) else Fit.NOT_YET
+            return Membership.OURS
+        return Membership.FOREIGN if report.is_too_old_for(chosen) else Membership.NOT_YET
 
     def note_failure(self, endpoint: str) -> None:
         """Remember that an endpoint is down, so that the first call does not wait for it a second time."""
@@ -307,7 +307,7 @@ class Clusters:
 
     def _leader_of(self, endpoints: Sequence[str]) -> Report | None:
         """Return the report of one of these endpoints that knows a leader."""
-        return next((self._reports[each] for each in endpoints if self._reports[each].has_leader), None)
+        return next((self._reports[item] for item in endpoints if self._reports[item].has_leader), None)
 
     def _describe(self) -> str:
         """Return a sentence that names each cluster and its endpoints, or nothing if there is only one cluster."""

@@ -103,7 +103,7 @@ class Engine(ClusterSurvey):
         if self.is_closed:
             self._finish(operation, ClientClosed(), time)
         elif call.issued < self._replaced_at:
-            self._end_void(operation, time)
+            self._answer_locally(operation, time)
         elif call.endpoint:
             self._ask(operation, None, time)
         elif self.is_paused or self._queue or not self._send(operation, time):
@@ -227,7 +227,7 @@ class Engine(ClusterSurvey):
     def broken(self, link: Link, failure: Failure, time: float) -> None:
         """Handles the end of a link's stream."""
         if link in self.links.all:
-            self._give_up(link, failure, time)
+            self._fail_link(link, failure, time)
 
     # ---- lifecycle
 
@@ -306,11 +306,11 @@ class Engine(ClusterSurvey):
             return False
         if self.clusters.is_outvoted and call.method in _TAKING:
             return self._refuse_outvoted(operation, time)
-        if call.identified and operation.request is None:
+        if call.needs_id and operation.request is None:
             if self._clock is None or time - self._clock[1] > CLOCK_FRESH_S:
                 self.links.ask_status(link, time)  # the response has the cluster time
                 return False
-            operation.request, operation.identified = self._requests.new(self._clock[0]), time
+            operation.request, operation.id_created = self._requests.new(self._clock[0]), time
         operation.link = link
         if not (link.is_stream and call.method.field):
             self._ask(operation, link, time)
@@ -349,7 +349,7 @@ class Engine(ClusterSurvey):
         link.last_response = time
         status = None if isinstance(result, Failure) else result
         if isinstance(result, Failure) and result.code != "UNIMPLEMENTED":
-            self._give_up(link, result, time)
+            self._fail_link(link, result, time)
             return
         if status is not None:
             if not self._admit(link, status, time):
@@ -361,7 +361,7 @@ class Engine(ClusterSurvey):
         else:
             details = "the node has been without a leader for a while"
             no_leader = Failure(endpoint=link.endpoint, code="UNAVAILABLE", reason=NO_LEADER, details=details)
-            self._give_up(link, no_leader, time)
+            self._fail_link(link, no_leader, time)
 
     def _answered(self, operation: Operation, message: Any, time: float) -> None:
         link = operation.link
@@ -399,7 +399,7 @@ class Engine(ClusterSurvey):
                 self._undo(request, time)
             elif request.client == self._requests.client:
                 if is_unknown:
-                    self._requests.doubtful(request.sequence, time)
+                    self._requests.keep_open(request.sequence, time)
                 else:
                     self._requests.answered(request.sequence)
         operation.done(operation)

@@ -116,7 +116,7 @@ def lock(
         message=message,
         decode=partial(_lock_answer, bool(message.ttl_ms)),
         repeat=Repeat.SAFE,
-        identified=True,
+        needs_id=True,
         request=request,
         wait=wait,
         timeout=timeout,
@@ -159,7 +159,7 @@ class Grant:
 def acquire_call(wants: LockSpec, session_id: int, agent: str, wait: float) -> Call[Grant | LockAnswer]:
     """Returns the Lock call for a lock object. Its result is a Grant, or a LockAnswer if the lock was not granted."""
     message = wants.message(session_id, agent, wait)
-    return Call(methods.LOCK, message, _grant, Repeat.SAFE, identified=True, wait=wait, on_abandon=OnAbandon.CANCEL)
+    return Call(methods.LOCK, message, _grant, Repeat.SAFE, needs_id=True, wait=wait, on_abandon=OnAbandon.CANCEL)
 
 
 def _grant(message: lockd_pb2.LockResponse, sent: float) -> Grant | LockAnswer:
@@ -231,7 +231,7 @@ class LockState(LeaseOwner):
         """Whether the lock was acquired and not yet released. It may have been lost since."""
         return self.lease is not None
 
-    def leave_to_parent(self) -> None:
+    def forget_inherited_hold(self) -> None:
         """Forgets the parent's hold in a forked child, so that the child can acquire the lock itself."""
         self._clear()
 

@@ -59,7 +59,7 @@ class Operation:
             self.attempt_s = min(ATTEMPT_S, max(RENEWAL_ATTEMPT_MIN_S, timeout / 2))
         self.request: RequestId | None = call.request
         self.attempts = call.request.attempts if call.request else 0  # with the current request id
-        self.identified = time  # when the request id was created
+        self.id_created = time  # when the request id was created
         self.ids = 0  # request ids that were rejected as too old
         self.link: Link | None = None  # the link that carries or will carry it
         self.key = 0  # identifies the current attempt; 0 until it is written
@@ -78,9 +78,11 @@ class Operation:
         """The record of this call's failed attempts, with the request id that the caller can use to retry."""
         if self._attempt_log is None:
             self._attempt_log = AttemptLog(self.call.repeat, in_doubt=self.call.request is not None)
-        its = self.request
-        if its is not None and (self.call.request is not None or self.call.on_abandon is not OnAbandon.CANCEL):
-            self._attempt_log.request = RequestId(its.id, its.not_after_ms, its.client, its.sequence, self.attempts)
+        request = self.request
+        if request is not None and (self.call.request is not None or self.call.on_abandon is not OnAbandon.CANCEL):
+            self._attempt_log.request = RequestId(
+                request.id, request.not_after_ms, request.client, request.sequence, self.attempts
+            )
         return self._attempt_log
 
     def write_attempt(
@@ -96,7 +98,7 @@ class Operation:
         if request is not None:
             self.attempts += 1
             if requests is not None and requests.client == request.client:
-                write_id(message, request, *requests.mark())
+                write_id(message, request, *requests.acknowledgements())
             else:
                 write_id(message, request)
             if self.call.method is LOCK:
@@ -133,7 +135,7 @@ class Operation:
         was cut off from the others.
         """
         self.ids += 1
-        is_young = time - self.identified < NOT_AFTER_MS / 1000
+        is_young = time - self.id_created < NOT_AFTER_MS / 1000
         if self.call.request is not None or not is_young or self.ids >= REQUESTS_PER_CALL_MAX:
             return False
         self.forget_request(requests)

@@ -48,11 +48,11 @@ class Recovery(ABC):
 
     def due(self, time: float) -> None:
         """Runs the timers that are due: link and call timeouts, renewals and lease expiries."""
-        self._requests.give_up(time)
+        self._requests.expire(time)
         self.links.refresh(time, may_open=not self.is_paused)
         for link in [link for link in self.links.all if link.due() <= time]:
             if link.ping_key or link.wants_ping:
-                self._give_up(link, link.timeout_failure(link.ping_sent, time), time)
+                self._fail_link(link, link.timeout_failure(link.ping_sent, time), time)
             else:
                 self.links.ask_status(link, time)
         for operation in [operation for operation in self._operations if operation.due() <= time]:
@@ -79,7 +79,7 @@ class Recovery(ABC):
         endpoint = operation.call.endpoint or (link.endpoint if link else "")
         if time < operation.deadline:  # only the attempt has timed out, not the call
             if operation.link is not None:
-                self._give_up(operation.link, operation.timeout_failure(endpoint, time), time)
+                self._fail_link(operation.link, operation.timeout_failure(endpoint, time), time)
             return
         was_sent, link = operation.key != 0, operation.link
         error = operation.attempt_log.failed(operation.timeout_failure(endpoint, time)) if endpoint else None
@@ -91,7 +91,7 @@ class Recovery(ABC):
         """Checks the connection of a call that timed out after it was sent, and drops its link if it seems dead."""
         silence = self.links.unanswered(link, operation.call.endpoint, operation.sent, time)
         if link is not None and silence is not None:
-            self._give_up(link, silence, time)
+            self._fail_link(link, silence, time)
 
     def _failed(self, operation: Operation, failure: Failure, time: float) -> None:
         """Retries or fails a call after a node rejected an attempt, or after the connection of a unary
@@ -130,7 +130,7 @@ class Recovery(ABC):
             self._requeue(self.links.drop(link), failure, time)
         self._retry(operation, time, self.links.route.not_before)
 
-    def _give_up(self, link: Link, failure: Failure, time: float) -> None:
+    def _fail_link(self, link: Link, failure: Failure, time: float) -> None:
         """Drops a failed link, and retries or fails the calls that were on it."""
         was_current = link is self.links.current
         failure = self.links.credentials.classify(failure, link.credentials_version)

@@ -61,7 +61,7 @@ class RequestIds:
         self._below = 1
         self._firsts: list[int] = []  # answered ranges above _below, ascending and not adjacent
         self._lasts: list[int] = []
-        self._doubtful: deque[tuple[float, int]] = deque()
+        self._open_until: deque[tuple[float, int]] = deque()
 
     def new(self, clock_ms: int) -> RequestId:
         """Returns the next request id. `clock_ms` is the last cluster time that the client saw."""
@@ -76,38 +76,38 @@ class RequestIds:
             self._add(sequence)
 
     def _add(self, sequence: int) -> None:
-        at = bisect_left(self._firsts, sequence)
-        before = at - 1
+        index = bisect_left(self._firsts, sequence)
+        before = index - 1
         if before >= 0 and sequence <= self._lasts[before]:
             return
-        if at < len(self._firsts) and self._firsts[at] == sequence:
+        if index < len(self._firsts) and self._firsts[index] == sequence:
             return
         joins_before = before >= 0 and self._lasts[before] == sequence - 1
-        joins_after = at < len(self._firsts) and self._firsts[at] == sequence + 1
+        joins_after = index < len(self._firsts) and self._firsts[index] == sequence + 1
         if joins_before and joins_after:
-            self._lasts[before] = self._lasts[at]
-            del self._firsts[at], self._lasts[at]
+            self._lasts[before] = self._lasts[index]
+            del self._firsts[index], self._lasts[index]
         elif joins_before:
             self._lasts[before] = sequence
         elif joins_after:
-            self._firsts[at] = sequence
+            self._firsts[index] = sequence
         else:
-            self._firsts.insert(at, sequence)
-            self._lasts.insert(at, sequence)
+            self._firsts.insert(index, sequence)
+            self._lasts.insert(index, sequence)
         if self._firsts[0] == self._below:
             self._below = self._lasts[0] + 1
             del self._firsts[0], self._lasts[0]
 
-    def doubtful(self, sequence: int, time: float) -> None:
+    def keep_open(self, sequence: int, time: float) -> None:
         """Keeps a request with an unknown outcome open for GIVE_UP_S, so that its caller can retry it."""
-        self._doubtful.append((time + GIVE_UP_S, sequence))
+        self._open_until.append((time + GIVE_UP_S, sequence))
 
-    def give_up(self, time: float) -> None:
+    def expire(self, time: float) -> None:
         """Marks as answered the requests whose outcome has been unknown for GIVE_UP_S."""
-        while self._doubtful and self._doubtful[0][0] <= time:
-            self.answered(self._doubtful.popleft()[1])
+        while self._open_until and self._open_until[0][0] <= time:
+            self.answered(self._open_until.popleft()[1])
 
-    def mark(self) -> tuple[int, tuple[tuple[int, int], ...]]:
+    def acknowledgements(self) -> tuple[int, tuple[tuple[int, int], ...]]:
         """Returns the sequence number below which all requests are answered, and the lowest answered ranges above it.
 
         Each range includes both of its ends.

@@ -25,7 +25,7 @@ class Driver(Protocol):
     def inside(self) -> AbstractContextManager[Engine]:
         """Returns a context manager that locks and yields the engine. The block must not wait or await."""
 
-    def fire(self, callback: Callable[[], object]) -> None:
+    def schedule_callback(self, callback: Callable[[], object]) -> None:
         """Schedules `callback` to run soon, after the engine has been unlocked."""
 
 
@@ -47,7 +47,7 @@ class LeaseOwner:
         with self.driver.inside():
             self._callbacks += (callback,)
             if self._was_lost:
-                self.driver.fire(callback)
+                self.driver.schedule_callback(callback)
 
     def on_state(self, callback: Callable[[State], object]) -> None:
         with self.driver.inside():
@@ -66,10 +66,10 @@ class LeaseOwner:
         if lease.is_inherited:
             return
         for observer in self._observers:
-            self.driver.fire(partial(observer, state))
+            self.driver.schedule_callback(partial(observer, state))
         if state is State.LOST:
             for callback in self._callbacks:
-                self.driver.fire(callback)
+                self.driver.schedule_callback(callback)
 
 
 class SessionState(LeaseOwner):

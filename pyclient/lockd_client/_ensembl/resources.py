@@ -165,7 +165,7 @@ def locks_of(client_name: str | None, resource_uri: str | None, lock_type: objec
     except InvalidArgument:  # no lock can have an invalid name
         return []
     wanted = {"owner": client_name, "name": resource_uri, "mode": mode}
-    found = [each for each in held if all(value in (None, getattr(each, key)) for key, value in wanted.items())]
+    found = [holder for holder in held if all(value in (None, getattr(holder, key)) for key, value in wanted.items())]
     return (yield from _locks(sorted(found, key=lambda holder: (holder.token, holder.name))))
 
 
@@ -287,7 +287,7 @@ def _created(holder: Holder) -> datetime:
 
 
 def _conflict_message(resource_uri: str, lock_type: str, answer: LockAnswer) -> str:
-    held = [f"{_TYPES[each.mode]} lock {each.token} of {each.owner}" for each in answer.holders]
+    held = [f"{_TYPES[holder.mode]} lock {holder.token} of {holder.owner}" for holder in answer.holders]
     more = [f"{len(held) - SHOWN_MAX} more"] if len(held) > SHOWN_MAX else []
     waiting = [f"{answer.waiters} waiting"] if answer.waiters else []
     delay = ["a lock delay"] if answer.delayed_until_ms else []

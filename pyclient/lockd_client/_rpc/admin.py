@@ -33,22 +33,22 @@ def create_token(
         raise wrong_type("prefixes", "a list", prefixes)
     check_type(request, RequestId, "request")
     chosen = SECRET_PREFIX + secrets.token_urlsafe(SECRET_BYTES) if secret is None else checked_token(secret, "secret")
-    spread = tuple(prefixes)
+    prefix_list = tuple(prefixes)
     message = build(
         lockd_pb2.CreateTokenRequest,
         name=name,
         role=translate.role_message(role),
-        prefixes=spread,
+        prefixes=prefix_list,
         secret_sha256=hashlib.sha256(chosen.encode()).digest(),
     )
     return Call(
         method=methods.CREATE_TOKEN,
         message=message,
         decode=lambda answer, _: NewToken(
-            id=answer.token_id, name=name, role=Role(role), prefixes=spread, secret=chosen
+            id=answer.token_id, name=name, role=Role(role), prefixes=prefix_list, secret=chosen
         ),
         repeat=Repeat.SAFE,
-        identified=True,
+        needs_id=True,
         request=request,
     )
 
@@ -61,7 +61,7 @@ def list_tokens(after: int) -> Call[tuple[list[AccessToken], int]]:
     return Call(
         method=methods.LIST_TOKENS,
         message=lockd_pb2.ListTokensRequest(after=after, limit=PAGE),
-        decode=lambda answer, _: ([translate.access_token(each) for each in answer.tokens], answer.next),
+        decode=lambda answer, _: ([translate.access_token(token) for token in answer.tokens], answer.next),
         repeat=Repeat.READ,
     )
 
@@ -88,9 +88,7 @@ def set_quota(prefix: str, identity: str, holds: int | None, waiters: int | None
     message = build(
         lockd_pb2.SetQuotaRequest, prefix=prefix, identity=identity, holds=holds, waiters=waiters, sessions=sessions
     )
-    return Call(
-        methods.SET_QUOTA, message, lambda answer, _: translate.quota(answer.quota), Repeat.SAFE, identified=True
-    )
+    return Call(methods.SET_QUOTA, message, lambda answer, _: translate.quota(answer.quota), Repeat.SAFE, needs_id=True)
 
 
 def list_quotas() -> Call[tuple[Quota, ...]]:
@@ -104,4 +102,4 @@ def list_quotas() -> Call[tuple[Quota, ...]]:
 
 def remove_quota(prefix: str, identity: str) -> Call[bool]:
     message = build(lockd_pb2.RemoveQuotaRequest, prefix=prefix, identity=identity)
-    return Call(methods.REMOVE_QUOTA, message, lambda answer, _: bool(answer.removed), Repeat.SAFE, identified=True)
+    return Call(methods.REMOVE_QUOTA, message, lambda answer, _: bool(answer.removed), Repeat.SAFE, needs_id=True)

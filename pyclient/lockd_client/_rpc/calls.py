@@ -54,7 +54,7 @@ class Call(Generic[T]):
         message: The request, without the request id and the attempt number, which each attempt adds to a copy.
         decode: Converts the response, given the time at which the answered attempt was sent.
         repeat: When the call may be retried.
-        identified: Whether the call needs a request id.
+        needs_id: Whether the call needs a request id.
         request: The id of an earlier call to reuse.
         wait: How many seconds a Lock call may wait in the queue.
         timeout: How many seconds the call may go unanswered, or None for the client's default.
@@ -67,7 +67,7 @@ class Call(Generic[T]):
     message: Message
     decode: Callable[[Any, float], T]
     repeat: Repeat
-    identified: bool = False
+    needs_id: bool = False
     request: RequestId | None = None
     wait: float = 0.0
     timeout: float | None = None
@@ -89,7 +89,7 @@ Flow = Generator[Call[Any], Any, T]
 """A generator that yields calls, is sent the result of each, and returns a final result. Both transports run flows."""
 
 
-def alone(call: Call[T]) -> Flow[T]:
+def single_call(call: Call[T]) -> Flow[T]:
     """Wraps a single call in a flow."""
     answer: T = yield call
     return answer
@@ -122,7 +122,7 @@ def unlock(
     check_type(request, RequestId, "request")
     message = build(lockd_pb2.UnlockRequest, token=token, name=name, force=force, reason=reason, owner=owner)
     return Call(
-        methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, identified=True, request=request, on_abandon=on_abandon
+        methods.UNLOCK, message, _unlock_answer, Repeat.SAFE, needs_id=True, request=request, on_abandon=on_abandon
     )
 
 
@@ -147,14 +147,14 @@ def open_session(ttl: float | timedelta, owner: str | None) -> Call[translate.Op
         ttl_ms=milliseconds(seconds(ttl, "ttl")),
         owner=default_owner() if owner is None else owner,
     )
-    return Call(methods.OPEN_SESSION, message, translate.opened, Repeat.SAFE, identified=True)
+    return Call(methods.OPEN_SESSION, message, translate.opened, Repeat.SAFE, needs_id=True)
 
 
 def keep_alive(session_id: int, timeout: float | None = None) -> Call[RenewAnswer]:
     return Call(
         method=methods.KEEP_ALIVE,
         message=lockd_pb2.KeepAliveRequest(session_id=session_id),
-        decode=translate.kept_answer,
+        decode=translate.keep_alive_answer,
         repeat=Repeat.SAFE,
         timeout=timeout,
     )

@@ -22,12 +22,12 @@ def explain(name: str) -> Flow[Explanation]:
     is_whole = True
     while todo:
         for holder in todo.popleft().holders:
-            who = (holder.session_id, holder.agent)
-            if not holder.agent or not holder.owner or who in asked:
+            agent = (holder.session_id, holder.agent)
+            if not holder.agent or not holder.owner or agent in asked:
                 continue
             if len(asked) == HOLDERS_MAX:
                 return Explanation(lock=lock, chain=tuple(chain), is_whole=False)
-            asked.add(who)
+            asked.add(agent)
             waits, all_seen = yield from _waits_of(holder)
             is_whole = is_whole and all_seen
             for waiter in waits:
@@ -47,7 +47,9 @@ def _waits_of(holder: Holder) -> Flow[tuple[list[Waiter], bool]]:
             page = yield calls.page("", after, owner=holder.owner, mode=None, waiters=True)
         except PermissionDenied:  # the caller is restricted to some prefixes
             return found, False
-        found += [each for each in page.waiters if (each.session_id, each.agent) == (holder.session_id, holder.agent)]
+        found += [
+            waiter for waiter in page.waiters if (waiter.session_id, waiter.agent) == (holder.session_id, holder.agent)
+        ]
         after = page.next
         if not after:
             return found, True

@@ -99,7 +99,7 @@ def renew_answer(message: lockd_pb2.RenewResponse, sent: float) -> RenewAnswer:
     return RenewAnswer(renewed=renewed, lease_remaining=remaining, deadline=deadline, sent=sent)
 
 
-def kept_answer(message: lockd_pb2.KeepAliveResponse | lockd_pb2.OpenSessionResponse, sent: float) -> RenewAnswer:
+def keep_alive_answer(message: lockd_pb2.KeepAliveResponse | lockd_pb2.OpenSessionResponse, sent: float) -> RenewAnswer:
     remaining = message.lease_remaining_ms / 1000
     return RenewAnswer(renewed=True, lease_remaining=remaining, deadline=deadline_of(sent, remaining), sent=sent)
 
@@ -112,7 +112,7 @@ class Opened:
 
 
 def opened(message: lockd_pb2.OpenSessionResponse, sent: float) -> Opened:
-    return Opened(message.session_id, message.ttl_ms / 1000, kept_answer(message, sent))
+    return Opened(message.session_id, message.ttl_ms / 1000, keep_alive_answer(message, sent))
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +211,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         cluster_id=message.cluster_id,
         restored_from=tuple(message.restored_from),
         problems=tuple(
-            Problem(kind=each.kind, node_id=each.node_id, message=each.message) for each in message.problems
+            Problem(kind=problem.kind, node_id=problem.node_id, message=problem.message) for problem in message.problems
         ),
     )
 

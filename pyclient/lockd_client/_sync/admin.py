@@ -46,8 +46,8 @@ class _Administration:
         found: tuple[AccessToken, ...] = ()
         after = 0
         while True:
-            those, after = self._transport.ask(admin.list_tokens(after))
-            found += tuple(those)
+            page, after = self._transport.ask(admin.list_tokens(after))
+            found += tuple(page)
             if not after:
                 return found
 

@@ -88,7 +88,9 @@ class FifoMutex:
         self._reset()
 
     def _insert(self, ticket: _Ticket) -> None:
-        waiting = (at for at, each in enumerate(self._queue) if each.thread == ticket.thread and not each.is_taken)
+        waiting = (
+            index for index, queued in enumerate(self._queue) if queued.thread == ticket.thread and not queued.is_taken
+        )
         self._queue.insert(next(waiting, len(self._queue)), ticket)
 
     def _is_first(self, ticket: _Ticket) -> bool:

@@ -84,7 +84,7 @@ class Transport(Forkable):
         self._background: threading.Thread | None = None
         self._wakes_at = math.inf
         self._todo: list[Callable[[], object]] = []  # gRPC calls to make outside the mutex
-        self._fired: list[Callable[[], object]] = []
+        self._callbacks_due: list[Callable[[], object]] = []
         self._channels = Channels(self._credentials, self._make_channel)
         self._streams: dict[Link, _Stream] = {}
         self._unary: dict[int, Any] = {}  # calls in flight, or None for one that is starting
@@ -104,11 +104,11 @@ class Transport(Forkable):
         """Makes one call and returns its result. If it is interrupted, `call.on_abandon` decides what happens."""
         with defer_signals:
             try:
-                return self._ask_and_wait(call, call)
+                return self._submit_and_wait(call, call)
             finally:
                 self._pending_calls.pop(call, None)
 
-    def _ask_and_wait(self, call: Call[T], key: object) -> T:
+    def _submit_and_wait(self, call: Call[T], key: object) -> T:
         """Submits a call and blocks until it has a result. The caller must have entered `defer_signals`."""
         answered = self._new_lock()
         answered.acquire()
@@ -142,7 +142,7 @@ class Transport(Forkable):
                 call = next(flow)
                 while True:
                     try:
-                        answer = self._ask_and_wait(call, flow)
+                        answer = self._submit_and_wait(call, flow)
                     except BaseException as error:  # noqa: BLE001  # the flow handles or re-raises it
                         call = flow.throw(error)
                     else:
@@ -181,11 +181,11 @@ class Transport(Forkable):
     def is_idle(self) -> bool:
         """Whether every result has been read by its thread and no callback is pending. The engine must be locked."""
         has_result = any(operation.result is not None for operation in list(self._pending_calls.values()))
-        return not (has_result or self._fired or self._in_callback)
+        return not (has_result or self._callbacks_due or self._in_callback)
 
-    def fire(self, callback: Callable[[], object]) -> None:
+    def schedule_callback(self, callback: Callable[[], object]) -> None:
         """Schedules `callback` in the background thread. The engine must be locked."""
-        self._fired.append(callback)
+        self._callbacks_due.append(callback)
         self._wake()
 
     @contextmanager
@@ -315,20 +315,20 @@ class Transport(Forkable):
             with self._mutex:
                 self._in_callback = False
                 self._sleep()
-                if self._engine.is_closed and not self._fired:
+                if self._engine.is_closed and not self._callbacks_due:
                     return
                 self._engine.due(now())
                 todo = self._take_todo()
-                fired, self._fired = self._fired, []
-                self._in_callback = bool(fired)
+                callbacks, self._callbacks_due = self._callbacks_due, []
+                self._in_callback = bool(callbacks)
             if todo:
                 self._do(todo)
-            for callback in fired:
+            for callback in callbacks:
                 self._run_callback(callback)
 
     def _sleep(self) -> None:
         engine = self._engine
-        while not (self._fired or self._todo or engine.is_closed):
+        while not (self._callbacks_due or self._todo or engine.is_closed):
             self._wakes_at = engine.alarm
             left = engine.alarm - now()
             if left <= 0:

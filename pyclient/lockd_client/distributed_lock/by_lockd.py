@@ -66,10 +66,10 @@ def _probe(client: LockdClient) -> None:
             errors.append((endpoint, error))
         else:
             return
-    for endpoint, each in errors:
-        if why := _refusal(endpoint, each):
+    for endpoint, failure in errors:
+        if why := _refusal(endpoint, failure):
             raise Refused(why)
-    raise Unreachable("; ".join(each.last_error or str(each) for _, each in errors))
+    raise Unreachable("; ".join(failure.last_error or str(failure) for _, failure in errors))
 
 
 def _refusal(endpoint: str, error: LockdError) -> str:

@@ -46,8 +46,8 @@ class Choice:
         self._chosen: Chosen | None = None
 
     def after_fork(self) -> None:
-        for each in self._opened:
-            atexit.unregister(each.server.close)
+        for chosen in self._opened:
+            atexit.unregister(chosen.server.close)
         self._inherited += self._opened
         self._opened = []
         self._reset()
@@ -75,9 +75,9 @@ class Choice:
         with defer_signals, self._choosing:
             opened, self._opened = self._opened, []
             self._updated, self._chosen = None, None
-        for each in opened:
-            atexit.unregister(each.server.close)
-            each.server.close()
+        for chosen in opened:
+            atexit.unregister(chosen.server.close)
+            chosen.server.close()
 
 
 def first_reachable(entries: list[Entry]) -> Chosen:

@@ -47,7 +47,7 @@ class Kind:
 
 def _boolean_fields(client: type) -> frozenset[str]:
     arguments = inspect.signature(client).parameters.values()
-    return frozenset(each.name for each in arguments if isinstance(each.default, bool))
+    return frozenset(item.name for item in arguments if isinstance(item.default, bool))
 
 
 KINDS = {
@@ -117,7 +117,7 @@ def entries_of(given: object, source: str) -> list[Entry]:
         raise BadLockingConfig(f"{source} is not a list of entries, each with a type and a config")
     if not given:
         raise BadLockingConfig(f"{source} has no entries")
-    return [_entry(each, f"{source}, entry {number}") for number, each in enumerate(given, start=1)]
+    return [_entry(item, f"{source}, entry {number}") for number, item in enumerate(given, start=1)]
 
 
 def _entry(given: object, place: str) -> Entry:
@@ -174,8 +174,8 @@ def _text(value: Any) -> str | None:
 
 
 def _texts(value: Any) -> list[str] | None:
-    is_list = isinstance(value, list) and all(isinstance(each, str) for each in value)
-    return [str(each) for each in value] if is_list else None
+    is_list = isinstance(value, list) and all(isinstance(item, str) for item in value)
+    return [str(item) for item in value] if is_list else None
 
 
 _READ: Mapping[str, Callable[[Any], Any]] = {

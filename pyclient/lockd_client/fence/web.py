@@ -68,7 +68,7 @@ def headers(lock: "Lock | AsyncLock") -> dict[str, str]:
 
 def parse(text: str) -> tuple[Fence, ...]:
     """Parse the value of a Lockd-Fence header, or raise BadFence if it is empty or malformed."""
-    elements = [element for each in text.split(",") if (element := each.strip(" \t"))]
+    elements = [element for part in text.split(",") if (element := part.strip(" \t"))]
     if not 1 <= len(elements) <= FENCES_MAX:
         raise BadFence(f"It has {len(elements)} entries; it must have 1 to {FENCES_MAX}.")
     fences = tuple(map(_fence, elements))
