@@ -152,7 +152,7 @@ def test_the_asyncio_client_does_the_same(node: FakeNode, proxy: Proxy) -> None:
         async with AsyncLockdClient(port=proxy.port, timeout=WITHIN_S) as client, asyncio.timeout(2 * WITHIN_S):
             lock = client.lock("a", ttl=6)
             await lock.acquire()
-            events = client.watch()
+            events = client.watch(from_revision=1)
             heard = asyncio.ensure_future(anext(events))
             await async_eventually(lambda: node.calls(lockd_pb2.WatchRequest), WITHIN_S)
             proxy.silence()
