@@ -35,7 +35,7 @@ def refused(kind: str, **config: Any) -> str:
 def test_a_node_that_refuses_is_not_passed_over(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         cacert, endpoints = str(cluster.secured.authority.ca), cluster.endpoints()
-        assert "not known" in refused("lockd", endpoints=endpoints, cacert=cacert, token="t" * 40)
+        assert "unknown access token" in refused("lockd", endpoints=endpoints, cacert=cacert, token="t" * 40)
         assert "the call has no token" in refused("lockd", endpoints=endpoints, cacert=cacert)
         assert "requires TLS, but the entry has no cacert" in refused("lockd", endpoints=endpoints)
         another = str(Authority(tmp_path / "another").ca)
@@ -59,7 +59,7 @@ def test_a_redis_that_speaks_tls_is_not_passed_over(tmp_path: Path) -> None:
     with running(tmp_path, 1, tls="none") as cluster:
         port = int(cluster.endpoints()[0].rpartition(":")[2])
         assert "certificate verify failed" in refused("redis", host=HOST, port=port, ssl=True)
-        assert "speaks TLS, and the entry does not say `ssl: true`" in refused("redis", host=HOST, port=port)
+        assert "requires TLS, but the entry does not set `ssl: true`" in refused("redis", host=HOST, port=port)
 
 
 def test_a_zookeeper_that_refuses_is_not_passed_over() -> None:

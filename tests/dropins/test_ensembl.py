@@ -184,7 +184,7 @@ def test_many_locks_get_their_ids_from_pages_of_the_registry(
         (ANN, "ä" * 257, "read", "resource_uri has 514 bytes"),
         (ANN, 5, "read", "resource_uri must be a string of 1 to 512 bytes, not 5"),
         (ANN, "a\0", "read", "name has the control character U[+]0000"),
-        (ANN, "\ud800", "read", "surrogates not allowed"),
+        (ANN, "\ud800", "read", "resource_uri must be valid UTF-8"),
     ],
 )
 def test_bad_values_are_value_errors_and_change_nothing(
@@ -342,12 +342,18 @@ def test_bad_names_make_nothing(locker: ResourceLocker) -> None:
         ("", "0 characters"),
         ("x" * 65, "65 char"),
         ("a\n", "U[+]000A"),
-        (None, "an id"),
-        (True, "an id"),
+        (None, "an integer id"),
+        (True, "an integer id"),
     ):
         with pytest.raises(ValueError, match=said):
             locker.get_client(odd)
-    for odd, said in (("", "0 bytes"), ("x" * 513, "513 bytes"), ("a\n", "U[+]000A"), (None, "an id"), (1.5, "an id")):
+    for odd, said in (
+        ("", "0 bytes"),
+        ("x" * 513, "513 bytes"),
+        ("a\n", "U[+]000A"),
+        (None, "an integer id"),
+        (1.5, "an integer id"),
+    ):
         with pytest.raises(ValueError, match=said):
             locker.get_resource(odd)
     assert locker.get_clients() == []

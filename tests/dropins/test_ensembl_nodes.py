@@ -50,19 +50,19 @@ def test_a_url_names_nodes_and_options(url: str, options: dict[str, Any]) -> Non
 @pytest.mark.parametrize(
     ("url", "said"),
     [
-        ("lockd://ann:secret@db1", "url has the form lockd://HOST:PORT.*a token is given in a file"),
-        ("lockd://db1/locks", "url has the form"),
-        ("lockd://db1#a", "url has the form"),
+        ("lockd://ann:secret@db1", "url must have the form lockd://HOST:PORT.*the token_file option"),
+        ("lockd://db1/locks", "url must have the form"),
+        ("lockd://db1#a", "url must have the form"),
         (
             "lockd://db1?token=secret",
             "url: token is not an option; the options are token_file, cacert, cert, key and timeout",
         ),
-        ("lockd://db1?timeout=soon", "url: timeout is 'soon'; it is a number of seconds"),
-        ("lockd://db1?timeout=-1", "timeout is -1.0; it is a number of seconds, more than 0"),
-        ("lockd://db1?timeout=1&timeout=2", "url: timeout is there twice"),
+        ("lockd://db1?timeout=soon", "url: timeout must be a number of seconds, not 'soon'"),
+        ("lockd://db1?timeout=-1", "timeout must be more than 0 seconds, not -1.0"),
+        ("lockd://db1?timeout=1&timeout=2", "url: timeout is repeated"),
         ("lockd://db1?cacert=", "url: cacert is empty"),
         ("lockd://db1:x", "port 'x' of 'db1:x' is not a number"),
-        ("http://db1", "url begins with http:// and is of another kind"),
+        ("http://db1", "url begins with http:// and is not a lockd URL"),
     ],
 )
 def test_a_url_that_cannot_be_used_is_a_value_error(url: str, said: str) -> None:

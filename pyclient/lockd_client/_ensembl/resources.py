@@ -261,13 +261,15 @@ def resource_uri_of(what: str, value: object) -> str:
 
 
 def _size(text: str) -> int:
-    return len(text.encode("utf-8", "surrogatepass"))
+    return len(text.encode())
 
 
 def _checked(what: str, text: object, size_of: Callable[[str], int], most: int, unit: str) -> str:
     """Checks the type and length of a name. The node checks for control characters."""
     if not isinstance(text, str):
         raise ValueError(f"{what} must be a string of 1 to {most} {unit}, not {text!r}")
+    if text.encode(errors="replace").decode() != text:
+        raise ValueError(f"{what} must be valid UTF-8")
     if not 1 <= size_of(text) <= most:
         raise ValueError(f"{what} has {size_of(text)} {unit}; it must have 1 to {most}")
     return text
