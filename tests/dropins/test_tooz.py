@@ -362,9 +362,9 @@ def test_options_of_the_url(url: str, client: LockdClient) -> None:
 @pytest.mark.parametrize(
     ("url", "message"),
     [
-        ("lockd://db1?ca_cert=/ca.crt&x=1", "lockd has no option ca_cert, x; known are cacert, cert,"),
-        ("lockd://db1?timeout=soon", "timeout is 'soon'; it is a number of seconds, more than 0"),
-        ("lockd://db1?lock_timeout=0", "lock_timeout is '0'; it is a number of seconds, more than 0"),
+        ("lockd://db1?ca_cert=/ca.crt&x=1", "lockd has no option ca_cert, x; the options are cacert, cert,"),
+        ("lockd://db1?timeout=soon", "timeout must be a positive number of seconds, not 'soon'"),
+        ("lockd://db1?lock_timeout=0", "lock_timeout must be a positive number of seconds, not '0'"),
         ("lockd://me:secret@db1", "lockd:// takes no user and password; use the option token_file, or token"),
         ("lockd://db1?executor=none", "Unknown executor 'none' provided"),
     ],
@@ -406,7 +406,7 @@ def test_breaking_needs_the_admin_role(tmp_path: Path) -> None:
             started(url, b"m2", token_file=pki / "admin.token") as admin,
         ):
             worker.get_lock(b"a").acquire()
-            with pytest.raises(tooz.ToozError, match="this caller may not"):
+            with pytest.raises(tooz.ToozError, match="^Permission denied"):
                 worker.get_lock(b"a").break_()
             assert admin.get_lock(b"a").break_()
 
