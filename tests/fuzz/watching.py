@@ -29,7 +29,7 @@ RECORD_KEEP_S = 310.0
 """How long a node keeps records of requests. Until then, a node that serves many requests grows."""
 
 FAULTS = ("Traceback", "INTERNAL", "a call failed", "a stream failed", "an operation failed", "peer task failed")
-LINES_OF_STRANGERS_MAX = 200
+PLAIN_LINES_MAX = 200
 """How many lines other libraries may write to the log. With more, a client could fill the disk."""
 
 
@@ -216,19 +216,19 @@ class Memory:
 
 
 def check_log(cluster: Cluster, id: int, findings: Findings) -> None:
-    strangers, told = 0, set()
+    plain_lines, reported = 0, set()
     for line in cluster.nodes[id].log_lines():
         text = json.dumps(line)
         is_fault = line.get("level") in ("error", "critical") or any(fault in text for fault in FAULTS)
-        if is_fault and line["event"] not in told:
-            told.add(line["event"])
+        if is_fault and line["event"] not in reported:
+            reported.add(line["event"])
             findings.add(f"node {id} logged {text[:2000]}")
-        strangers += len(line) == 1
-    if strangers > LINES_OF_STRANGERS_MAX:
-        findings.add(f"node {id} logged {strangers} lines that are no JSON, such as {_stranger(cluster, id)}")
+        plain_lines += len(line) == 1
+    if plain_lines > PLAIN_LINES_MAX:
+        findings.add(f"node {id} logged {plain_lines} lines that are no JSON, such as {_first_plain_line(cluster, id)}")
 
 
-def _stranger(cluster: Cluster, id: int) -> str:
+def _first_plain_line(cluster: Cluster, id: int) -> str:
     return next(str(line["event"]) for line in cluster.nodes[id].log_lines() if len(line) == 1)
 
 

@@ -59,45 +59,45 @@ class ReflectionClient:
 
 
 @pytest.fixture(scope="module")
-def stranger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReflectionClient]:
+def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReflectionClient]:
     """Provides a reflection client that is connected to a follower."""
     with running(tmp_path_factory.mktemp("cluster")) as cluster:
         follower = cluster.others(cluster.wait_for_leader())[0]
-        stranger = ReflectionClient(cluster.nodes[follower].endpoint)
-        yield stranger
-        stranger.channel.close()
+        client = ReflectionClient(cluster.nodes[follower].endpoint)
+        yield client
+        client.channel.close()
 
 
 # ---- reflection and health
 
 
-def test_the_services_are_listed(stranger):
-    assert stranger.services() >= SERVICES
-    assert any("reflection" in name for name in stranger.services())
+def test_the_services_are_listed(client):
+    assert client.services() >= SERVICES
+    assert any("reflection" in name for name in client.services())
 
 
-def test_a_lock_is_taken_and_listed(stranger):
-    clock_ms = int(stranger.call("lockd.v1.ClusterService/Status", {}).get("clock_ms", 0))
+def test_a_lock_is_taken_and_listed(client):
+    clock_ms = int(client.call("lockd.v1.ClusterService/Status", {}).get("clock_ms", 0))
     asked = {"name": "by-reflection", "ttl_ms": 60_000, "owner": "a stranger"}
     asked["request"] = {"id": "YW4gaWQ=", "not_after_ms": clock_ms + 240_000}
-    answer = stranger.call("lockd.v1.LockService/Lock", asked)
+    answer = client.call("lockd.v1.LockService/Lock", asked)
     assert (answer["outcome"], answer["acquired"]) == ("GRANTED", True)
-    listed = stranger.call("lockd.v1.LockService/List", {"prefix": "by-"})["holders"]
+    listed = client.call("lockd.v1.LockService/List", {"prefix": "by-"})["holders"]
     assert [(hold["name"], hold["token"], hold["owner"]) for hold in listed] == [
         ("by-reflection", answer["token"], "a stranger")
     ]
-    again = stranger.call("lockd.v1.LockService/Lock", asked)
+    again = client.call("lockd.v1.LockService/Lock", asked)
     assert again["token"] == answer["token"], "the same id is the same request"
-    released = stranger.call("lockd.v1.LockService/Unlock", {"token": answer["token"]})
+    released = client.call("lockd.v1.LockService/Unlock", {"token": answer["token"]})
     assert released["outcome"] == "RELEASED"
 
 
 @pytest.mark.parametrize("service", ["", "lockd.v1.LockService", "lockd.v1.ClusterService", "lockapi.Locking"])
-def test_health_says_serving(stranger, service):
+def test_health_says_serving(client, service):
     """The health status follows the replica in the background, so it changes shortly after the node learns of a
     leader.
     """
-    health: Any = health_pb2_grpc.HealthStub(stranger.channel)
+    health: Any = health_pb2_grpc.HealthStub(client.channel)
     asked = health_pb2.HealthCheckRequest(service=service)
     serving = health_pb2.HealthCheckResponse.SERVING
     eventually(lambda: health.Check(asked, timeout=DEADLINE_S).status == serving, DEADLINE_S)
@@ -106,16 +106,16 @@ def test_health_says_serving(stranger, service):
 # ---- errors
 
 
-def refusal(stranger: ReflectionClient, path: str, request: bytes) -> tuple[grpc.StatusCode, str, dict[str, Any]]:
+def refusal(client: ReflectionClient, path: str, request: bytes) -> tuple[grpc.StatusCode, str, dict[str, Any]]:
     with pytest.raises(grpc.RpcError) as raised:
-        stranger.send(path, request)
+        client.send(path, request)
     error: Any = raised.value
     return error.code(), error.details(), dict(error.trailing_metadata())
 
 
 @pytest.mark.parametrize("path", ["lockd.v1.LockService/Lock", "lockd.v1.LockService/IsLocked", "lockapi.Locking/Lock"])
-def test_a_name_that_is_not_utf8(stranger, path):
-    code, message, trailers = refusal(stranger, path, b"\x0a\x02\xff\xfe")  # field 1, two bytes
+def test_a_name_that_is_not_utf8(client, path):
+    code, message, trailers = refusal(client, path, b"\x0a\x02\xff\xfe")  # field 1, two bytes
     assert code is grpc.StatusCode.INVALID_ARGUMENT
     assert "not valid UTF-8" in message
     assert trailers["lockd-reason"] == "INVALID_ARGUMENT"
@@ -136,11 +136,11 @@ def test_a_name_that_is_not_utf8(stranger, path):
         ),
     ],
 )
-def test_a_refusal_carries_its_details(stranger, path, fields, code, reason, said):
-    lock = stranger.call("lockd.v1.LockService/Lock", {"name": "moves-the-clock", "ttl_ms": 60_000})
+def test_a_refusal_carries_its_details(client, path, fields, code, reason, said):
+    lock = client.call("lockd.v1.LockService/Lock", {"name": "moves-the-clock", "ttl_ms": 60_000})
     assert int(lock["clock_ms"]) > 1
     path = f"lockd.v1.LockService/{path}"
-    found, message, trailers = refusal(stranger, path, stranger.request(path, fields).SerializeToString())
+    found, message, trailers = refusal(client, path, client.request(path, fields).SerializeToString())
     assert found.name == code
     assert said in message
     assert trailers["lockd-reason"] == reason
@@ -167,19 +167,19 @@ def grpcurl_lines() -> list[tuple[str, str]]:
     return calls
 
 
-def test_the_page_names_calls_and_fields_that_there_are(stranger):
+def test_the_page_names_calls_and_fields_that_there_are(client):
     for path, sent in grpcurl_lines():
-        request = message_factory.GetMessageClass(stranger.methods()[path].input_type)()
+        request = message_factory.GetMessageClass(client.methods()[path].input_type)()
         json_format.Parse(sent, request)
 
 
-def test_the_page_has_a_line_for_every_call(stranger):
-    ours = {path for path in stranger.methods() if path.startswith(("lockd.", "lockapi."))}
+def test_the_page_has_a_line_for_every_call(client):
+    ours = {path for path in client.methods() if path.startswith(("lockd.", "lockapi."))}
     assert ours <= {path for path, _ in grpcurl_lines()}
 
 
-def test_the_page_describes_what_there_is(stranger):
+def test_the_page_describes_what_there_is(client):
     text = (ROOT / "docs" / "api.md").read_text()
     for name in re.findall(r"describe (\S+)", text):
-        found = stranger.pool.FindFileContainingSymbol(name)
+        found = client.pool.FindFileContainingSymbol(name)
         assert name.rpartition(".")[2] in {*found.services_by_name, *found.message_types_by_name}
