@@ -3,6 +3,7 @@
 import time
 import warnings
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from hypothesis import HealthCheck, Phase, given, settings
@@ -13,6 +14,10 @@ from hypothesis.errors import HypothesisWarning
 T = TypeVar("T")
 
 EXAMPLES_A_ROUND = 200
+
+
+class _TimeIsUp(BaseException):
+    """Ends a round early, so that Hypothesis stops generating examples. It would take an Exception for a failure."""
 
 
 def weighted(*choices: tuple[int, st.SearchStrategy[T]]) -> st.SearchStrategy[T]:
@@ -30,9 +35,10 @@ def drive(strategy: st.SearchStrategy[T], body: Callable[[T], None], *, seed: in
 
     def run(example: T) -> None:
         nonlocal count
-        if time.monotonic() < until:
-            count += 1
-            body(example)
+        if time.monotonic() >= until:
+            raise _TimeIsUp
+        count += 1
+        body(example)
 
     rounds = 0
     while time.monotonic() < until:
@@ -43,8 +49,8 @@ def drive(strategy: st.SearchStrategy[T], body: Callable[[T], None], *, seed: in
             phases=[Phase.generate],
             suppress_health_check=list(HealthCheck),
         )
-        with warnings.catch_warnings():
-            # Of a strategy over a whole protocol the text is long, and is made where nobody reads it.
+        with warnings.catch_warnings(), suppress(_TimeIsUp):
+            # The repr of a strategy for a whole protocol is huge, but nobody reads it.
             warnings.filterwarnings("ignore", "Generating overly large repr", HypothesisWarning)
             seeded(seed * 1_000_000 + rounds)(quiet(given(strategy)(run)))()
         rounds += 1
