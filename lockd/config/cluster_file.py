@@ -142,22 +142,22 @@ class _Reader(Reader):
         entries = top.get("nodes")
         if not isinstance(entries, list) or not entries:
             raise self.error("nodes", "must be a list of nodes, each with id, host, port and peer_port")
-        timing = Timing(**self.numbers(top, _TIMING_FIELDS))
+        timing = Timing(**self.integers(top, _TIMING_FIELDS))
         derived = {"ttl_min_ms": 2 * timing.election_timeout_max_ms}
         given = top.get("limits")
         limits = self.mapping({} if given is None else given, "limits", _LIMITS_FIELDS)
-        compaction = self.numbers(top, _COMPACTION_FIELDS)
+        compaction = self.integers(top, _COMPACTION_FIELDS)
         return ClusterFile(
             source=self.source,
             nodes=tuple(self.node(entry, index) for index, entry in enumerate(entries)),
             data_dir=self.path(top, "data_dir"),
             peer_secret_file=self.path(top, "peer_secret_file"),
-            peer_secret=self.text(top, "peer_secret", "a secret"),
-            insecure=self.truth(top, "insecure"),
-            http_origins=self.texts(top, "http_origins", "a list of origins, as in [https://console.example.org]"),
+            peer_secret=self.string(top, "peer_secret", "a secret"),
+            insecure=self.boolean(top, "insecure"),
+            http_origins=self.strings(top, "http_origins", "a list of origins, as in [https://console.example.org]"),
             timing=timing,
             compaction=Compaction(**{key.removeprefix("compact_"): value for key, value in compaction.items()}),
-            limits=Limits(**(derived | self.numbers(limits, _LIMITS_FIELDS, "limits."))),
+            limits=Limits(**(derived | self.integers(limits, _LIMITS_FIELDS, "limits."))),
             tls=tls_section(self, top["tls"]) if "tls" in top else None,
             auth=auth_section(self, top["auth"]) if "auth" in top else None,
         )
@@ -165,10 +165,10 @@ class _Reader(Reader):
     def node(self, entry: object, index: int) -> NodeAddress:
         prefix = f"nodes[{index}]"
         node = self.mapping(entry, prefix, _NODE_FIELDS)
-        numbers = self.numbers(node, ("id", "port", "http_port", "peer_port"), f"{prefix}.")
+        numbers = self.integers(node, ("id", "port", "http_port", "peer_port"), f"{prefix}.")
         if "id" not in numbers:
             raise self.error(f"{prefix}.id", "is missing; give each node a unique number, starting from 1")
-        host = self.text(node, "host", "a host name or an address", f"{prefix}.")
+        host = self.string(node, "host", "a host name or an address", f"{prefix}.")
         if host is None:
             raise self.error(
                 f"{prefix}.host", "is missing; give the address at which peers and clients reach this node"
@@ -189,7 +189,7 @@ class _Reader(Reader):
 
     def bind_address(self, node: Mapping[str, object], name: str, port: int, prefix: str) -> tuple[str, int] | None:
         """Reads a bind address, which is HOST:PORT or HOST alone. The port defaults to the advertised `port`."""
-        given = self.text(node, name, "HOST or HOST:PORT", f"{prefix}.")
+        given = self.string(node, name, "HOST or HOST:PORT", f"{prefix}.")
         if given is None:
             return None
         host = given.strip().strip("[]")

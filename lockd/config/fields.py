@@ -28,7 +28,7 @@ class Reader:
                 raise self.error(str(key) if name == "the file" else f"{name}.{key}", f"is not a valid field; {hint}")
         return content
 
-    def numbers(self, content: Mapping[str, object], names: Iterable[str], prefix: str = "") -> dict[str, int]:
+    def integers(self, content: Mapping[str, object], names: Iterable[str], prefix: str = "") -> dict[str, int]:
         """Returns the integer values of those named fields that are present."""
         values: dict[str, int] = {}
         for name in names:
@@ -41,7 +41,7 @@ class Reader:
             values[name] = number
         return values
 
-    def truth(self, content: Mapping[str, object], name: str) -> bool:
+    def boolean(self, content: Mapping[str, object], name: str) -> bool:
         """Returns a boolean field, which defaults to False."""
         value = content.get(name)
         result = False if value is None else truth(value)
@@ -49,7 +49,7 @@ class Reader:
             raise self.error(name, f"must be true or false, not {native(value)!r}")
         return result
 
-    def text(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> str | None:
+    def string(self, content: Mapping[str, object], name: str, expected: str, prefix: str = "") -> str | None:
         """Returns a string field exactly as it is written, even without quotes, so that 0777 keeps its four digits.
 
         `expected` describes a valid value for the error message. A missing field gives None.
@@ -61,7 +61,7 @@ class Reader:
             )  # The value is omitted: it may be a secret.
         return None if value is None else str(value)
 
-    def texts(self, content: Mapping[str, object], name: str, expected: str) -> tuple[str, ...]:
+    def strings(self, content: Mapping[str, object], name: str, expected: str) -> tuple[str, ...]:
         """Returns a field that is a list of strings, or an empty tuple if it is missing."""
         value = content.get(name)
         if value is None:
@@ -72,7 +72,7 @@ class Reader:
 
     def path(self, content: Mapping[str, object], name: str, prefix: str = "") -> str | None:
         """Returns a string field after checking that the operating system would accept it as a path."""
-        value = self.text(content, name, "a path", prefix)
+        value = self.string(content, name, "a path", prefix)
         if value is None:
             return None
         try:

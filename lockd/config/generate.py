@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from lockd.config.cluster_file import parse, read_cluster
-from lockd.config.load import beside, check_certificates, resolve
+from lockd.config.load import check_certificates, resolve, resolve_path
 from lockd.config.secret import new_secret, read_secret
 from lockd.config.security import read_tokens
 from lockd.config.validate import HOST, is_loopback
@@ -128,7 +128,7 @@ class ClusterCertificates:
 
     def _peer_secret_file(self) -> Path | None:
         named = self._cluster.peer_secret_file
-        return None if named is None else beside(self._cluster, named, "peer_secret_file")
+        return None if named is None else resolve_path(self._cluster, named, "peer_secret_file")
 
     def _check_distinct_files(self, peer_secret: Path | None) -> None:
         """Raises ConfigError if two settings name the same file."""

@@ -51,7 +51,7 @@ def load_to_serve(flags: Flags) -> Config:
     config = load(flags, hosts=hosts)
     names = [config.listen_host]
     if len(config.nodes) > 1:
-        names.append(config.peer_place[0])
+        names.append(config.peer_bind_address[0])
     if config.http:
         names.append(config.http[0])
     hosts.require(names, "listen", config.source)
@@ -103,7 +103,7 @@ def examined(
     config = resolve(cluster, flags, os.environ if environ is None else environ, hosts.is_local)
     warnings = config.warnings + _loopback_warnings(config, hosts) + check_certificates(config, cluster.source)
     if cluster.peer_secret_file is not None:
-        warnings += read_secret(beside(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)[1]
+        warnings += read_secret(resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)[1]
     if config.auth is not None:
         warnings += read_tokens(config.auth, cluster.source)[1]
     return config, warnings
@@ -150,7 +150,7 @@ def _loopback_warnings(config: Config, hosts: HostLookups) -> tuple[str, ...]:
     """
     bind_hosts = {"listen": config.listen_host}
     if len(config.nodes) > 1:
-        bind_hosts["peer_listen"] = config.peer_place[0]
+        bind_hosts["peer_listen"] = config.peer_bind_address[0]
     phrases = {field: phrase for field, host in bind_hosts.items() if (phrase := _loopback_of(host, hosts))}
     if not phrases:
         return ()
@@ -226,12 +226,12 @@ def _data_dir(cluster: ClusterFile, flags: Flags, environ: Mapping[str, str], me
     if flags.data_dir is not None:
         return flags.data_dir
     if cluster.data_dir is not None:
-        return beside(cluster, cluster.data_dir, "data_dir") / str(me.id)
+        return resolve_path(cluster, cluster.data_dir, "data_dir") / str(me.id)
     base = _user_dir(environ, "XDG_DATA_HOME", ".local/share", "--data-dir")
     return base / Path(cluster.source).stem / str(me.id) if cluster.source else base / "single"
 
 
-def beside(cluster: ClusterFile, path: str, field: str) -> Path:
+def resolve_path(cluster: ClusterFile, path: str, field: str) -> Path:
     """Resolves a path from the cluster file relative to that file's directory, and expands `~`."""
     try:
         return Path(cluster.source).parent / Path(path).expanduser()
@@ -245,7 +245,7 @@ def _tls(cluster: ClusterFile, me: NodeAddress) -> Tls | None:
         return None
 
     def resolved(path: Path, field: str) -> Path:
-        return beside(cluster, str(path).replace("{id}", str(me.id)), f"tls.{field}")
+        return resolve_path(cluster, str(path).replace("{id}", str(me.id)), f"tls.{field}")
 
     tls = cluster.tls
     return replace(tls, ca=resolved(tls.ca, "ca"), cert=resolved(tls.cert, "cert"), key=resolved(tls.key, "key"))
@@ -256,7 +256,9 @@ def _auth(cluster: ClusterFile) -> Auth | None:
     if cluster.auth is None:
         return None
     tokens = [
-        token if token.file is None else replace(token, file=beside(cluster, str(token.file), f"auth.tokens[{index}]"))
+        token
+        if token.file is None
+        else replace(token, file=resolve_path(cluster, str(token.file), f"auth.tokens[{index}]"))
         for index, token in enumerate(cluster.auth.tokens)
     ]
     return replace(cluster.auth, tokens=tuple(tokens))
@@ -334,5 +336,5 @@ def _peer_secret(cluster: ClusterFile, config: Config, environ: Mapping[str, str
     if cluster.peer_secret is not None:
         return checked_secret(cluster.peer_secret.encode(), "peer_secret", cluster.source), ()
     if cluster.peer_secret_file is not None:
-        return read_secret(beside(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)
+        return read_secret(resolve_path(cluster, cluster.peer_secret_file, "peer_secret_file"), cluster.source)
     return users_secret(_user_dir(environ, "XDG_STATE_HOME", ".local/state", "peer_secret_file")), ()

@@ -105,7 +105,7 @@ def _token(reader: Reader, entry: object, field: str) -> DeclaredToken:
 
 def _grant(reader: Reader, entry: object, field: str, known: tuple[str, ...]) -> dict[str, Any]:
     grant = reader.mapping(entry, field, known)
-    name = reader.text(grant, "name", NAME_IS, f"{field}.")
+    name = reader.string(grant, "name", NAME_IS, f"{field}.")
     if name is None:
         raise reader.error(f"{field}.name", f"is missing; it must be {NAME_IS}")
     if not NAME.fullmatch(name):

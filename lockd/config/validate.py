@@ -76,8 +76,8 @@ def exposed(config: Config) -> tuple[str, ...]:
         addresses.append(address(*config.http))
     if len(config.nodes) > 1 and config.tls is None:
         addresses += [node.peer_endpoint for node in config.nodes if not is_loopback(node.host)]
-        if is_loopback(config.me.host) and not is_loopback(config.peer_place[0]):
-            addresses.append(address(*config.peer_place))
+        if is_loopback(config.me.host) and not is_loopback(config.peer_bind_address[0]):
+            addresses.append(address(*config.peer_bind_address))
     return tuple(addresses)
 
 
@@ -110,7 +110,7 @@ def _check_nodes(config: Config, source: str) -> None:
 def _check_listen(config: Config) -> None:
     _check_address("--listen", (config.listen_host, config.listen_port), "")
     me = config.me
-    for kind, port in (("http_port", me.http_port), ("peer_port", config.peer_place[1])):
+    for kind, port in (("http_port", me.http_port), ("peer_port", config.peer_bind_address[1])):
         if port == config.listen_port:
             raise ConfigError("--listen", f"{port} is already the {kind} of node {me.id}")
 

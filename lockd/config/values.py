@@ -230,6 +230,6 @@ class Config:
     """The path of cluster.yml, or an empty string if there is none."""
 
     @property
-    def peer_place(self) -> tuple[str, int]:
+    def peer_bind_address(self) -> tuple[str, int]:
         """The host and port that this node binds to for its peers."""
         return self.peer_listen or (self.me.host, self.me.peer_port)

@@ -21,13 +21,13 @@ import structlog
 from lockd.access.authorization import Authority
 from lockd.clock import Clock, SystemClock
 from lockd.config import Auth, Config, ConfigError, NodeAddress, address
-from lockd.daemon.reload import Renewal, judged
+from lockd.daemon.reload import Reloader, judged
 from lockd.daemon.services import Services
-from lockd.daemon.systemd import Supervisor
+from lockd.daemon.systemd import SystemdNotifier
 from lockd.fd_limit import connection_limits
 from lockd.gateway.listener import Door
 from lockd.listeners import CannotListen, Listeners
-from lockd.metrics.leaderless import Leaderless
+from lockd.metrics.leaderless import LeaderlessWarning
 from lockd.persistence.errors import StoreCorrupt, StoreError
 from lockd.persistence.leveldb import LevelStore
 from lockd.persistence.memory import MemoryShelf, MemoryStore
@@ -113,7 +113,7 @@ async def _serve(config: Config, reload: Callable[[], Config]) -> None:
                 gc.freeze()  # The collector need never visit the state that was loaded from disk.
                 gc.set_threshold(*COLLECTOR_THRESHOLDS)
                 gc.enable()
-                node.heed_signals()
+                node.install_signal_handlers()
                 await node.run()
                 return
         except RolledBack as error:
@@ -151,7 +151,7 @@ class Node:
         """
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1
-        self._reloader = Renewal(config, self._renew_certificates, self._apply_auth)
+        self._reloader = Reloader(config, self._renew_certificates, self._apply_auth)
         self._policy = Authority(config.auth, lambda: self.replica.state)
         rng = random.Random()
         self._link = TcpLink(
@@ -180,7 +180,7 @@ class Node:
         self._tls = _server_tls(config, self._reloader.material)
         guests = self._tls.guests if self._tls else None
         self.services = Services(config, self.replica, self._policy, self._is_node, self._reloader.expires, guests)
-        self._systemd = Supervisor(os.environ, self.services.health.live, self.services.health.ready)
+        self._systemd = SystemdNotifier(os.environ, self.services.health.live, self.services.health.ready)
         self._reconnecting: asyncio.Task[None] | None = None
         connections = connection_limits(config.limits.connections_max, serves_http=config.http is not None)
         http = Door(
@@ -219,7 +219,7 @@ class Node:
         """Whether stop() has been called."""
         return self._stop.is_set()
 
-    def heed_signals(self) -> None:
+    def install_signal_handlers(self) -> None:
         """Makes SIGTERM and SIGINT stop the node, and SIGHUP reload it. This must be called in the main thread."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -273,7 +273,7 @@ class Node:
             node=config.me.id,
             clients=address(config.listen_host, config.listen_port),
             http=address(config.http[0], self.http_port) if config.http and self.http_port else None,
-            peers=address(*config.peer_place) if self._has_peers else None,
+            peers=address(*config.peer_bind_address) if self._has_peers else None,
             data_dir=str(config.data_dir) if config.data_dir else None,
             tls=config.tls is not None,
             client_certificates=config.tls.client_certificates if config.tls else None,
@@ -322,13 +322,13 @@ class Node:
         """Applies a changed list of nodes, or changed addresses, from cluster.yml."""
         self._nodes = nodes
         self._link.meet({node.id: (node.host, node.peer_port) for node in nodes})
-        self.services.meet(nodes)
+        self.services.update_addresses(nodes)
         self.replica.members.read(frozenset(node.id for node in nodes))
         log.info("node list reloaded", nodes=[node.id for node in nodes])
 
     def _apply_auth(self, auth: Auth) -> None:
         self._policy.declare(auth)
-        self.services.end_unknown()
+        self.services.end_revoked()
 
     def _renew_certificates(self, material: Material) -> None:
         """Switches all ports to new certificates. If they are unusable, raises CertificateError and changes nothing."""
@@ -347,7 +347,7 @@ class Node:
         async def pace() -> None:
             await asyncio.sleep(HEALTH_INTERVAL_S if next(reconnected) % RECONNECT_BATCH == 0 else 0)
 
-        await self.services.move(pace)
+        await self.services.reconnect_clients(pace)
 
     async def _monitor(self) -> None:
         """Runs the node's periodic tasks: it updates the health status, reloads changed files and logs leader
@@ -357,19 +357,19 @@ class Node:
         logged_leader: int | None = None
         serving = False
         remind_at = poll_at = loop.time() + POLL_INTERVAL_S
-        leaderless = Leaderless(self.replica, self._config.timing.election_timeout_max_ms, loop.time())
+        leaderless = LeaderlessWarning(self.replica, self._config.timing.election_timeout_max_ms, loop.time())
         while True:
             replica = self.replica
             if serving != replica.reaches_leader:
                 serving = not serving
                 self.listeners.health.tell(serving=serving)
             self._end_revoked_streams()
-            self._systemd.look(loop.time())
+            self._systemd.poll(loop.time())
             if loop.time() >= poll_at:
                 poll_at = loop.time() + POLL_INTERVAL_S
-                self._reloader.look()
-                self.services.disk.look()
-                leaderless.look(loop.time(), votes=replica.has_joined)
+                self._reloader.poll()
+                self.services.disk.poll()
+                leaderless.poll(loop.time(), votes=replica.has_joined)
                 if self._tls:
                     self._tls.guests.look()
             leader = replica.engine.leader if serving else None
@@ -399,14 +399,14 @@ class Node:
         revoked = state.scalars.last_credential - len(state.credentials)
         if revoked != self._revoked:
             self._revoked = revoked
-            self.services.end_unknown()
+            self.services.end_revoked()
 
     # -- stop
 
     async def _drain(self) -> None:
         log.info("stopping")
         self._systemd.stopping()
-        self.services.end()
+        self.services.begin_shutdown()
         self.listeners.health.tell(serving=False)
         deadline = asyncio.get_running_loop().time() + DRAIN_S
         while asyncio.get_running_loop().time() < deadline:

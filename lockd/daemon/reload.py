@@ -12,7 +12,7 @@ import structlog
 
 from lockd.config import Auth, Config, ConfigError, reread_tokens
 from lockd.pki.checks import CertificateError
-from lockd.pki.files import Material, Watched, read, standing
+from lockd.pki.files import Material, Watched, client_validity, read
 from lockd.server.client_certs import Standing
 
 log = structlog.get_logger("lockd")
@@ -26,11 +26,11 @@ def _now() -> datetime:
 
 def judged(ca: bytes, certificate: bytes) -> Standing:
     """Returns when a client certificate expires, and whether one of the CAs in `ca` issued it. Both are in PEM."""
-    expires, is_issued = standing(ca, certificate)
+    expires, is_issued = client_validity(ca, certificate)
     return Standing(expires.timestamp(), is_issued)
 
 
-class Renewal:
+class Reloader:
     """Watches the certificate and token files and applies their changes. Invalid files are ignored until they are
     fixed.
     """
@@ -63,7 +63,7 @@ class Renewal:
         """Returns when the certificate in use expires, or None without TLS."""
         return self.material.expires if self.material else None
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Reloads the files that have changed. This costs one stat() per file."""
         self._remind()
         if self._certificates.have_changed():

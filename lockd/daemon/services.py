@@ -21,9 +21,9 @@ from lockd.machine.outcomes import Event
 from lockd.metrics import spans
 from lockd.metrics.calls import Calls
 from lockd.metrics.disk import Disk
-from lockd.metrics.health import Health
-from lockd.metrics.locks import Locks
-from lockd.metrics.prometheus import Monitor, Sources
+from lockd.metrics.health import NodeHealth
+from lockd.metrics.locks import LockMetrics
+from lockd.metrics.prometheus import Exporter, Sources
 from lockd.metrics.writes import Writes
 from lockd.raft.event_buffer import Write
 from lockd.raft.replica import Replica
@@ -68,13 +68,13 @@ class Services:
         limits = config.limits
         self.admission = Admission(replica, limits, authority)
         self.feed = Feed(replica.state.scalars.revision, limits.events_kept_max, limits.watchers_max)
-        calls = self._calls = Calls(spans.wanted())
-        self._locks, self._writes = Locks(), Writes()
+        calls = self._calls = Calls(spans.if_configured())
+        self._locks, self._writes = LockMetrics(), Writes()
         replica.news.publish, replica.news.count = self._publish, self._record_writes
         refusals, room = Refusals(), Room(Unsent(limits.unsent_bytes_max))
         self._addresses: dict[int, str] = {}
         self._web_addresses: dict[int, str] = {}
-        self.meet(config.nodes)
+        self.update_addresses(config.nodes)
         self.disk = Disk(config.data_dir)
         cluster = ClusterService(
             replica,
@@ -110,8 +110,8 @@ class Services:
             _LOCKAPI["Locking"]: (Locking(self.admission),),
         }
         authentication = Authentication(authority, Freshness(replica.calls.pass_barrier).catch_up, is_node)
-        self.health = Health(self.admission, expires)
-        monitor = Monitor(
+        self.health = NodeHealth(self.admission, expires)
+        monitor = Exporter(
             Sources(
                 replica=replica,
                 writes=self._writes,
@@ -143,13 +143,13 @@ class Services:
     def _publish(self, events: Sequence[Event], revision: int) -> None:
         """Passes the lock events of one log entry to the watchers and the metrics."""
         self.feed.publish(events, revision)
-        self._locks.note(events)
+        self._locks.record(events)
 
     def _record_writes(self, writes: Sequence[Write]) -> None:
-        self._writes.note(writes)
-        self._calls.work_in()
+        self._writes.record(writes)
+        self._calls.flush()
 
-    def meet(self, nodes: Iterable[NodeAddress]) -> None:
+    def update_addresses(self, nodes: Iterable[NodeAddress]) -> None:
         """Records the gRPC and HTTP addresses at which these members serve clients."""
         for node in nodes:
             self._addresses[node.id] = node.endpoint
@@ -159,17 +159,17 @@ class Services:
         """Applies the host names and http_origins of a reloaded configuration to HTTP requests."""
         self.web.allow(_host_names(config), config.http_origins)
 
-    def end_unknown(self) -> None:
+    def end_revoked(self) -> None:
         """Ends the streams and watches whose access tokens are no longer valid."""
         self.streams.end_unknown()
         self.watches.end_unknown()
 
-    async def move(self, pace: Pace) -> None:
+    async def reconnect_clients(self, pace: Pace) -> None:
         """Asks all streams and watches to reconnect, and awaits `pace` after each."""
         await self.streams.move(pace)
         await self.watches.move(pace)
 
-    def end(self) -> None:
+    def begin_shutdown(self) -> None:
         """Begins shutdown by refusing new calls and ending the streams. Calls in flight are still answered."""
         self.admission.is_stopping = True
         self.streams.end()

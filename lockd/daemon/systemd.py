@@ -9,13 +9,13 @@ import os
 import socket
 from collections.abc import Callable, Mapping
 
-from lockd.metrics.health import Checks, all_hold
+from lockd.metrics.health import Checks, all_pass
 
 PINGS_PER_TIMEOUT = 3
 """The number of keep-alive pings that are sent within one watchdog timeout."""
 
 
-class Supervisor:
+class SystemdNotifier:
     """Sends systemd notifications based on the node's liveness and readiness checks."""
 
     def __init__(self, environment: Mapping[str, str], live: Callable[[], Checks], ready: Callable[[], Checks]) -> None:
@@ -26,14 +26,14 @@ class Supervisor:
         self._pinged_at = float("-inf")
         self._status, self._is_ready = "", False
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Sends the notifications that are due. `now` is monotonic time, in seconds.
 
         Call this regularly from the event loop, so that the watchdog fires if the loop hangs.
         """
         if not self._socket_path:
             return
-        if self._ping_interval_s and now - self._pinged_at >= self._ping_interval_s and all_hold(self._live()):
+        if self._ping_interval_s and now - self._pinged_at >= self._ping_interval_s and all_pass(self._live()):
             self._pinged_at = now
             self._notify("WATCHDOG=1")
         failures = [f"{name}: {message}" for name, message in self._ready().items() if message]

@@ -9,21 +9,21 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Match, Route
 
 from lockd.gateway import problems
-from lockd.gateway.browser_guard import Guard
-from lockd.gateway.calls import Call, Edge
+from lockd.gateway.browser_guard import BrowserGuard
+from lockd.gateway.calls import Edge, UnaryEndpoint
 from lockd.gateway.problems import Problem
 from lockd.gateway.requests import REST
 from lockd.gateway.routes import Route as ApiRoute
-from lockd.gateway.sse import Watch
+from lockd.gateway.sse import StreamEndpoint
 
 
 def site(
     routes: Iterable[BaseRoute], hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool, origins_in: str
-) -> Guard:
+) -> BrowserGuard:
     """Returns an application that serves the routes behind a BrowserGuard, which takes the other arguments."""
     app = Starlette(routes=list(routes), exception_handlers={HTTPException: _not_routed})
     app.router.redirect_slashes = False  # a slash at the end may be part of a lock's name
-    return Guard(app, hosts, origins, asks_for_tokens=asks_for_tokens, origins_in=origins_in)
+    return BrowserGuard(app, hosts, origins, asks_for_tokens=asks_for_tokens, origins_in=origins_in)
 
 
 def calls(table: Iterable[ApiRoute], context: Edge) -> list[BaseRoute]:
@@ -32,9 +32,9 @@ def calls(table: Iterable[ApiRoute], context: Edge) -> list[BaseRoute]:
     for route in table:
         # Only a name may contain slashes. Other fields match one segment, so that a path may go on after them.
         rest = f"{{rest:{REST}}}" if route.field == "name" else "/".join(f"{{{field}}}" for field in route.fields)
-        path = f"{route.path}/{rest}{route.then}" if route.field else route.path
+        path = f"{route.path}/{rest}{route.suffix}" if route.field else route.path
         method, _ = context.method(route.service, route.call)
-        endpoint = Watch(route, context) if method.server_streaming else Call(route, context)
+        endpoint = StreamEndpoint(route, context) if method.server_streaming else UnaryEndpoint(route, context)
         routes.append(Route(path, endpoint, methods=[route.verb]))
     return routes
 
@@ -46,8 +46,8 @@ def _not_routed(request: Request, error: Exception) -> Response:
     """
     assert isinstance(error, HTTPException)
     if error.status_code == 404:
-        return problems.of(Problem(404, "no such path"))
+        return problems.to_response(Problem(404, "no such path"))
     at_path = [route for route in request.app.routes if route.matches(request.scope)[0] is not Match.NONE]
     methods = {method for route in at_path for method in getattr(route, "methods", None) or ()}
     allowed = {"allow": ", ".join(sorted(methods))}
-    return problems.of(Problem(error.status_code, "method not allowed for this path", headers=allowed))
+    return problems.to_response(Problem(error.status_code, "method not allowed for this path", headers=allowed))

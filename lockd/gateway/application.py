@@ -4,14 +4,14 @@ from collections.abc import Iterable
 
 from lockd.gateway import compat, console, monitoring
 from lockd.gateway.app_factory import calls, site
-from lockd.gateway.browser_guard import Guard
+from lockd.gateway.browser_guard import BrowserGuard
 from lockd.gateway.calls import Edge
 from lockd.gateway.openapi import lockd_v1
 from lockd.gateway.openapi import routes as openapi
 from lockd.gateway.routes import ROUTES
 
 
-def application(context: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> Guard:
+def application(context: Edge, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool) -> BrowserGuard:
     """Returns the node's HTTP application. See BrowserGuard for the arguments after `context`."""
     routes = [
         *calls(ROUTES, context),

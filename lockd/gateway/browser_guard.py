@@ -42,7 +42,7 @@ PROBES = ("/livez", "/readyz")
 """
 
 
-class Guard:
+class BrowserGuard:
     """Wraps an ASGI application to check the Host and Origin of requests, and to answer CORS preflights."""
 
     def __init__(
@@ -93,7 +93,7 @@ class Guard:
             if scope["path"] not in PROBES:
                 self._check(scope, headers, origin, is_listed=is_listed)
         except Problem as problem:
-            await problems.of(problem)(scope, receive, send_with_headers)
+            await problems.to_response(problem)(scope, receive, send_with_headers)
             return
         await self._app(scope, receive, send_with_headers)
 

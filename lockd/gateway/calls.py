@@ -21,7 +21,7 @@ from lockd.access.errors import FULL, Reason, Refused
 from lockd.access.limits.per_caller import Room
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.problems import Problem
-from lockd.gateway.requests import CallerGone
+from lockd.gateway.requests import ClientDisconnected
 from lockd.gateway.routes import Route
 from lockd.metrics.calls import HTTP, Calls, label
 from lockd.metrics.health import Checks
@@ -39,22 +39,22 @@ Services = Mapping[ServiceDescriptor, tuple[object, ...]]
 message and a Caller.
 """
 
-Shown = Callable[[Refused | Problem], Response]
+ErrorRenderer = Callable[[Refused | Problem], Response]
 """A function that turns an error into an HTTP response."""
 
 
-class Checkup(Protocol):
+class HealthChecks(Protocol):
     """Provides the named checks behind the liveness and readiness probes."""
 
     def live(self) -> Checks: ...
     def ready(self) -> Checks: ...
 
 
-class Monitored(Protocol):
+class MetricsSource(Protocol):
     """Provides the metrics and the health checks of a process."""
 
     @property
-    def health(self) -> Checkup: ...
+    def health(self) -> HealthChecks: ...
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
         """Returns the metrics that this caller may see, and their media type.
@@ -75,7 +75,7 @@ class Edge:
     message_bytes: int
     """The largest request body that is accepted, in bytes."""
     calls: Calls = field(default_factory=Calls)
-    monitor: Monitored | None = None
+    exporter: MetricsSource | None = None
     """The source of /metrics and the health probes. If it is None, those paths are not served."""
 
     def method(self, service: str, call: str) -> tuple[MethodDescriptor, Any]:
@@ -104,7 +104,7 @@ class Edge:
             await self.room.turns.take(caller.key)
             return counted.answer(await implementation(message, caller))
 
-    async def answer(self, response: Response, caller: Caller, scope: Scope, receive: Receive, send: Send) -> None:
+    async def respond(self, response: Response, caller: Caller, scope: Scope, receive: Receive, send: Send) -> None:
         """Sends a response. Its size counts against the caller's send buffer limit until it has been sent."""
         size = len(response.body)
         self.room.turns.charge(size)
@@ -120,28 +120,33 @@ class Edge:
         scope: Scope,
         receive: Receive,
         send: Send,
-        render_error: Shown = problems.of,
+        render_error: ErrorRenderer = problems.to_response,
     ) -> None:
         """Authenticates a request, runs `handler`, and sends its response or an error.
 
         The handler may raise Refused, Problem or ClientDisconnected.
         """
-        with suppress(CallerGone), self.calls.caused_by(Headers(scope=scope).items):
+        with suppress(ClientDisconnected), self.calls.caused_by(Headers(scope=scope).items):
             try:
                 with self.calls.refusals(HTTP):
                     caller = await self.caller(scope)
                 response = await handler(caller)
             except (Refused, Problem) as error:
-                await self.refuse(error, scope, receive, send, render_error)
-            except CallerGone:
+                await self.respond_with_error(error, scope, receive, send, render_error)
+            except ClientDisconnected:
                 raise
             except Exception as error:  # noqa: BLE001  # It is logged, and the caller gets a 500.
-                await self.refuse(_internal_error(error, scope["path"]), scope, receive, send, render_error)
+                await self.respond_with_error(_internal_error(error, scope["path"]), scope, receive, send, render_error)
             else:
-                await self.answer(response, caller, scope, receive, send)
+                await self.respond(response, caller, scope, receive, send)
 
-    async def refuse(
-        self, error: Refused | Problem, scope: Scope, receive: Receive, send: Send, render_error: Shown = problems.of
+    async def respond_with_error(
+        self,
+        error: Refused | Problem,
+        scope: Scope,
+        receive: Receive,
+        send: Send,
+        render_error: ErrorRenderer = problems.to_response,
     ) -> None:
         """Sends an error response, and records a refusal in the audit log."""
         if isinstance(error, Refused):
@@ -158,7 +163,7 @@ def _internal_error(error: Exception, path: str) -> Refused:
     return Refused(Reason.INTERNAL)
 
 
-class Call:
+class UnaryEndpoint:
     """An ASGI application that serves one unary RPC as JSON."""
 
     def __init__(self, route: Route, context: Edge) -> None:
@@ -191,7 +196,7 @@ def fields_of_path(scope: Scope, route: Route) -> dict[str, str]:
     """Returns the request fields that the route takes from the URL path. Raises Refused or Problem for a bad path."""
     if not route.field:
         return {}
-    values = requests.parts_of_path(scope, route.path, route.then, len(route.fields))
+    values = requests.parts_of_path(scope, route.path, route.suffix, len(route.fields))
     return dict(zip(route.fields, values, strict=True))
 
 

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 import structlog
 from starlette.types import ASGIApp
 
-from lockd.gateway.web_server import Listener
+from lockd.gateway.web_server import WebServer
 from lockd.private_files import load_chain
 
 log = structlog.get_logger("lockd")
@@ -24,7 +24,7 @@ class Pem(Protocol):
     def key(self) -> bytes: ...
 
 
-class Certificates:
+class ReloadableTls:
     """Provides an SSL context whose certificates can be replaced while the server runs."""
 
     def __init__(self, material: Pem, *, asks_clients: bool) -> None:
@@ -73,9 +73,9 @@ class Door:
         """
         self._app, self.address, self._is_optional = app, address, is_optional
         self._connections_max = connections_max
-        self._certificates = Certificates(material, asks_clients=asks_clients) if material else None
+        self._certificates = ReloadableTls(material, asks_clients=asks_clients) if material else None
         self._ca = material.ca if material else b""
-        self._server: Listener | None = None
+        self._server: WebServer | None = None
         self.port = 0
         """The port in use, or 0 while the listener is not open."""
 
@@ -96,7 +96,7 @@ class Door:
             )
             return
         tls = self._certificates.context if self._certificates else None
-        self._server = Listener(self._app, sock, tls, self._connections_max)
+        self._server = WebServer(self._app, sock, tls, self._connections_max)
         self._server.start()
         self.port = sock.getsockname()[1]
 

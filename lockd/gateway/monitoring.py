@@ -11,7 +11,7 @@ from starlette.types import Receive, Scope, Send
 from lockd.access.caller import Caller
 from lockd.gateway.browser_guard import PROBES
 from lockd.gateway.calls import Edge
-from lockd.metrics.health import Checks, all_hold
+from lockd.metrics.health import Checks, all_pass
 
 RenderMetrics = Callable[[str, str], tuple[bytes, str]]
 """A function that takes an Accept header and a credential, and returns the metrics and their media type. It may raise
@@ -20,7 +20,7 @@ Refused.
 
 
 def routes(context: Edge) -> list[BaseRoute]:
-    monitor = context.monitor
+    monitor = context.exporter
     if monitor is None:
         return []
     probes = dict(zip(PROBES, (monitor.health.live, monitor.health.ready), strict=True))
@@ -56,7 +56,7 @@ class Probe:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         checks = self._checks()
-        is_healthy = all_hold(checks)
+        is_healthy = all_pass(checks)
         report = {
             "status": "ok" if is_healthy else "failed",
             "checks": {name: failure or "ok" for name, failure in checks.items()},

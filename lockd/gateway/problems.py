@@ -52,7 +52,7 @@ class Problem(Exception):
         self.status, self.title, self.detail, self.headers = status, title, detail, headers
 
 
-def of(error: Refused | Problem) -> Response:
+def to_response(error: Refused | Problem) -> Response:
     """Returns the problem+json response for an error."""
     if isinstance(error, Problem):
         return _response(error.status, error.title, error.detail, headers=error.headers)

@@ -37,7 +37,7 @@ class _Rest(Convertor[str]):
 register_url_convertor(REST, _Rest())
 
 
-class CallerGone(Exception):
+class ClientDisconnected(Exception):
     """The client closed the connection, so no response can be sent."""
 
 
@@ -49,7 +49,7 @@ async def body(receive: Receive, bytes_max: int) -> bytes:
             while True:
                 message = await receive()
                 if message["type"] == "http.disconnect":
-                    raise CallerGone
+                    raise ClientDisconnected
                 parts += message.get("body", b"")
                 if len(parts) > bytes_max:
                     raise Problem(413, "the body is too large", f"message_bytes: the limit is {bytes_max}")
@@ -111,7 +111,7 @@ async def while_there(work: Awaitable[T], receive: Receive) -> T:
         await asyncio.wait((task, disconnect), return_when=asyncio.FIRST_COMPLETED)
         if task.done():
             return task.result()
-        raise CallerGone
+        raise ClientDisconnected
     finally:
         for future in (task, disconnect):
             future.cancel()

@@ -12,7 +12,7 @@ class Route(NamedTuple):
     call: str
     field: str = ""
     """The request field whose value follows `path` after a slash. `process/id` names two such fields."""
-    then: str = ""
+    suffix: str = ""
     """The part of the path that follows the field, such as `/retry`."""
     errors: tuple[int, ...] = ()
     """The error statuses of this route, in addition to those that any request can get."""
@@ -23,7 +23,7 @@ class Route(NamedTuple):
     def template(self) -> str:
         """The path in OpenAPI's notation, such as `/v1/locks/{name}`."""
         placeholders = "/".join(f"{{{field}}}" for field in self.fields)
-        return f"{self.path}/{placeholders}{self.then}" if placeholders else self.path
+        return f"{self.path}/{placeholders}{self.suffix}" if placeholders else self.path
 
     @property
     def fields(self) -> tuple[str, ...]:

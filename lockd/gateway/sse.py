@@ -19,7 +19,7 @@ from lockd.access.errors import Reason, Refused
 from lockd.gateway import messages, problems, requests
 from lockd.gateway.calls import Edge, fields_of_path, query
 from lockd.gateway.problems import Problem
-from lockd.gateway.requests import CallerGone
+from lockd.gateway.requests import ClientDisconnected
 from lockd.gateway.routes import Route
 from lockd.metrics.calls import label
 
@@ -37,7 +37,7 @@ _HEADERS = [
 ]
 
 
-class Watch:
+class StreamEndpoint:
     """An ASGI application that serves one server-streaming RPC as server-sent events."""
 
     def __init__(self, route: Route, context: Edge) -> None:
@@ -46,7 +46,7 @@ class Watch:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         events = _EventStream(send, self._method.output_type)
-        with suppress(CallerGone, TimeoutError):
+        with suppress(ClientDisconnected, TimeoutError):
             try:
                 caller = await self._context.caller(scope)
                 await requests.body(receive, 0)
@@ -54,7 +54,7 @@ class Watch:
                 keep_alive = asyncio.ensure_future(events.keep_alive())
                 name = label(self._method.containing_service, self._method.name)
                 try:
-                    with self._context.calls.one(name, CallerGone, TimeoutError):
+                    with self._context.calls.one(name, ClientDisconnected, TimeoutError):
                         await requests.while_there(self._implementation(message, caller, events.send_message), receive)
                 finally:
                     keep_alive.cancel()
@@ -63,7 +63,7 @@ class Watch:
                 if events.has_started:
                     await events.fail(error)
                 else:
-                    await self._context.refuse(error, scope, receive, send)
+                    await self._context.respond_with_error(error, scope, receive, send)
 
     def _message(self, scope: Scope) -> Message:
         """Builds the request message from the query, the path and Last-Event-ID. Raises Refused or Problem for bad
@@ -103,7 +103,7 @@ class _EventStream:
         """Ends the stream with a `problem` event. It has no ID, so a client that reconnects resumes after the last
         message.
         """
-        problem = json.loads(bytes(problems.of(error).body))
+        problem = json.loads(bytes(problems.to_response(error).body))
         await self._write(f"event: problem\ndata: {json.dumps(problem)}\n\n")
         await self.close()
 

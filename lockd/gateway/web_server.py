@@ -38,7 +38,7 @@ DRAIN_S = 2
 """At shutdown, requests in progress get this many seconds to finish."""
 
 
-class Listener:
+class WebServer:
     """Serves an ASGI application on a socket until stop() is called."""
 
     def __init__(self, app: ASGIApp, sock: socket.socket, tls: ssl.SSLContext | None, connections_max: int) -> None:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from google.protobuf.descriptor import ServiceDescriptor
 
 from lockd.access.errors import Reason, Refused
-from lockd.metrics.histogram import Distribution
+from lockd.metrics.histogram import Histogram
 from lockd.metrics.spans import Spans
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -49,7 +49,7 @@ class Calls:
     def __init__(self, spans: Spans | None = None) -> None:
         self._spans = spans
         self._counts: defaultdict[tuple[str, int | str], int] = defaultdict(int)
-        self.durations: dict[str, Distribution] = {}
+        self.durations: dict[str, Histogram] = {}
         """The durations of answered calls, by method. Calls that waited for a lock are left out."""
         self._deferred: list[tuple[float, Iterable[Answered]]] = []
         self.note = self._count_answered if spans else self._deferred.append
@@ -58,12 +58,12 @@ class Calls:
         Counting is deferred until flush(), unless tracing is on, because a span must be emitted when its call ends.
         """
 
-    def one(self, method: str, *disconnects: type[BaseException]) -> "Call":
+    def one(self, method: str, *disconnects: type[BaseException]) -> "CallTimer":
         """Returns a context manager that measures one call.
 
         The exceptions in `disconnects` mean that the caller left.
         """
-        return Call(self, method, disconnects)
+        return CallTimer(self, method, disconnects)
 
     def caused_by(self, headers: Callable[[], Iterable[tuple[str, Any]] | None]) -> AbstractContextManager[None]:
         """Returns a context in which spans join the trace that the request's headers name, if tracing is on."""
@@ -78,7 +78,7 @@ class Calls:
             self.count(method, refused.reason.name)
             raise
 
-    def work_in(self) -> None:
+    def flush(self) -> None:
         """Counts the stream calls whose counting was deferred."""
         for answered in self._deferred:
             self._count_answered(answered)
@@ -94,7 +94,7 @@ class Calls:
         for (method, outcome, started, is_prompt), times in groups.items():
             self.count(method, outcome, now - started, times)
             if is_prompt and outcome != pb.TIMED_OUT:
-                self.time(method, now - started, times)
+                self.observe_duration(method, now - started, times)
 
     def count(self, method: str, outcome: int | str, seconds: float = 0.0, times: int = 1) -> None:
         """Counts finished calls. `outcome` is a value of the API's Outcome enum, or a name such as a refusal reason."""
@@ -103,22 +103,22 @@ class Calls:
             for _ in range(times):
                 self._spans.add(method, _name(outcome), seconds)
 
-    def time(self, method: str, seconds: float, times: int = 1) -> None:
+    def observe_duration(self, method: str, seconds: float, times: int = 1) -> None:
         durations = self.durations.get(method)
         if durations is None:
-            durations = self.durations[method] = Distribution(SECONDS)
-        durations.put(seconds, times)
+            durations = self.durations[method] = Histogram(SECONDS)
+        durations.observe(seconds, times)
 
     def counts(self) -> Counter[tuple[str, str]]:
         """Returns the number of calls for each method and outcome name."""
-        self.work_in()
+        self.flush()
         totals: Counter[tuple[str, str]] = Counter()
         for (method, outcome), count in self._counts.items():
             totals[method, _name(outcome)] += count
         return totals
 
 
-class Call:
+class CallTimer:
     """A context manager that records the outcome and the duration of one call when it exits."""
 
     __slots__ = ("_calls", "_disconnects", "_method", "_response", "_started")
@@ -134,7 +134,7 @@ class Call:
         self._response = response
         return response
 
-    def __enter__(self) -> "Call":
+    def __enter__(self) -> "CallTimer":
         return self
 
     def __exit__(
@@ -159,7 +159,7 @@ class Call:
             self._calls.count(self._method, outcome, seconds)
             has_waited = outcome == pb.TIMED_OUT or (outcome == pb.GRANTED and response.waited_ms > 0)
         if not has_waited:
-            self._calls.time(self._method, seconds)
+            self._calls.observe_duration(self._method, seconds)
 
 
 def _name(outcome: int | str) -> str:

@@ -23,7 +23,7 @@ class Room(NamedTuple):
     size: int = 0
 
     @property
-    def is_little(self) -> bool:
+    def is_low(self) -> bool:
         return self.free < min(LOW_BYTES, self.size // LOW_FRACTION)
 
 
@@ -43,10 +43,10 @@ class Disk:
             return Room()
         return Room(stats.f_bavail * stats.f_frsize, stats.f_blocks * stats.f_frsize)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Logs a warning when free space becomes low, repeats it every hour, and logs when the space has recovered."""
         space, now = self.room(), time.monotonic()
-        if space.is_little and (self._warned_at is None or now - self._warned_at >= REMIND_S):
+        if space.is_low and (self._warned_at is None or now - self._warned_at >= REMIND_S):
             self._warned_at = now
             log.warning(
                 "the disk is nearly full: if it fills up, this node stops, but no lock is lost",
@@ -54,6 +54,6 @@ class Disk:
                 size_bytes=space.size,
                 data_dir=str(self._data_dir),
             )
-        elif self._warned_at is not None and not space.is_little:
+        elif self._warned_at is not None and not space.is_low:
             self._warned_at = None
             log.info("the disk has enough free space again", free_bytes=space.free)

@@ -14,7 +14,7 @@ One that lasts longer than STUCK_S will probably never finish, and fails the liv
 """
 
 
-class Health:
+class NodeHealth:
     """Runs the liveness and readiness checks of one node."""
 
     def __init__(self, admission: Admission, expires: Callable[[], datetime | None]) -> None:
@@ -56,5 +56,5 @@ class Health:
         return ""
 
 
-def all_hold(checks: Checks) -> bool:
+def all_pass(checks: Checks) -> bool:
     return not any(checks.values())

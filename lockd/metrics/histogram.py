@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 
 
-class Distribution:
+class Histogram:
     """Counts values in fixed buckets, and keeps their sum."""
 
     __slots__ = ("_bounds", "_counts", "sum")
@@ -16,7 +16,7 @@ class Distribution:
         self._counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
 
-    def put(self, value: float, times: int = 1) -> None:
+    def observe(self, value: float, times: int = 1) -> None:
         self._counts[bisect_left(self._bounds, value)] += times
         self.sum += value * times
 

@@ -23,7 +23,7 @@ _VARIABLE = re.compile(
 )
 
 
-class Templates:
+class NameTemplates:
     """Maps lock names to a limited set of templates."""
 
     def __init__(self, limit: int = TEMPLATES_MAX) -> None:
@@ -32,7 +32,7 @@ class Templates:
         self.known: dict[str, str] = {}
         """A cache of the templates of recently seen lock names."""
 
-    def of(self, name: str) -> str:
+    def for_name(self, name: str) -> str:
         """Returns the template of a lock name. For example, job/17 and job/18 both become job/*."""
         pattern = self.known.get(name)
         if pattern is None:
@@ -55,6 +55,6 @@ def template(name: str) -> str:
     return pattern if len(pattern) <= CHARACTERS_MAX else pattern[: CHARACTERS_MAX - 1] + VARIABLE
 
 
-def head(pattern: str) -> str:
+def fixed_prefix(pattern: str) -> str:
     """Returns the prefix that all lock names with this template share."""
     return "" if pattern == OTHER else pattern.partition(VARIABLE)[0]

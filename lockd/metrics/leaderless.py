@@ -13,7 +13,7 @@ takes only a second or two.
 """
 
 
-class Member(Protocol):
+class Connectivity(Protocol):
     """The parts of a replica that are needed to explain why there is no leader."""
 
     @property
@@ -26,14 +26,14 @@ class Member(Protocol):
     def ignored(self) -> Set[int]: ...
 
 
-class Leaderless:
+class LeaderlessWarning:
     """Tracks how long a node has been without a leader, and logs a warning with the likely cause."""
 
-    def __init__(self, member: Member, election_max_ms: int, now: float) -> None:
+    def __init__(self, member: Connectivity, election_max_ms: int, now: float) -> None:
         self._member, self._election_max_ms = member, election_max_ms
         self._warn_at = now + FIRST_S
 
-    def look(self, now: float, *, votes: bool = True) -> None:
+    def poll(self, now: float, *, votes: bool = True) -> None:
         """Logs the warning if it is due. Call this about once a second.
 
         `votes` is false while the node is joining the cluster, which logs its own messages.

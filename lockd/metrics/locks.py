@@ -7,16 +7,16 @@ snapshot covers.
 from collections.abc import Sequence
 
 from lockd.machine.outcomes import Event, What
-from lockd.metrics.histogram import Distribution
-from lockd.metrics.labels import Templates
+from lockd.metrics.histogram import Histogram
+from lockd.metrics.labels import NameTemplates
 
 SECONDS = (0.001, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0, 36_000.0)
 
-Times = dict[str, Distribution]
+Times = dict[str, Histogram]
 """Maps each lock name template to a histogram of durations."""
 
 
-class Locks:
+class LockMetrics:
     """Counts lock events, and measures how long locks are waited for and held."""
 
     def __init__(self) -> None:
@@ -25,9 +25,9 @@ class Locks:
         """The times from a request to its grant. An immediate grant counts as 0."""
         self.holds: Times = {}
         """The times from a grant to the end of the hold."""
-        self._templates = Templates()
+        self._templates = NameTemplates()
 
-    def note(self, events: Sequence[Event]) -> None:
+    def record(self, events: Sequence[Event]) -> None:
         """Records the events of one log entry. Most of them are alike, so they are grouped first."""
         known = self._templates.known
         groups: dict[tuple[What, str, int], int] = {}
@@ -35,13 +35,17 @@ class Locks:
             self._events[event.what] += 1
             if event.token:
                 for name, _ in event.wants:
-                    kind = event.what, known.get(name) or self._templates.of(name), event.clock_ms - event.since_ms
+                    kind = (
+                        event.what,
+                        known.get(name) or self._templates.for_name(name),
+                        event.clock_ms - event.since_ms,
+                    )
                     groups[kind] = groups.get(kind, 0) + 1
         for (what, template, took_ms), count in groups.items():
             times = self.waits if what is What.GRANTED else self.holds
             if template not in times:
-                times[template] = Distribution(SECONDS)
-            times[template].put(took_ms / 1000, count)
+                times[template] = Histogram(SECONDS)
+            times[template].observe(took_ms / 1000, count)
 
     def events(self) -> dict[str, int]:
         """Returns the number of events of each kind, by its lower-case name."""

@@ -20,10 +20,10 @@ from lockd.machine.apply import VERSION
 from lockd.machine.state import State
 from lockd.metrics.calls import Calls
 from lockd.metrics.disk import Disk
-from lockd.metrics.health import Health, all_hold
-from lockd.metrics.histogram import Distribution
-from lockd.metrics.labels import head
-from lockd.metrics.locks import Locks
+from lockd.metrics.health import NodeHealth, all_pass
+from lockd.metrics.histogram import Histogram
+from lockd.metrics.labels import fixed_prefix
+from lockd.metrics.locks import LockMetrics
 from lockd.metrics.writes import Writes
 from lockd.raft.replica import Replica
 from lockd.raft.safeguards.problems import Kind
@@ -61,11 +61,11 @@ class Sources:
 
     replica: Replica
     calls: Calls
-    locks: Locks
+    locks: LockMetrics
     writes: Writes
     refusals: Refusals
     authority: Authority
-    health: Health
+    health: NodeHealth
     open: Mapping[str, Callable[[], int]]
     """Maps each streaming method to a function that returns the number of its open streams."""
     state_bytes_max: int
@@ -74,7 +74,7 @@ class Sources:
     disk: Disk = field(default_factory=lambda: Disk(None))
 
 
-class Monitor:
+class Exporter:
     """Renders the metrics of one node for /metrics, and exposes its health checks."""
 
     def __init__(self, sources: Sources) -> None:
@@ -87,14 +87,14 @@ class Monitor:
         """
         self._sources.authority.check_known(credential)
         registry = CollectorRegistry(auto_describe=False)
-        registry.register(Families(self._sources, credential))
+        registry.register(NodeCollector(self._sources, credential))
         ProcessCollector(registry=registry)
         GCCollector(registry=registry)
         encode, media_type = choose_encoder(accepted)
         return encode(registry), media_type
 
 
-class Families(Collector):
+class NodeCollector(Collector):
     """Collects the current values of the metrics that one caller may see."""
 
     def __init__(self, sources: Sources, credential: str) -> None:
@@ -132,7 +132,7 @@ class Families(Collector):
         yield Gauge(
             "lockd_ready",
             "1 if this node is ready to serve, as reported by /readyz.",
-            int(all_hold(sources.health.ready())),
+            int(all_pass(sources.health.ready())),
         )
         if expires := sources.expires():
             yield Gauge(
@@ -206,7 +206,9 @@ class Families(Collector):
             ("wait", "Time from a request to its grant, by lock name template.", self._sources.locks.waits),
             ("hold", "Time for which locks were held, by lock name template.", self._sources.locks.holds),
         ):
-            visible = {template: durations for template, durations in times.items() if self._can_see(head(template))}
+            visible = {
+                template: durations for template, durations in times.items() if self._can_see(fixed_prefix(template))
+            }
             yield histogram(f"lockd_lock_{name}_seconds", help, "name", visible)
 
     def _raft(self) -> Iterator[Metric]:
@@ -246,7 +248,7 @@ def counter(name: str, help: str, labels: tuple[str, ...], counts: Iterable[tupl
     return family
 
 
-def histogram(name: str, help: str, label: str, distributions: Mapping[str, Distribution]) -> HistogramMetricFamily:
+def histogram(name: str, help: str, label: str, distributions: Mapping[str, Histogram]) -> HistogramMetricFamily:
     family = HistogramMetricFamily(name, help, labels=[label] if label else [])
     for value, distribution in distributions.items():
         family.add_metric([value] if label else [], distribution.buckets(), distribution.sum)

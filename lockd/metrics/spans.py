@@ -50,7 +50,7 @@ class Spans:
         span.end(ended)
 
 
-def wanted() -> Spans | None:
+def if_configured() -> Spans | None:
     """Returns a Spans if the process has a tracer provider, as under `opentelemetry-instrument`, and None otherwise."""
     try:
         from opentelemetry import trace

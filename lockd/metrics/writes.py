@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Iterable
 from statistics import median
 
-from lockd.metrics.histogram import Distribution
+from lockd.metrics.histogram import Histogram
 from lockd.raft.event_buffer import Write
 from lockd.raft.journal import LOG
 
@@ -19,8 +19,8 @@ class Writes:
     """Keeps histograms of write durations and of log entry sizes."""
 
     def __init__(self) -> None:
-        self.durations = Distribution(SECONDS)
-        self.entries = Distribution(BYTES)
+        self.durations = Histogram(SECONDS)
+        self.entries = Histogram(BYTES)
         self._latest: deque[float] = deque(maxlen=LATEST)
 
     @property
@@ -30,10 +30,10 @@ class Writes:
             return 0.0, 0.0
         return median(self._latest), max(self._latest)
 
-    def note(self, writes: Iterable[Write]) -> None:
+    def record(self, writes: Iterable[Write]) -> None:
         for took_s, records in writes:
-            self.durations.put(took_s)
+            self.durations.observe(took_s)
             self._latest.append(took_s)
             for key, value in records.items():
                 if value is not None and key.startswith(LOG):
-                    self.entries.put(len(value))
+                    self.entries.observe(len(value))

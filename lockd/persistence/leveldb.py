@@ -106,7 +106,7 @@ class Source(Protocol):
     def close(self) -> None: ...
 
 
-class Mark:
+class AckFile:
     """Records the number of the last acknowledged batch in a small file outside LevelDB, and locks the directory.
 
     To LevelDB and to `wal`, a truncated log looks like one that never got any further. So the number of each batch is
@@ -122,7 +122,7 @@ class Mark:
         self._descriptor = descriptor
 
     @classmethod
-    def hold(cls, path: Path) -> "Mark":
+    def acquire(cls, path: Path) -> "AckFile":
         """Opens and locks the file in this directory.
 
         Raises StoreInUse if it is locked, and StoreFailed on I/O errors.
@@ -168,7 +168,7 @@ class Mark:
 class LevelStore(Store):
     """A Store on LevelDB, created by open_store(). One thread writes at a time, while others may scan views."""
 
-    def __init__(self, path: Path, db: plyvel.DB, ack_file: Mark, newest: int, offload: Offload | None) -> None:
+    def __init__(self, path: Path, db: plyvel.DB, ack_file: AckFile, newest: int, offload: Offload | None) -> None:
         """Takes ownership of `db` and `ack_file`. `newest` is the number of the last batch."""
         self._path = path
         self._db = db
@@ -293,7 +293,7 @@ class _Reader:
             opened = source()
             if opened is None:
                 raise StoreClosed
-            with translated(self._path):
+            with translate_errors(self._path):
                 cursor = opened.raw_iterator(verify_checksums=True)
                 cursor.seek(max(prefix, start) or FIRST_KEY)
         return self._iterate(cursor, prefix)
@@ -302,10 +302,10 @@ class _Reader:
         while True:
             with self.lock:
                 self.refuse_if_closed()
-                with translated(self._path):
+                with translate_errors(self._path):
                     records = _read(cursor, prefix)
             for key, value in records:
-                yield key, unsealed(self._path, key, value)
+                yield key, verify_checksum(self._path, key, value)
             if len(records) < _RECORDS_PER_READ:
                 return
 
@@ -323,7 +323,7 @@ def open_database(path: Path, *, torn: bool) -> plyvel.DB:
     """
 
     def opened(paranoid_checks: bool) -> plyvel.DB:
-        with translated(path):
+        with translate_errors(path):
             return plyvel.DB(
                 str(path),
                 create_if_missing=True,
@@ -346,7 +346,7 @@ def _number_value(number: int, operations: Mapping[bytes, bytes | None]) -> byte
     return _with_checksum(_number_key(number), _SUMMARY.pack(len(operations), size))
 
 
-def is_whole_summary(key: bytes, value: bytes) -> bool:
+def is_valid_summary(key: bytes, value: bytes) -> bool:
     """Returns whether a numbered record has the right length and a valid checksum."""
     return len(value) == _SUMMARY.size + _CHECKSUM.size and value == _with_checksum(key, value[: _SUMMARY.size])
 
@@ -355,7 +355,7 @@ def _with_checksum(key: bytes, value: bytes) -> bytes:
     return value + _CHECKSUM.pack(google_crc32c.value(key + value))
 
 
-def unsealed(path: Path, key: bytes, stored: bytes) -> bytes:
+def verify_checksum(path: Path, key: bytes, stored: bytes) -> bytes:
     """Returns a stored value without its checksum. Raises StoreCorrupt if the checksum does not match."""
     value = stored[: -_CHECKSUM.size]
     if stored != _with_checksum(key, value):
@@ -363,7 +363,7 @@ def unsealed(path: Path, key: bytes, stored: bytes) -> bytes:
     return value
 
 
-def everything(db: Source) -> Iterator[tuple[bytes, bytes]]:
+def all_records(db: Source) -> Iterator[tuple[bytes, bytes]]:
     cursor = db.raw_iterator(verify_checksums=True, fill_cache=False)
     cursor.seek_to_first()
     while records := _read(cursor, b""):
@@ -387,7 +387,7 @@ def _read(cursor: _Cursor, prefix: bytes) -> list[tuple[bytes, bytes]]:
 
 
 @contextmanager
-def translated(path: Path) -> Iterator[None]:
+def translate_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except plyvel.Error as error:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 
 from lockd.persistence.errors import StoreClosed
-from lockd.persistence.snapshot_files import append_checked, name_checked, no_such_file
+from lockd.persistence.snapshot_files import check_name, check_offset, no_such_file
 from lockd.persistence.store import FIRST_KEY, Store, View, bad_key, checked_prefix
 
 
@@ -74,23 +74,23 @@ class MemoryShelf:
         self._files: dict[str, bytes] = {}
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
-        name_checked(name)
+        check_name(name)
         self._files[name] = b"".join(chunks)
 
     def size(self, name: str) -> int:
-        return len(self._files.get(name_checked(name), b""))
+        return len(self._files.get(check_name(name), b""))
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        if name_checked(name) not in self._files:
+        if check_name(name) not in self._files:
             raise no_such_file(name)
         return self._files[name][offset : offset + size]
 
     def append(self, name: str, offset: int, data: bytes) -> None:
-        append_checked(name, offset, self.size(name))
+        check_offset(name, offset, self.size(name))
         self._files[name] = self._files.get(name, b"")[:offset] + data
 
     def names(self) -> list[str]:
         return sorted(self._files)
 
     def remove(self, name: str) -> None:
-        self._files.pop(name_checked(name), None)
+        self._files.pop(check_name(name), None)

@@ -12,15 +12,15 @@ from lockd.persistence.leveldb import (
     IDENTITY,
     MARK_NAME,
     NUMBERED,
+    AckFile,
     LevelStore,
-    Mark,
     Offload,
     Source,
-    everything,
-    is_whole_summary,
+    all_records,
+    is_valid_summary,
     open_database,
-    translated,
-    unsealed,
+    translate_errors,
+    verify_checksum,
 )
 from lockd.persistence.snapshot_files import sync_directory
 from lockd.persistence.store import RESERVED
@@ -43,20 +43,20 @@ def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> L
     """
     _make_directory(path)
     with ExitStack() as undo:
-        ack_file = Mark.hold(path)
+        ack_file = AckFile.acquire(path)
         undo.callback(ack_file.release)
         torn = wal.examine_directory(path)
         acknowledged = ack_file.read()
         _check_current_file(path, acknowledged)
         db = open_database(path, torn=torn)
         undo.callback(db.close)
-        with translated(path):
+        with translate_errors(path):
             found_format, newest = _examine(path, db, node_id)
         _check_not_truncated(path, newest, acknowledged)
         store = LevelStore(path, db, ack_file, newest, offload)
         if found_format < FORMAT:
-            with translated(path):
-                before = {key: value for key, value in everything(db) if not key.startswith(RESERVED)}
+            with translate_errors(path):
+                before = {key: value for key, value in all_records(db) if not key.startswith(RESERVED)}
             store.begin_format(_IDENTITY_FIELDS.pack(FORMAT, node_id), before)
         undo.pop_all()
     return store
@@ -97,7 +97,7 @@ def _check_current_file(path: Path, acknowledged: int) -> None:
 
 def _examine(path: Path, db: Source, node_id: int) -> tuple[int, int]:
     """Verifies every record, and returns the format and the newest batch number. Both are 0 for a new database."""
-    records = _ascending(path, everything(db))
+    records = _ascending(path, all_records(db))
     first = next(records, None)
     if first is None:
         return 0, 0
@@ -110,7 +110,7 @@ def _examine(path: Path, db: Source, node_id: int) -> tuple[int, int]:
                 raise _gap(path, newest + 1, number - 1)
             oldest, newest = oldest or number, number
         elif found_format > 1:
-            unsealed(path, key, value)
+            verify_checksum(path, key, value)
     _check_oldest(path, oldest, newest)
     return found_format, newest
 
@@ -123,7 +123,7 @@ def _check_identity(path: Path, record: tuple[bytes, bytes], node_id: int) -> in
     (found_format,) = _FORMAT_FIELD.unpack_from(value)
     if found_format > FORMAT:
         raise StoreTooNew(path, found=found_format, known=FORMAT)
-    fields = value if found_format == 1 else unsealed(path, key, value)
+    fields = value if found_format == 1 else verify_checksum(path, key, value)
     if found_format < 1 or len(fields) != _IDENTITY_FIELDS.size:
         raise StoreCorrupt(path, f"the identity record reads {value.hex()}")
     _, found_id = _IDENTITY_FIELDS.unpack(fields)
@@ -134,7 +134,7 @@ def _check_identity(path: Path, record: tuple[bytes, bytes], node_id: int) -> in
 
 def _check_number(path: Path, key: bytes, value: bytes) -> int:
     number = int.from_bytes(key[len(NUMBERED) :], "big")
-    if not is_whole_summary(key, value):
+    if not is_valid_summary(key, value):
         raise StoreCorrupt(path, f"the record of batch {number} does not match its checksum")
     return number
 

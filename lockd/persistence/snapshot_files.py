@@ -67,7 +67,7 @@ class DirectoryShelf:
 
         Raises ValueError if the offset is beyond the end of the file, which would leave a hole.
         """
-        append_checked(name, offset, self.size(name))
+        check_offset(name, offset, self.size(name))
         file = self._file(name)
         with _opened(file, os.O_WRONLY | os.O_CREAT) as descriptor:
             with _translated(file):
@@ -88,20 +88,20 @@ class DirectoryShelf:
             sync_directory(self._path)
 
     def _file(self, name: str) -> Path:
-        return self._path / name_checked(name)
+        return self._path / check_name(name)
 
 
-def name_checked(name: str) -> str:
+def check_name(name: str) -> str:
     """Returns `name`, or raises ValueError if it is not a valid name for a snapshot file."""
     if not _is_valid_name(name):
         raise ValueError(f"file name {name!r}: letters, digits, '.', '_', '-'; no '.' in front, no '.part' at the end")
     return name
 
 
-def append_checked(name: str, offset: int, size: int) -> None:
+def check_offset(name: str, offset: int, size: int) -> None:
     """Raises ValueError if `offset` lies outside a file of `size` bytes."""
     if not 0 <= offset <= size:
-        raise ValueError(f"append at {offset} to {name_checked(name)}, which has {size} bytes")
+        raise ValueError(f"append at {offset} to {check_name(name)}, which has {size} bytes")
 
 
 def no_such_file(name: str) -> StoreFailed:

@@ -9,7 +9,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from lockd.pki.names import CLIENT, NODE, names_node, node_uri, plain
+from lockd.pki.names import CLIENT, NODE, canonical_host, names_node, node_uri
 
 CHAIN_MAX = 10
 NAMES_MAX = 5
@@ -77,7 +77,7 @@ def has_issued(issuer: x509.Certificate, issued: x509.Certificate) -> bool:
     return constraints is not None and constraints.ca
 
 
-class Ending(NamedTuple):
+class Expiry(NamedTuple):
     """Identifies the certificate in a chain that expires first."""
 
     at: datetime
@@ -87,7 +87,7 @@ class Ending(NamedTuple):
     what: str
 
 
-def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: str, ca: str) -> Ending:
+def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: str, ca: str) -> Expiry:
     """Returns the certificate of the chain that expires first. In a tie the issuer wins, because it limits the others.
 
     Raises CertificateError if a certificate has expired or is not valid yet.
@@ -108,7 +108,7 @@ def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: st
                 f"{what} is valid only from {certificate.not_valid_before_utc.strftime(_TIME)}, but the time here is "
                 f"{now.strftime(_TIME)}; check this host's clock",
             )
-        expiries.append(Ending(certificate.not_valid_after_utc, position, field, what))
+        expiries.append(Expiry(certificate.not_valid_after_utc, position, field, what))
     return min(reversed(expiries), key=lambda expiry: expiry.at)
 
 
@@ -134,7 +134,7 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
     Clients never connect to 0.0.0.0 or ::, so for those hosts any name in the certificate is accepted.
     """
     uris, names, addresses = subject_names(own)
-    expected_host = plain(host)
+    expected_host = canonical_host(host)
     if expected_host in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
         expected_host = min(names | addresses, default=host)
     listed = ", ".join(sorted(uris | names | addresses)) or "none"

@@ -48,7 +48,7 @@ class Material:
     key: bytes = field(repr=False)
     expires: datetime
     """The time at which the first certificate in the chain expires."""
-    ending: tuple[str, str]
+    expiry_advice: tuple[str, str]
     """Two phrases for the expiry warning: which certificate expires first, and how to replace it."""
     fingerprint: str
     """The SHA-256 hash of the node's certificate, in hexadecimal."""
@@ -60,7 +60,7 @@ class Material:
         left = self.expires - now
         if left >= EXPIRES_SOON:
             return ""
-        what, how = self.ending
+        what, how = self.expiry_advice
         days = f"in {left.days} days" if left.days > 0 else "within a day" if left.days == 0 else "and is not valid now"
         return f"{what} expires on {self.expires:%Y-%m-%d}, {days}. {how}"
 
@@ -89,7 +89,7 @@ def read(
         cert=pem_cert,
         key=pem_key,
         expires=expiry.at,
-        ending=(f"{expiry.field}: {expiry.what}", _how_to_replace(expiry, id, cluster)),
+        expiry_advice=(f"{expiry.field}: {expiry.what}", _how_to_replace(expiry, id, cluster)),
         fingerprint=own.fingerprint(hashes.SHA256()).hex(),
         warnings=warnings,
     )
@@ -97,7 +97,7 @@ def read(
     return replace(material, warnings=(*warnings, reminder)) if reminder else material
 
 
-def _how_to_replace(expiry: checks.Ending, id: int, cluster: str) -> str:
+def _how_to_replace(expiry: checks.Expiry, id: int, cluster: str) -> str:
     if expiry.field == CA:
         return (
             "All certificates that it issued expire with it. To create a new CA, run: lockd certs init next. "
@@ -108,7 +108,7 @@ def _how_to_replace(expiry: checks.Ending, id: int, cluster: str) -> str:
     return f"To replace it while the node runs: lockd certs node --cluster {shlex.quote(cluster)} --id {id} --renew"
 
 
-def standing(ca: bytes, certificate: bytes) -> tuple[datetime, bool]:
+def client_validity(ca: bytes, certificate: bytes) -> tuple[datetime, bool]:
     """Returns when a client certificate or its CA expires, and whether a CA in `ca` issued it. Both are in PEM.
 
     OpenSSL has already accepted the certificate. If it cannot be parsed here, it is treated as never expiring.

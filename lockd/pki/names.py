@@ -23,10 +23,10 @@ def names_node(id: int, host: str, uris: frozenset[str], hosts: frozenset[str]) 
     lockd URIs identifies only the nodes that they name. Any other certificate identifies the nodes whose host it lists.
     """
     ours = [uri for uri in uris if uri.startswith((NODE, CLIENT))]
-    return node_uri(id) in ours if ours else plain(host) in {plain(name) for name in hosts}
+    return node_uri(id) in ours if ours else canonical_host(host) in {canonical_host(name) for name in hosts}
 
 
-def plain(host: str) -> str:
+def canonical_host(host: str) -> str:
     """Returns the canonical form of a host name or IP address, because OpenSSL and Python write IPv6 differently.
 
     A zone such as `%eth0` is removed, since certificates do not contain one.

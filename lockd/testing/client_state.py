@@ -17,7 +17,7 @@ Reaches = Callable[[str], bool]
 """A function that returns whether an endpoint currently leads to the node."""
 
 
-class Doing(NamedTuple):
+class Activity(NamedTuple):
     """Identifies a piece of a client's work that will finish without the clock advancing."""
 
     what: object
@@ -27,13 +27,13 @@ class Doing(NamedTuple):
         return self.name
 
 
-def doings(engine: Engine, reaches: Reaches) -> frozenset[Doing]:
+def activities(engine: Engine, reaches: Reaches) -> frozenset[Activity]:
     """Returns the client's pings and calls that will finish without the clock advancing."""
     pings = [
-        Doing(link, f"a status request to {link.endpoint}") for link in engine.links.all if _is_busy(link, reaches)
+        Activity(link, f"a status request to {link.endpoint}") for link in engine.links.all if _is_busy(link, reaches)
     ]
     calls = [
-        Doing(operation, operation.call.method.path)
+        Activity(operation, operation.call.method.path)
         for operation in engine.unfinished
         if _is_in_flight(operation, engine, reaches)
     ]

@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from lockd.testing.client_state import Doing, Reaches, doings, next_due, unblock, waits_in_queue
-from lockd.testing.manual_clock import Hand
+from lockd.testing.client_state import Activity, Reaches, activities, next_due, unblock, waits_in_queue
+from lockd.testing.manual_clock import ManualClock
 from lockd_client import now
 from lockd_client._async import transport as aio_transport
 from lockd_client._async.transport import AioTransport
@@ -41,7 +41,7 @@ STEP_S, BUSY_STEP_S = 0.001, 1.0
 little to make a client give up on the node.
 """
 
-NOTHING: frozenset[Doing] = frozenset()
+NOTHING: frozenset[Activity] = frozenset()
 
 
 class _Status(NamedTuple):
@@ -52,11 +52,11 @@ class _Status(NamedTuple):
 class Clients:
     """Waits for the clients of this process to become idle, and advances the clock while they are paused."""
 
-    def __init__(self, clock: Hand, patience: float, reaches: Reaches) -> None:
+    def __init__(self, clock: ManualClock, patience: float, reaches: Reaches) -> None:
         """`patience` is the real-time timeout, in seconds, for a client to finish its work."""
         self._clock, self._patience, self._reaches = clock, patience, reaches
 
-    def come_to_rest(self) -> bool:
+    def wait_until_idle(self) -> bool:
         """Makes every client run its due timers, and waits until all are idle. May raise TimeoutError.
 
         Returns False if threads or tasks keep making new calls. The work that was in progress has finished even then.
@@ -64,14 +64,14 @@ class Clients:
         idle = [self._wait_until_idle(driver) for driver in _drivers()]
         return all(idle)
 
-    def hear(self, *, everyone: bool = False) -> None:
+    def ping(self, *, everyone: bool = False) -> None:
         """Makes the clients that wait for a lock, or all clients, ping the node, which flushes its earlier
         responses.
         """
         for driver in _drivers():
             self._run_on_client(driver, partial(self._ping, everyone), None)
 
-    def nudge(self) -> None:
+    def skip_backoff(self) -> None:
         """Ends the reconnect backoff of clients that can reach the node, even while the clock is not being advanced."""
         for driver in _drivers():
             if isinstance(driver, Transport):
@@ -121,7 +121,7 @@ class Clients:
             ]
             return sum(operation not in unwritten for operation in made)
 
-    def do(self, driver: Driver, work: Callable[[Engine], None]) -> None:
+    def call(self, driver: Driver, work: Callable[[Engine], None]) -> None:
         """Runs `work` on a client's engine, in the right thread. Raises RuntimeError if the client's loop is not
         running.
         """
@@ -155,7 +155,7 @@ class Clients:
             original &= current
         return True
 
-    def _run_due(self, driver: Driver) -> frozenset[Doing]:
+    def _run_due(self, driver: Driver) -> frozenset[Activity]:
         """Runs a client's due timers, and returns the work that is still in progress."""
         with driver.inside() as engine:
             unblock(engine, self._reaches)
@@ -176,13 +176,13 @@ class Clients:
     def _status(self, driver: Driver, engine: Engine) -> _Status:
         return _Status(not self._activities(driver, engine), next_due(engine, self._reaches))
 
-    def _activities(self, driver: Driver, engine: Engine) -> frozenset[Doing]:
+    def _activities(self, driver: Driver, engine: Engine) -> frozenset[Activity]:
         if engine.is_closed:
             return NOTHING
-        current = doings(engine, self._reaches)
+        current = activities(engine, self._reaches)
         if driver.is_idle:
             return current
-        return current | {Doing(driver, "an undelivered response, or an on_lost() or on_state() callback")}
+        return current | {Activity(driver, "an undelivered response, or an on_lost() or on_state() callback")}
 
     # ---- loops
 

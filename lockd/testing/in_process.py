@@ -15,9 +15,9 @@ import structlog
 
 from lockd import logs
 from lockd.testing.clients import Clients, running_loop
-from lockd.testing.manual_clock import Hand
-from lockd.testing.node import NodeThread, Rest
-from lockd.testing.proxy import Way
+from lockd.testing.manual_clock import ManualClock
+from lockd.testing.node import IdleState, NodeThread
+from lockd.testing.proxy import TcpProxy
 from lockd_client import AsyncLockdClient, LockdClient, clock, now
 from lockd_client.aio_locks import AsyncLock, AsyncSession
 from lockd_client.errors import NotOwned
@@ -88,17 +88,17 @@ class InProcessLockd:
             stack.callback(_instance_lock.release)
             self._clients: list[LockdClient] = []
             self._async_clients: list[AsyncLockdClient] = []
-            self._proxies: dict[str, Way] = {}
+            self._proxies: dict[str, TcpProxy] = {}
             self._delivered = -1  # The clients have received the node's responses up to this revision.
-            self._clock = Hand()
+            self._clock = ManualClock()
             stack.enter_context(_clients_follow(self._clock))
             stack.enter_context(_logs_go_to_logging())
             self._all_clients = Clients(self._clock, self._patience, self._reaches)
-            self._node = NodeThread(self._clock, self._patience, self._all_clients.nudge)
+            self._node = NodeThread(self._clock, self._patience, self._all_clients.skip_backoff)
             self._node.start()
             self._started = self._clock.now
             stack.callback(self._node.stop)
-            self._proxies[self._node.main_way.endpoint] = self._node.main_way
+            self._proxies[self._node.main_proxy.endpoint] = self._node.main_proxy
             stack.enter_context(_environment(LOCKD_ENDPOINTS=self.endpoint, LOCKD_CONFIG=os.devnull))
             self._inspector = LockdClient(endpoints=[self._node.endpoint])
             stack.callback(self._close_clients)
@@ -139,7 +139,7 @@ class InProcessLockd:
 
         They share it, so partitioning one partitions them all.
         """
-        return self._node.main_way.endpoint
+        return self._node.main_proxy.endpoint
 
     def client(self, *, timeout: float = 10.0) -> LockdClient:
         """Returns a new client that can be partitioned on its own. `timeout` is in seconds of the test clock."""
@@ -205,7 +205,7 @@ class InProcessLockd:
         its waiters without a session leave the queue. Raises ValueError if the client belongs to another cluster.
         """
         for proxy in self._proxies_of(client):
-            self._node.do(proxy.cut)
+            self._node.call(proxy.cut)
 
     def heal(self, client: LockdClient | AsyncLockdClient) -> None:
         """Ends a client's partition. It has reconnected when this returns, or soon after if it uses the calling event
@@ -213,8 +213,8 @@ class InProcessLockd:
         """
         with self._exclusive():
             for proxy in self._proxies_of(client):
-                self._node.do(proxy.heal)
-            self._all_clients.hear(everyone=True)
+                self._node.call(proxy.heal)
+            self._all_clients.ping(everyone=True)
             self._settle()
 
     def expire(self, name: str) -> None:
@@ -224,7 +224,7 @@ class InProcessLockd:
         renew or release. Raises LookupError if the lock is free, and ValueError if it is held without a lease.
         """
         with self._exclusive():
-            self._node.ask(self._node.expire(name))
+            self._node.run(self._node.expire(name))
             self._settle()
 
     def lose(self, lock: Lock | AsyncLock | Session | AsyncSession) -> None:
@@ -238,7 +238,7 @@ class InProcessLockd:
         if lease is None:
             raise NotOwned(repr(lock))
         with self._exclusive():
-            self._all_clients.do(lock._transport, lambda engine: engine.leases.lose(lease, now()))
+            self._all_clients.call(lock._transport, lambda engine: engine.leases.lose(lease, now()))
             self._settle()
 
     # ---- inspection
@@ -294,17 +294,17 @@ class InProcessLockd:
                 return
         self._all_clients.move(moment, is_busy=True)
 
-    def _settle(self) -> Rest:
+    def _settle(self) -> IdleState:
         """Waits until the node and the clients have nothing left to do or to receive at the current time."""
         for _ in range(ROUNDS_MAX):
-            is_quiet = self._all_clients.come_to_rest()
+            is_quiet = self._all_clients.wait_until_idle()
             self._busy_rounds += not is_quiet
-            idle = self._node.ask(self._node.settle())
+            idle = self._node.run(self._node.settle())
             has_events = idle.revision != self._delivered
             if not has_events if is_quiet else self._busy_rounds >= BUSY_ROUNDS_MAX:
                 break
             self._delivered = idle.revision
-            self._all_clients.hear()
+            self._all_clients.ping()
         return idle
 
     def _reaches(self, endpoint: str) -> bool:
@@ -312,11 +312,11 @@ class InProcessLockd:
         return not proxy.is_cut if proxy is not None else endpoint == self._node.endpoint
 
     def _new_endpoint(self) -> str:
-        proxy = self._node.ask(self._node.new_way())
+        proxy = self._node.run(self._node.new_proxy())
         self._proxies[proxy.endpoint] = proxy
         return proxy.endpoint
 
-    def _proxies_of(self, client: LockdClient | AsyncLockdClient) -> list[Way]:
+    def _proxies_of(self, client: LockdClient | AsyncLockdClient) -> list[TcpProxy]:
         proxies = [self._proxies[endpoint] for endpoint in client.endpoints if endpoint in self._proxies]
         if not proxies:
             raise ValueError(f"this client connects to {', '.join(client.endpoints)}, not to this lockd")
@@ -325,7 +325,7 @@ class InProcessLockd:
     def _close_clients(self) -> None:
         if self._node.is_running:
             for proxy in self._proxies.values():
-                self._node.do(proxy.heal)
+                self._node.call(proxy.heal)
         for client in (*self._clients, self._inspector):
             client.close()
         for async_client in self._async_clients:
@@ -349,7 +349,7 @@ def _refuse_in_loop(what: str, instead: str) -> None:
 
 
 @contextmanager
-def _clients_follow(manual_clock: Hand) -> Iterator[None]:
+def _clients_follow(manual_clock: ManualClock) -> Iterator[None]:
     clock._follow(manual_clock)
     try:
         yield

@@ -14,7 +14,7 @@ from lockd_client import now
 _Args = TypeVarTuple("_Args")
 
 
-class Hand:
+class ManualClock:
     """A clock that stands still until it is moved. Both the node and the process's clients read it.
 
     It starts at the clients' current time, so that their clock never goes backwards.
@@ -34,14 +34,14 @@ class Hand:
         return self.now
 
 
-class HandLoop(asyncio.SelectorEventLoop):
+class ManualClockLoop(asyncio.SelectorEventLoop):
     """An event loop that runs the timeouts of calls and waits on the manual clock.
 
     Those timers decide the outcome of a call, so they must fire only when the test advances the clock. All other timers
     merely pace the node's work. They run in real time, because otherwise the node would stop working.
     """
 
-    def __init__(self, clock: Hand) -> None:
+    def __init__(self, clock: ManualClock) -> None:
         super().__init__()
         self._clock = clock
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
@@ -55,10 +55,12 @@ class HandLoop(asyncio.SelectorEventLoop):
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         if isinstance(getattr(callback, "__self__", None), Calls | Withdrawals):
-            return self.by_hand(delay, callback, *args)
+            return self.call_on_clock(delay, callback, *args)
         return super().call_later(delay, callback, *args, context=context)
 
-    def by_hand(self, delay: float, callback: Callable[[Unpack[_Args]], object], *args: *_Args) -> asyncio.TimerHandle:
+    def call_on_clock(
+        self, delay: float, callback: Callable[[Unpack[_Args]], object], *args: *_Args
+    ) -> asyncio.TimerHandle:
         """Schedules a callback for when the manual clock has advanced by `delay` seconds."""
         when = self._clock.now + delay
         handle = asyncio.TimerHandle(when, callback, args, self)

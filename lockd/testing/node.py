@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from lockd.config import Compaction, Config, Limits, NodeAddress, Timing
 from lockd.daemon.node import Node
 from lockd.persistence.memory import MemoryShelf, MemoryStore
-from lockd.testing.manual_clock import Hand, HandLoop
-from lockd.testing.proxy import HOST, Way
+from lockd.testing.manual_clock import ManualClock, ManualClockLoop
+from lockd.testing.proxy import HOST, TcpProxy
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ AGE_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Rest:
+class IdleState:
     """Describes an idle node: `next` is the time of its next deadline, and `revision` is that of its last event."""
 
     next: float
@@ -42,12 +42,12 @@ class Rest:
 class NodeThread:
     """Runs the test node on its own event loop, and lets other threads run code on that loop."""
 
-    def __init__(self, clock: Hand, patience: float, nudge: Callable[[], None]) -> None:
+    def __init__(self, clock: ManualClock, patience: float, nudge: Callable[[], None]) -> None:
         """`patience` is the real-time timeout of each operation. `nudge` is called on the node's loop every NUDGE_S."""
         self._clock, self._patience, self._nudge = clock, patience, nudge
-        self._loop = HandLoop(clock)
+        self._loop = ManualClockLoop(clock)
         self._ready: Future[None] = Future()
-        self._proxies: list[Way] = []
+        self._proxies: list[TcpProxy] = []
         self._node: Node
         self._clock_ms, self._read_at = 0, clock.now
         """The readings of the cluster clock and of the manual clock when this class last committed an entry."""
@@ -67,7 +67,7 @@ class NodeThread:
             self._loop.call_soon_threadsafe(self._node.stop)
             self._thread.join(self._patience)
 
-    def ask(self, work: Coroutine[Any, Any, T]) -> T:
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the node's loop and returns its result.
 
         Raises RuntimeError if the node is not running.
@@ -80,13 +80,13 @@ class NodeThread:
         except CancelledError as error:
             raise RuntimeError("the node failed during this call") from error
 
-    def do(self, work: Callable[[], None]) -> None:
+    def call(self, work: Callable[[], None]) -> None:
         """Calls a function on the node's loop, and waits for it to return."""
 
         async def done() -> None:
             work()
 
-        self.ask(done())
+        self.run(done())
 
     # ---- on the loop
 
@@ -96,23 +96,23 @@ class NodeThread:
         return f"{HOST}:{self._node.port}"
 
     @property
-    def main_way(self) -> Way:
+    def main_proxy(self) -> TcpProxy:
         return self._proxies[0]
 
-    async def new_way(self) -> Way:
-        proxy = Way(self._loop)
+    async def new_proxy(self) -> TcpProxy:
+        proxy = TcpProxy(self._loop)
         await proxy.open()
         self._proxies.append(proxy)
-        proxy.lead_to(self._node.port)
+        proxy.forward_to(self._node.port)
         return proxy
 
-    async def settle(self) -> Rest:
+    async def settle(self) -> IdleState:
         """Processes every timer and expiry that is due at the current time."""
         while self._next() <= self._clock.now:
             self._loop.run_due()
             await self._wait_for_disconnects()
             await self._commit_entry()
-        return Rest(self._next(), self._node.replica.state.scalars.revision)
+        return IdleState(self._next(), self._node.replica.state.scalars.revision)
 
     async def expire(self, name: str) -> None:
         """Moves the lease deadlines of a lock's holders into the past, and lets them expire.
@@ -156,9 +156,9 @@ class NodeThread:
     async def _wait_for_disconnects(self) -> None:
         """Waits until gRPC has told the node about the connections that the proxies dropped."""
         for proxy in self._proxies:
-            while any(peer in proxy.vanished for peer in self._peers()):  # noqa: ASYNC110  # there is no event for it
+            while any(peer in proxy.timed_out for peer in self._peers()):  # noqa: ASYNC110  # there is no event for it
                 await asyncio.sleep(0.001)
-            proxy.vanished.clear()
+            proxy.timed_out.clear()
 
     def _peers(self) -> Iterator[str]:
         """Yields the `host:port` of each client that has an open stream."""
@@ -176,7 +176,7 @@ class NodeThread:
             self._ready.set_exception(error)
 
     async def _serve(self) -> None:
-        main = Way(self._loop)
+        main = TcpProxy(self._loop)
         await main.open()
         self._proxies.append(main)
         with ThreadPoolExecutor(1, "lockd-testing-worker") as worker:
@@ -190,7 +190,7 @@ class NodeThread:
                 await self._become_leader(running)
                 self._clock.move(self._clock.now + AGE_S)
                 await self._commit_entry()
-                main.lead_to(self._node.port)
+                main.forward_to(self._node.port)
                 self._ready.set_result(None)
                 while not running.done():
                     self._nudge()

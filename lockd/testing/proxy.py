@@ -8,7 +8,7 @@ manual clock.
 import asyncio
 
 from lockd.server.listener import KEEPALIVE
-from lockd.testing.manual_clock import HandLoop
+from lockd.testing.manual_clock import ManualClockLoop
 
 HOST = "127.0.0.1"
 KEEPALIVE_TIMEOUT_S = sum(dict(KEEPALIVE)[f"grpc.keepalive_{part}_ms"] for part in ("time", "timeout")) / 1000
@@ -101,13 +101,13 @@ class _Pipe:
         self.node.drop()
 
 
-class Way:
+class TcpProxy:
     """Listens on its own port and forwards connections to the node, until it is cut."""
 
-    def __init__(self, loop: HandLoop) -> None:
+    def __init__(self, loop: ManualClockLoop) -> None:
         self.port = 0
         self.is_cut = False
-        self.vanished: list[str] = []
+        self.timed_out: list[str] = []
         """The addresses of connections that timed out during a partition, which the node may not have noticed yet."""
         self._loop = loop
         self._node_port = 0
@@ -124,13 +124,13 @@ class Way:
         self._server = await self._loop.create_server(self._accept, HOST, 0)
         self.port = self._server.sockets[0].getsockname()[1]
 
-    def lead_to(self, node_port: int) -> None:
+    def forward_to(self, node_port: int) -> None:
         self._node_port = node_port
 
     def cut(self) -> None:
         if not self.is_cut:
             self.is_cut = True
-            self._timeout = self._loop.by_hand(KEEPALIVE_TIMEOUT_S, self._time_out)
+            self._timeout = self._loop.call_on_clock(KEEPALIVE_TIMEOUT_S, self._time_out)
             for pipe in self._pipes:
                 pipe.pause()
 
@@ -181,5 +181,5 @@ class Way:
     def _time_out(self) -> None:
         for pipe in self._pipes:
             if pipe.peer:
-                self.vanished.append(pipe.peer)
+                self.timed_out.append(pipe.peer)
             pipe.node.drop()

@@ -257,12 +257,12 @@ nodes:
   - {id: 3, host: db3, listen: "[::1]:99"}
 """
     one, two, three = (resolved(text, Flags(id=id)) for id in (1, 2, 3))
-    assert (one.listen_host, one.listen_port, one.peer_place) == ("0.0.0.0", 2080, ("10.0.0.1", 3082))
+    assert (one.listen_host, one.listen_port, one.peer_bind_address) == ("0.0.0.0", 2080, ("10.0.0.1", 3082))
     assert (one.me.endpoint, one.me.peer_endpoint) == ("db1:2080", "db1:2082")
-    assert (two.listen_host, two.listen_port, two.peer_place) == ("::", 3080, ("::1", 3082))
-    assert (three.listen_host, three.listen_port, three.peer_place) == ("::1", 99, ("db3", 2082))
+    assert (two.listen_host, two.listen_port, two.peer_bind_address) == ("::", 3080, ("::1", 3082))
+    assert (three.listen_host, three.listen_port, three.peer_bind_address) == ("::1", 99, ("db3", 2082))
     one = resolved(text, Flags(id=1, listen="127.0.0.1:7", peer_listen="127.0.0.1:8"))
-    assert (one.listen_host, one.listen_port, one.peer_place) == ("127.0.0.1", 7, ("127.0.0.1", 8))
+    assert (one.listen_host, one.listen_port, one.peer_bind_address) == ("127.0.0.1", 7, ("127.0.0.1", 8))
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from lockd.config import Auth, Config, DeclaredToken, Flags, load
 from lockd.config.values import Tls
-from lockd.daemon.reload import Renewal, needs_restart
+from lockd.daemon.reload import Reloader, needs_restart
 from lockd.pki.checks import CertificateError
 from lockd.pki.files import Material
 from tests.support.certificates import Authority
@@ -34,27 +34,27 @@ def test_certificates_that_cannot_be_used_are_not_taken(config: Config, tmp_path
             raise CertificateError("tls", "they cannot be used")
         taken.append(material)
 
-    renewal = Renewal(config, take, lambda auth: None)
+    renewal = Reloader(config, take, lambda auth: None)
     before = renewal.material
     Authority(tmp_path / "new").node(1)
     for name in ("ca.crt", "node-1.crt", "node-1.key"):
         (tmp_path / name).write_bytes((tmp_path / "new" / name).read_bytes())
     with capture_logs() as said:
         for _ in range(3):
-            renewal.look()
+            renewal.poll()
     assert [(line["event"], line["reason"]) for line in said] == [
         ("certificates were not reloaded", "tls: they cannot be used")
     ]
     assert renewal.material == before
     refuses = False
-    renewal.look()
+    renewal.poll()
     assert taken == [renewal.material]
     assert taken != [before]
 
 
-def said(renewal: Renewal) -> list[str]:
+def said(renewal: Reloader) -> list[str]:
     with capture_logs() as lines:
-        renewal.look()
+        renewal.poll()
     return [line["event"] for line in lines]
 
 
@@ -63,7 +63,7 @@ def test_it_reminds_once_a_day_that_the_certificate_will_soon_end(config: Config
     authority = Authority(tmp_path)
     authority.node(1, days=39.5)
     config, now = replace(config, source="/etc/lockd/cluster.yml"), datetime.now(UTC)
-    renewal = Renewal(config, lambda material: None, lambda auth: None, lambda: now)
+    renewal = Reloader(config, lambda material: None, lambda auth: None, lambda: now)
     expires = renewal.expires()
     assert expires is not None
     assert abs(expires - now - timedelta(days=39.5)) < timedelta(minutes=10)
@@ -83,7 +83,7 @@ def test_it_reminds_once_a_day_that_the_certificate_will_soon_end(config: Config
 
 def test_without_tls_nothing_ends(config: Config) -> None:
     now = datetime.now(UTC)
-    renewal = Renewal(replace(config, tls=None), lambda material: None, lambda auth: None, lambda: now)
+    renewal = Reloader(replace(config, tls=None), lambda material: None, lambda auth: None, lambda: now)
     now += timedelta(days=5)
     assert (renewal.expires(), said(renewal)) == (None, [])
 
@@ -98,7 +98,7 @@ def test_every_setting_is_either_reloaded_or_reported(config: Config) -> None:
 def test_a_token_is_revoked_although_another_change_needs_a_restart(config: Config) -> None:
     declared: list[Auth] = []
     token = DeclaredToken(name="leaked", role="admin", sha256=bytes(32))
-    renewal = Renewal(replace(config, auth=Auth(tokens=(token,))), lambda material: None, declared.append)
+    renewal = Reloader(replace(config, auth=Auth(tokens=(token,))), lambda material: None, declared.append)
     with capture_logs() as lines:
         renewal.reload(replace(config, tls=None, auth=Auth()))
     assert lines[0]["fields"] == ["tls"]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from lockd.daemon.systemd import Supervisor
+from lockd.daemon.systemd import SystemdNotifier
 from tests.support.cluster import free_port
 
 WITHIN_S = 60.0
@@ -56,28 +56,28 @@ def test_a_node_is_ready_once_it_can_serve_and_says_that_it_lives_and_stops(mana
 
 def test_one_that_cannot_serve_says_what_it_waits_for_and_lives(manager: Manager) -> None:
     wrong = {"leader": "no leader that it can reach", "disk": ""}
-    supervisor = Supervisor(manager.environment, lambda: {"disk": ""}, lambda: wrong)
+    supervisor = SystemdNotifier(manager.environment, lambda: {"disk": ""}, lambda: wrong)
     for second in range(3):
-        supervisor.look(float(second))
+        supervisor.poll(float(second))
     assert manager.hear("leader", "WATCHDOG=1", "WATCHDOG=1")[0] == "WATCHDOG=1"
     wrong["leader"] = ""
-    supervisor.look(3.0)
+    supervisor.poll(3.0)
     assert manager.hear("READY=1", "STATUS=serving") == ["WATCHDOG=1", "READY=1", "STATUS=serving"]
 
 
 def test_one_whose_disk_hangs_gives_no_sign_of_life(manager: Manager) -> None:
     wrong = {"disk": "a write has not ended for 61 s"}
-    supervisor = Supervisor(manager.environment, lambda: wrong, lambda: wrong)
-    supervisor.look(0.0)
+    supervisor = SystemdNotifier(manager.environment, lambda: wrong, lambda: wrong)
+    supervisor.poll(0.0)
     assert manager.hear("STATUS") == ["STATUS=disk: a write has not ended for 61 s"]
 
 
 def test_a_manager_that_has_gone_stops_no_node(manager: Manager) -> None:
     manager.socket.close()
-    Supervisor(manager.environment, dict, dict).look(0.0)
+    SystemdNotifier(manager.environment, dict, dict).poll(0.0)
 
 
 def test_a_watchdog_that_waits_for_another_process_gets_nothing(manager: Manager) -> None:
     environment = {**manager.environment, "WATCHDOG_PID": "1"}
-    Supervisor(environment, dict, dict).look(0.0)
+    SystemdNotifier(environment, dict, dict).poll(0.0)
     assert manager.hear("STATUS") == ["READY=1", "STATUS=serving"]

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from lockd.gateway.listener import Certificates
-from lockd.gateway.web_server import Listener
+from lockd.gateway.listener import ReloadableTls
+from lockd.gateway.web_server import WebServer
 from lockd.pki.files import read
 from tests.support.certificates import Authority
 
@@ -29,11 +29,11 @@ async def app(scope: Any, receive: Any, send: Any) -> None:
 
 
 @asynccontextmanager
-async def serving(authority: Authority) -> AsyncIterator[Listener]:
+async def serving(authority: Authority) -> AsyncIterator[WebServer]:
     cert, key = authority.node(1)
     material = read(authority.ca, cert, key, 1, "127.0.0.1")
     place = socket.create_server(("127.0.0.1", 0))
-    listener = Listener(app, place, Certificates(material, asks_clients=True).context, 10)
+    listener = WebServer(app, place, ReloadableTls(material, asks_clients=True).context, 10)
     listener.start()
     try:
         yield listener
@@ -44,7 +44,7 @@ async def serving(authority: Authority) -> AsyncIterator[Listener]:
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def asked(listener: Listener, authority: Authority, path: str, days: float = 30) -> Connection:
+async def asked(listener: WebServer, authority: Authority, path: str, days: float = 30) -> Connection:
     """Returns a connection on which `path` was requested and the response has begun."""
     context = ssl.create_default_context(cafile=str(authority.ca))
     context.load_cert_chain(*authority.client("ann", days=days))

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from lockd.gateway import web_server
-from lockd.gateway.listener import Certificates
-from lockd.gateway.web_server import Listener
+from lockd.gateway.listener import ReloadableTls
+from lockd.gateway.web_server import WebServer
 from lockd.pki.files import read
 from tests.raft.transport.loops import on_each_loop, run_on
 from tests.support.certificates import Authority
@@ -37,7 +37,7 @@ async def app(scope: Any, receive: Any, send: Any) -> None:
 @asynccontextmanager
 async def serving(tls: ssl.SSLContext | None = None) -> AsyncIterator[tuple[str, int]]:
     place = socket.create_server(("127.0.0.1", 0))
-    listener = Listener(app, place, tls, LIMIT)
+    listener = WebServer(app, place, tls, LIMIT)
     listener.start()
     try:
         yield place.getsockname()
@@ -76,7 +76,7 @@ def test_a_burst_of_silent_connections_never_takes_more_descriptors(loop: str, u
     """With TLS these connections are still in the handshake, where no protocol has seen them."""
     authority = Authority(tmp_path)
     material = read(authority.ca, *authority.node(1), 1, "127.0.0.1")
-    server_tls = Certificates(material, asks_clients=False).context if uses_tls else None
+    server_tls = ReloadableTls(material, asks_clients=False).context if uses_tls else None
     client_tls = ssl.create_default_context(cafile=authority.ca) if uses_tls else None
 
     async def scenario() -> None:

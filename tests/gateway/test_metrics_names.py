@@ -6,7 +6,7 @@ import hashlib
 import pytest
 
 from lockd.config import Auth, DeclaredToken
-from lockd.metrics.labels import CHARACTERS_MAX, OTHER, Templates, head, template
+from lockd.metrics.labels import CHARACTERS_MAX, OTHER, NameTemplates, fixed_prefix, template
 from tests.gateway.monitored import metrics, until, whole
 
 ADMIN, CI = "a" * 40, "b" * 40
@@ -31,12 +31,19 @@ TOKENS = (
 )
 def test_numbers_and_ids_have_one_template(name: str, expected: str):
     assert template(name) == expected
-    assert name.startswith(head(expected))
+    assert name.startswith(fixed_prefix(expected))
 
 
 def test_there_are_no_more_templates_than_the_bound():
-    templates = Templates(2)
-    assert [templates.of(name) for name in ("a", "b1", "c", "b2", "a", "d")] == ["a", "b*", OTHER, "b*", "a", OTHER]
+    templates = NameTemplates(2)
+    assert [templates.for_name(name) for name in ("a", "b1", "c", "b2", "a", "d")] == [
+        "a",
+        "b*",
+        OTHER,
+        "b*",
+        "a",
+        OTHER,
+    ]
 
 
 def test_waits_and_holds_are_timed_by_name():

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from lockd.config import Auth
-from lockd.metrics.health import all_hold
+from lockd.metrics.health import all_pass
 from tests.gateway.monitored import whole
 from tests.support.eventually import async_eventually
 from tests.support.node import WITHIN_S
@@ -42,10 +42,10 @@ def test_a_node_that_stops_is_not_ready():
     async def go() -> None:
         async with whole() as (node, _):
             health = node.services.health
-            assert all_hold(health.ready())
+            assert all_pass(health.ready())
             node.stop()
             await async_eventually(lambda: health.ready()["running"], WITHIN_S)
-            assert all_hold(health.live())
+            assert all_pass(health.live())
 
     asyncio.run(go())
 
@@ -67,6 +67,6 @@ def test_an_expired_certificate_is_named():
             health: Any = node.services.health
             for days, is_ready in ((1, True), (-1, False)):
                 health._expires = lambda days=days: datetime.now(UTC) + timedelta(days=days)
-                assert all_hold(health.ready()) == is_ready
+                assert all_pass(health.ready()) == is_ready
 
     asyncio.run(go())

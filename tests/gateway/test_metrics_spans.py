@@ -22,7 +22,7 @@ def test_each_call_has_a_span_in_its_callers_trace(monkeypatch: pytest.MonkeyPat
     taken = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(taken))
-    monkeypatch.setattr(spans, "wanted", lambda: spans.Spans(provider))
+    monkeypatch.setattr(spans, "if_configured", lambda: spans.Spans(provider))
 
     async def go() -> None:
         async with whole() as (node, http), grpc.aio.insecure_channel(f"127.0.0.1:{node.port}") as channel:
@@ -47,4 +47,4 @@ def test_each_call_has_a_span_in_its_callers_trace(monkeypatch: pytest.MonkeyPat
 
 
 def test_nobody_who_takes_them_means_none():
-    assert spans.wanted() is None
+    assert spans.if_configured() is None

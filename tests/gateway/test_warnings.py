@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.metrics.disk import REMIND_S, Disk, Room
-from lockd.metrics.leaderless import FIRST_S, Leaderless
+from lockd.metrics.leaderless import FIRST_S, LeaderlessWarning
 
 GIB = 1024**3
 
@@ -23,20 +23,20 @@ GIB = 1024**3
     ],
 )
 def test_how_much_room_is_little(free: int, size: int, is_little: bool):
-    assert Room(free, size).is_little is is_little
+    assert Room(free, size).is_low is is_little
 
 
 def test_the_log_says_that_room_is_little_and_when_there_is_enough(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
     disk, room = Disk(tmp_path), [Room(GIB // 2, 100 * GIB)]
     monkeypatch.setattr(disk, "room", lambda: room[0])
     with capture_logs() as logs:
-        disk.look()
-        disk.look()
+        disk.poll()
+        disk.poll()
         monkeypatch.setattr("time.monotonic", lambda: 10.0 * REMIND_S + 10**9)
-        disk.look()
+        disk.poll()
         room[0] = Room(50 * GIB, 100 * GIB)
-        disk.look()
-        disk.look()
+        disk.poll()
+        disk.poll()
     assert [line["log_level"] for line in logs] == ["warning", "warning", "info"]
 
 
@@ -54,10 +54,10 @@ class Member:
 
 
 def said(member: Member, *moments: float) -> list[str]:
-    leaderless = Leaderless(member, 1000, now=0.0)
+    leaderless = LeaderlessWarning(member, 1000, now=0.0)
     with capture_logs() as logs:
         for moment in moments:
-            leaderless.look(moment)
+            leaderless.poll(moment)
     return [str(line["event"]) for line in logs]
 
 
@@ -75,10 +75,10 @@ def test_why_there_is_no_leader():
 
 
 def test_the_time_in_which_a_node_joins_does_not_count():
-    leaderless = Leaderless(Member(), 1000, now=0.0)
+    leaderless = LeaderlessWarning(Member(), 1000, now=0.0)
     with capture_logs() as logs:
-        leaderless.look(5 * FIRST_S, votes=False)
-        leaderless.look(5 * FIRST_S + 1)
+        leaderless.poll(5 * FIRST_S, votes=False)
+        leaderless.poll(5 * FIRST_S + 1)
     assert logs == []
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from lockd.persistence import leveldb
 from lockd.persistence.errors import StoreCorrupt, StoreFailed, StoreForeign, StoreInUse, StoreTooNew
-from lockd.persistence.leveldb import Mark, plyvel
+from lockd.persistence.leveldb import AckFile, plyvel
 from lockd.persistence.open_store import open_store
 
 
@@ -167,14 +167,14 @@ def test_why_writing_ends_plain_leveldb_loses_what_it_acknowledges_after_a_faile
 
 
 def test_a_mark_that_cannot_be_read_proves_nothing(tmp_path: Path):
-    mark = Mark.hold(tmp_path)
+    mark = AckFile.acquire(tmp_path)
     assert mark.read() == 0
     mark.write(7)
     assert mark.read() == 7
     mark.release()
     (file,) = tmp_path.iterdir()
     file.write_bytes(b"\xff" + file.read_bytes()[1:])
-    again = Mark.hold(tmp_path)
+    again = AckFile.acquire(tmp_path)
     assert again.read() == 0
     again.release()
 

@@ -24,14 +24,14 @@ from lockd_client._config import files
 class Asked:
     """An authenticated request to a compatibility API, whose body has been read."""
 
-    edge: Edge
+    context: Edge
     caller: Caller
     scope: Scope
     body: bytes
 
     async def ask(self, service: str, call: str, message: Message) -> Any:
         """Calls an RPC on behalf of this request's caller, and returns the response. May raise Refused."""
-        return await self.edge.ask(service, call, message, self.caller)
+        return await self.context.ask(service, call, message, self.caller)
 
     def rest_of_path(self, before: str) -> str:
         """Returns the decoded part of the path that follows `before`. Raises Refused if it is not valid UTF-8."""
@@ -89,12 +89,12 @@ class Form:
             body = await requests.json_body(scope, receive, bytes_max)
             return await requests.while_there(self._handlers[verb](Asked(self._context, caller, scope, body)), receive)
 
-        await self._context.serve(handler, scope, receive, send, shown)
+        await self._context.serve(handler, scope, receive, send, error_response)
 
 
-def shown(error: Refused | Problem) -> Response:
+def error_response(error: Refused | Problem) -> Response:
     """Renders an error as {"error": TEXT}, with the status and headers that lockd.v1 gives the same error."""
-    problem = problems.of(error)
+    problem = problems.to_response(error)
     body = {"error": str(error)[: problems.DETAIL_CHARACTERS_MAX]}
     if isinstance(error, Refused):
         body["reason"] = error.reason.name

@@ -52,10 +52,10 @@ class Console(NamedTuple):
     """Describes the console of one service, such as lockd itself or a workflow service."""
 
     name: str
-    instead: tuple[str, ...]
+    commands: tuple[str, ...]
     """The commands that show the same information. They are suggested to users without JavaScript."""
     pages: tuple[Page, ...]
-    own: Path | None = None
+    directory: Path | None = None
     """A directory with more templates/ and files/, which override the shared ones of the same name."""
 
 
@@ -73,7 +73,7 @@ LOCKD = Console(
 
 
 def routes(console: Console) -> list[BaseRoute]:
-    folders = [console.own, _HERE] if console.own else [_HERE]
+    folders = [console.directory, _HERE] if console.directory else [_HERE]
     pages = _render_pages(console, [folder / "templates" for folder in folders])
 
     async def page(request: Request) -> Response:

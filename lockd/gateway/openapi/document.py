@@ -14,7 +14,7 @@ from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescript
 
 from lockd import __version__
 from lockd.gateway.openapi.schemas import (
-    ALWAYS,
+    COMMON_ERRORS,
     Part,
     answer,
     body,
@@ -107,7 +107,7 @@ def _operation(api: Api, route: Route, schemas: "_Schemas") -> Part:
         "parameters": [_parameter(field, "path", schemas) for field in path_fields],
         "responses": {"200": _response(method, schemas)},
     }
-    statuses = {*ALWAYS, *route.errors}
+    statuses = {*COMMON_ERRORS, *route.errors}
     if route.verb == "POST":
         operation["requestBody"] = body(schemas.request(method.input_type), is_required=False, example=route.example)
         statuses.add(415)

@@ -19,7 +19,7 @@ _HTTP_ERRORS = {
 }
 """The descriptions of errors that only HTTP has, by status. They are listed beside the reasons shared with gRPC."""
 
-ALWAYS = (400, 401, 403, 408, 413, 421, 429, 500, 503, 504)
+COMMON_ERRORS = (400, 401, 403, 408, 413, 421, 429, 500, 503, 504)
 """The error statuses that any request can get."""
 
 
@@ -77,7 +77,7 @@ def older_operation(tag: str, summary: str, responses: Part, *parameters: Part, 
     The errors that any request can get are added to `responses`. `asks` is the schema of the request body, if there is
     one.
     """
-    common = errors({*ALWAYS, 415} if asks else ALWAYS, OLDER)
+    common = errors({*COMMON_ERRORS, 415} if asks else COMMON_ERRORS, OLDER)
     operation: Part = {"tags": [tag], "summary": summary, "responses": {**common, **responses}}
     if parameters:
         operation["parameters"] = list(parameters)
