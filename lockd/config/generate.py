@@ -131,7 +131,7 @@ class ClusterCertificates:
         return None if named is None else resolve_path(self._cluster, named, "peer_secret_file")
 
     def _check_distinct_files(self, peer_secret: Path | None) -> None:
-        """Raises ConfigError if two settings name the same file."""
+        """Checks that no two settings name the same file, and raises ConfigError otherwise."""
         uses: list[tuple[str, Path]] = []
         first = next(iter(self._configs.values()))
         if first.tls is not None:

@@ -42,7 +42,7 @@ class HostLookups:
         return self._failures.get(host, "")
 
     def require(self, hosts: Iterable[str], field: str, source: str) -> None:
-        """Raises UnresolvedHost unless all the hosts resolve."""
+        """Checks that all the host names resolve, and raises UnresolvedHost otherwise."""
         failed = [f"{host} ({reason})" for host in dict.fromkeys(hosts) if (reason := self.failure(host))]
         if failed:
             raise UnresolvedHost(field, f"cannot resolve {', '.join(failed)}", source)

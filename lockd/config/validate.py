@@ -54,7 +54,10 @@ ORIGIN = re.compile(r"https?://[A-Za-z0-9._\[\]:-]+/?")
 
 
 def validate(config: Config, source: str, *, has_secret: bool) -> None:
-    """Raises ConfigError if a setting is invalid. `has_secret` is whether cluster.yml configures a peer secret."""
+    """Checks all settings, and raises ConfigError for the first that is invalid.
+
+    `has_secret` is whether cluster.yml configures a peer secret.
+    """
     _check_nodes(config, source)
     _check_ranges(config, source)
     _check_relations(config, source)
@@ -141,7 +144,7 @@ def _check_node(node: NodeAddress, source: str, *, alone: bool) -> None:
 
 
 def check_host(name: str, host: str, source: str) -> None:
-    """Raises ConfigError, naming the setting `name`, unless `host` is a well-formed host name or IP address."""
+    """Checks that `host` is a well-formed host name or IP address. If not, the ConfigError names the setting `name`."""
     if not HOST.fullmatch(host) or (":" in host and not is_ip(host)):
         raise ConfigError(name, f"{host!r} is not a host name or an address", source)
 

@@ -145,9 +145,9 @@ class Node:
         clock: Clock | None = None,
         options: ServerOptions = CONNECTIONS,
     ) -> None:
-        """`clock` defaults to the system clock, and `options` are the gRPC options for client connections.
+        """Builds the node without starting it. Raises CertificateError if its certificates cannot be used.
 
-        Raises CertificateError if the configured certificates cannot be used.
+        `clock` defaults to the system clock, and `options` are the gRPC options for client connections.
         """
         self._config, self._reload = config, reload
         self._nodes, self._has_peers = config.nodes, len(config.nodes) > 1

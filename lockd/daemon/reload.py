@@ -42,10 +42,10 @@ class Reloader:
         apply_auth: Callable[[Auth], None],
         now: Callable[[], datetime] = _now,
     ):
-        """`apply_certificates` must change nothing if it raises CertificateError. `apply_auth` receives the `auth`
-        section with the current hashes of its tokens.
+        """Reads the node's certificates and starts watching their files. Raises CertificateError if they are unusable.
 
-        Raises CertificateError if the configured certificates cannot be used.
+        `apply_certificates` is called with new certificates, and must change nothing if it raises CertificateError.
+        `apply_auth` is called with the `auth` section and the current hashes of its tokens.
         """
         self._now = now
         self._reminded = now()  # The first warning is logged at start-up, with the configuration's other warnings.

@@ -62,7 +62,9 @@ class Services:
         expires: Callable[[], datetime | None],
         client_certs: Guests | None,
     ) -> None:
-        """`is_node` checks whether a certificate's names belong to a member, and `expires` returns when this node's
+        """Creates all services of a node on top of its replica.
+
+        `is_node` checks whether a certificate's names belong to a member, and `expires` returns when this node's
         certificate expires. `client_certs` is None without TLS.
         """
         limits = config.limits

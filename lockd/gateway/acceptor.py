@@ -36,7 +36,10 @@ class Acceptor:
         tls: ssl.SSLContext | None,
         handshake_s: float,
     ) -> None:
-        """At the limit, `evict_idle` is called to close an idle connection. It returns whether there was one."""
+        """Prepares to accept up to `limit` connections on a bound socket.
+
+        At the limit, `evict_idle` is called to close an idle connection. It returns whether there was one.
+        """
         self._listener, self._create_protocol, self._evict_idle = listener, create_protocol, evict_idle
         self._limit, self._tls, self._handshake_s = limit, tls, handshake_s
         self._open: set[socket.socket] = set()

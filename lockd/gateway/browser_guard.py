@@ -48,7 +48,7 @@ class BrowserGuard:
     def __init__(
         self, app: ASGIApp, hosts: Iterable[str], origins: Iterable[str], *, asks_for_tokens: bool, origins_in: str
     ) -> None:
-        """`hosts` are the names of this node, and `origins` are the other sites whose pages may call it.
+        """Wraps `app`. `hosts` are this node's names, and `origins` are the other sites whose pages may call it.
 
         `origins_in` names the setting that lists the origins, for use in error messages.
         """
@@ -98,7 +98,7 @@ class BrowserGuard:
         await self._app(scope, receive, send_with_headers)
 
     def _check(self, scope: Scope, headers: Headers, origin: str, *, is_listed: bool) -> None:
-        """Raises Problem if the request names an unknown host or comes from another site's page."""
+        """Rejects a request with a Problem if it names an unknown host or comes from another site's page."""
         has_certificate = bool(scope["state"].get(CERTIFICATE))
         if is_listed or (self._asks_for_tokens and (HEADER in headers or not has_certificate)):
             return

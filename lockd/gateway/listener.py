@@ -28,7 +28,7 @@ class ReloadableTls:
     """Provides an SSL context whose certificates can be replaced while the server runs."""
 
     def __init__(self, material: Pem, *, asks_clients: bool) -> None:
-        """If `asks_clients` is true, clients must present a certificate from one of the trusted CAs."""
+        """Creates the server's SSL context, which can optionally require a client certificate from a trusted CA."""
         self._asks_clients = asks_clients
         self._current = self._create_context(material)
         self.context = self._create_context(material)
@@ -66,7 +66,8 @@ class Door:
         asks_clients: bool = False,
         is_optional: bool = False,
     ) -> None:
-        """If `address` is None, nothing is served. If `material` is None, TLS is off.
+        """Configures the listener without opening it. Nothing is served without an `address`, and TLS requires
+        `material`.
 
         `is_optional` marks a default port that the user did not choose. If that port is in use, the process logs a
         warning and runs without HTTP.

@@ -42,7 +42,7 @@ class WebServer:
     """Serves an ASGI application on a socket until stop() is called."""
 
     def __init__(self, app: ASGIApp, sock: socket.socket, tls: ssl.SSLContext | None, connections_max: int) -> None:
-        """The `tls` context may be changed while the server runs. Changes apply to new connections."""
+        """Configures uvicorn for a bound socket. Later changes to the `tls` context apply to new connections."""
         # Connections inherit TCP_NODELAY. Without it, a response body waits 40 ms for the headers to be acknowledged.
         # asyncio sets it by itself only on sockets that were created with an explicit protocol.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

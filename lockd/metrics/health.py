@@ -18,7 +18,7 @@ class NodeHealth:
     """Runs the liveness and readiness checks of one node."""
 
     def __init__(self, admission: Admission, expires: Callable[[], datetime | None]) -> None:
-        """`expires` returns when the node's certificate expires, or None without TLS."""
+        """Sets up the checks. `expires` returns when the node's certificate expires, or None without TLS."""
         self._admission, self._expires = admission, expires
 
     def live(self) -> Checks:

@@ -11,7 +11,7 @@ class Histogram:
     __slots__ = ("_bounds", "_counts", "sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
-        """`bounds` are the inclusive upper bounds of the buckets, in ascending order."""
+        """Creates an empty histogram. `bounds` are the inclusive upper bounds of its buckets, in ascending order."""
         self._bounds = bounds
         self._counts = [0] * (len(bounds) + 1)
         self.sum = 0.0

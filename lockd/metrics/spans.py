@@ -21,7 +21,7 @@ class Spans:
     """Creates the spans of finished calls."""
 
     def __init__(self, provider: Any) -> None:
-        """`provider` is an opentelemetry.trace.TracerProvider."""
+        """Gets lockd's tracer from `provider`, which is an opentelemetry.trace.TracerProvider."""
         self._tracer = provider.get_tracer("lockd", __version__)
 
     @contextmanager

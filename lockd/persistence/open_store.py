@@ -83,8 +83,8 @@ def _make_directory(path: Path) -> None:
 
 
 def _check_current_file(path: Path, acknowledged: int) -> None:
-    """Raises StoreCorrupt if a used store has lost its CURRENT file. LevelDB would start afresh and delete the old
-    files.
+    """Refuses a used store that has lost its CURRENT file, because LevelDB would start afresh and delete the
+    old files.
     """
     if (path / "CURRENT").exists():
         return

@@ -99,7 +99,7 @@ def check_name(name: str) -> str:
 
 
 def check_offset(name: str, offset: int, size: int) -> None:
-    """Raises ValueError if `offset` lies outside a file of `size` bytes."""
+    """Checks that `offset` lies within a file of `size` bytes, and raises ValueError otherwise."""
     if not 0 <= offset <= size:
         raise ValueError(f"append at {offset} to {check_name(name)}, which has {size} bytes")
 

@@ -113,9 +113,9 @@ def check_validity(chain: Sequence[x509.Certificate], now: datetime, *, cert: st
 
 
 def check_uses(own: x509.Certificate, cert: str) -> None:
-    """Raises CertificateError unless the extended key usage allows both server and client authentication.
+    """Checks that a node certificate allows both server and client authentication, or raises CertificateError.
 
-    A certificate without that extension allows every use.
+    A certificate without the extended key usage extension allows every use.
     """
     uses = _extension(own, x509.ExtendedKeyUsage)
     if uses is None or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in uses:
@@ -129,9 +129,10 @@ def check_uses(own: x509.Certificate, cert: str) -> None:
 
 
 def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
-    """Raises CertificateError unless the certificate identifies this node and names the host that clients connect to.
+    """Checks that a certificate identifies this node and names the host that clients connect to.
 
-    Clients never connect to 0.0.0.0 or ::, so for those hosts any name in the certificate is accepted.
+    Raises CertificateError otherwise. Clients never connect to 0.0.0.0 or ::, so for those hosts any name in the
+    certificate is accepted.
     """
     uris, names, addresses = subject_names(own)
     expected_host = canonical_host(host)

@@ -53,7 +53,7 @@ class Clients:
     """Waits for the clients of this process to become idle, and advances the clock while they are paused."""
 
     def __init__(self, clock: ManualClock, patience: float, reaches: Reaches) -> None:
-        """`patience` is the real-time timeout, in seconds, for a client to finish its work."""
+        """Sets up the coordinator. `timeout_s` is how long a client may take, in real time, to finish its work."""
         self._clock, self._patience, self._reaches = clock, patience, reaches
 
     def wait_until_idle(self) -> bool:

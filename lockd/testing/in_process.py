@@ -69,7 +69,7 @@ class InProcessLockd:
     """
 
     def __init__(self, *, patience: float = PATIENCE_S) -> None:
-        """Raises ValueError unless `patience` is positive."""
+        """Creates the server without starting it. Raises ValueError unless `patience` is positive."""
         if not patience > 0:
             raise ValueError(f"patience must be a positive number of seconds, not {patience}")
         self._patience = min(patience, threading.TIMEOUT_MAX)

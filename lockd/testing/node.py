@@ -43,7 +43,10 @@ class NodeThread:
     """Runs the test node on its own event loop, and lets other threads run code on that loop."""
 
     def __init__(self, clock: ManualClock, patience: float, nudge: Callable[[], None]) -> None:
-        """`patience` is the real-time timeout of each operation. `nudge` is called on the node's loop every NUDGE_S."""
+        """Prepares the node's thread and event loop without starting them.
+
+        `timeout_s` is the real-time limit on each operation. `on_tick` is called on the node's loop every TICK_S.
+        """
         self._clock, self._patience, self._nudge = clock, patience, nudge
         self._loop = ManualClockLoop(clock)
         self._ready: Future[None] = Future()

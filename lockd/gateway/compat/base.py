@@ -77,7 +77,7 @@ class Form:
     """An ASGI application that serves one path of a compatibility API, with a handler for each HTTP method."""
 
     def __init__(self, context: Edge, **handlers: Callable[[Asked], Awaitable[Response]]) -> None:
-        """Each keyword is an HTTP method, and its value is the handler, which may raise Refused or Problem."""
+        """Registers the handlers, each under the name of its HTTP method. A handler may raise Refused or Problem."""
         self._context, self._handlers = context, handlers
         self.methods = list(handlers)
 
