@@ -52,9 +52,9 @@ class _Status(NamedTuple):
 class Clients:
     """Waits for the clients of this process to become idle, and advances the clock while they are paused."""
 
-    def __init__(self, clock: ManualClock, patience: float, reaches: Reaches) -> None:
+    def __init__(self, clock: ManualClock, timeout_s: float, reaches: Reaches) -> None:
         """Sets up the coordinator. `timeout_s` is how long a client may take, in real time, to finish its work."""
-        self._clock, self._patience, self._reaches = clock, patience, reaches
+        self._clock, self._timeout_s, self._reaches = clock, timeout_s, reaches
 
     def wait_until_idle(self) -> bool:
         """Makes every client run its due timers, and waits until all are idle. May raise TimeoutError.
@@ -139,7 +139,7 @@ class Clients:
     # ---- one client
 
     def _wait_until_idle(self, driver: Driver) -> bool:
-        deadline, pause, polls = time.monotonic() + self._patience, POLL_S, 1
+        deadline, pause, polls = time.monotonic() + self._timeout_s, POLL_S, 1
         current = original = self._run_on_client(driver, self._run_due, NOTHING)
         while current:
             if not original and polls >= POLLS_MAX:
@@ -147,7 +147,7 @@ class Clients:
             if time.monotonic() > deadline:
                 what = ", ".join(sorted(map(str, original)))
                 raise TimeoutError(
-                    f"cannot advance the clock: a client has been busy for {self._patience} s with {what}"
+                    f"cannot advance the clock: a client has been busy for {self._timeout_s} s with {what}"
                 )
             time.sleep(pause)
             pause, polls = min(1.2 * pause, POLL_MAX_S), polls + 1
@@ -233,12 +233,14 @@ class Clients:
             loop.call_soon_threadsafe(work)
         except RuntimeError:  # it was closed
             return False
-        deadline = time.monotonic() + self._patience
+        deadline = time.monotonic() + self._timeout_s
         while not done.wait(LOOP_POLL_S):
             if not loop.is_running():
                 return done.is_set()
             if time.monotonic() > deadline:
-                raise TimeoutError(f"cannot advance the clock: a client's loop has been blocked for {self._patience} s")
+                raise TimeoutError(
+                    f"cannot advance the clock: a client's loop has been blocked for {self._timeout_s} s"
+                )
         return True
 
 

@@ -19,7 +19,7 @@ from lockd.testing.proxy import HOST, TcpProxy
 
 T = TypeVar("T")
 
-NUDGE_S = 0.1
+TICK_S = 0.1
 """The interval, in real seconds, at which clients are released from their reconnect backoff."""
 
 FOREVER_MS = 10**12
@@ -42,12 +42,12 @@ class IdleState:
 class NodeThread:
     """Runs the test node on its own event loop, and lets other threads run code on that loop."""
 
-    def __init__(self, clock: ManualClock, patience: float, nudge: Callable[[], None]) -> None:
+    def __init__(self, clock: ManualClock, timeout_s: float, on_tick: Callable[[], None]) -> None:
         """Prepares the node's thread and event loop without starting them.
 
         `timeout_s` is the real-time limit on each operation. `on_tick` is called on the node's loop every TICK_S.
         """
-        self._clock, self._patience, self._nudge = clock, patience, nudge
+        self._clock, self._timeout_s, self._on_tick = clock, timeout_s, on_tick
         self._loop = ManualClockLoop(clock)
         self._ready: Future[None] = Future()
         self._proxies: list[TcpProxy] = []
@@ -59,7 +59,7 @@ class NodeThread:
     def start(self) -> None:
         """Starts the thread and waits until the node serves. If the node fails to start, its error is raised here."""
         self._thread.start()
-        self._ready.result(self._patience)
+        self._ready.result(self._timeout_s)
 
     @property
     def is_running(self) -> bool:
@@ -68,7 +68,7 @@ class NodeThread:
     def stop(self) -> None:
         if self.is_running:
             self._loop.call_soon_threadsafe(self._node.stop)
-            self._thread.join(self._patience)
+            self._thread.join(self._timeout_s)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the node's loop and returns its result.
@@ -79,7 +79,7 @@ class NodeThread:
             work.close()
             raise RuntimeError("the node is not running: it was closed, or it has failed")
         try:
-            return asyncio.run_coroutine_threadsafe(work, self._loop).result(self._patience)
+            return asyncio.run_coroutine_threadsafe(work, self._loop).result(self._timeout_s)
         except CancelledError as error:
             raise RuntimeError("the node failed during this call") from error
 
@@ -196,8 +196,8 @@ class NodeThread:
                 main.forward_to(self._node.port)
                 self._ready.set_result(None)
                 while not running.done():
-                    self._nudge()
-                    await asyncio.wait([running], timeout=NUDGE_S)
+                    self._on_tick()
+                    await asyncio.wait([running], timeout=TICK_S)
                 await running
             finally:
                 for proxy in self._proxies:

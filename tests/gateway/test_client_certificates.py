@@ -32,8 +32,8 @@ async def app(scope: Any, receive: Any, send: Any) -> None:
 async def serving(authority: Authority) -> AsyncIterator[WebServer]:
     cert, key = authority.node(1)
     material = read(authority.ca, cert, key, 1, "127.0.0.1")
-    place = socket.create_server(("127.0.0.1", 0))
-    listener = WebServer(app, place, ReloadableTls(material, asks_clients=True).context, 10)
+    sock = socket.create_server(("127.0.0.1", 0))
+    listener = WebServer(app, sock, ReloadableTls(material, asks_clients=True).context, 10)
     listener.start()
     try:
         yield listener

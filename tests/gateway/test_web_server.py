@@ -11,19 +11,19 @@ async def app(_scope: object, _receive: object, _send: object) -> None:
 
 
 def test_the_body_of_an_answer_does_not_wait_for_its_head_to_be_acknowledged() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as place:
-        WebServer(app, place, None, 1)
-        with socket.create_connection(place.getsockname()), place.accept()[0] as accepted:
+    with socket.create_server(("127.0.0.1", 0)) as sock:
+        WebServer(app, sock, None, 1)
+        with socket.create_connection(sock.getsockname()), sock.accept()[0] as accepted:
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 def test_connections_are_taken_in_as_soon_as_it_was_started() -> None:
     async def go() -> None:
-        with socket.socket() as place:
-            place.bind(("127.0.0.1", 0))
-            listener = WebServer(app, place, None, 1)
+        with socket.socket() as sock:
+            sock.bind(("127.0.0.1", 0))
+            listener = WebServer(app, sock, None, 1)
             listener.start()
-            socket.create_connection(place.getsockname()).close()  # before the event loop runs again
+            socket.create_connection(sock.getsockname()).close()  # before the event loop runs again
             await listener.stop()
 
     asyncio.run(go())

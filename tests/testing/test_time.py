@@ -204,7 +204,7 @@ def test_threads_that_never_cease_to_lock_do_not_keep_time_from_being_moved(lock
 
 
 def test_who_does_not_come_to_rest_is_named(lockd_server, lockd_client):
-    lockd_server._all_clients._patience = 0.2
+    lockd_server._all_clients._timeout_s = 0.2
     may_return = threading.Event()
     lock = lockd_client.lock("a", ttl=30, auto_renew=False)
     lock.on_lost(may_return.wait)
