@@ -1,6 +1,5 @@
 """Parses cluster.yml, and the Go lockd's JSON cluster file. Value ranges are checked later, in validate.py."""
 
-import ipaddress
 import json
 from collections.abc import Mapping
 from contextlib import suppress
@@ -11,6 +10,7 @@ from typing import Any
 from lockd.config.fields import Reader
 from lockd.config.security import auth_section, tls_section
 from lockd.config.values import Auth, Compaction, ConfigError, Limits, NodeAddress, Timing, Tls
+from lockd.pki.names import is_ip
 from lockd_client._config import files, strict_yaml
 from lockd_client._config.files import BadFile
 from lockd_client._config.strict_yaml import Plain, native, number, refuse_repeated, whole
@@ -123,14 +123,6 @@ def split_address(text: str, name: str, source: str = "") -> tuple[str, int]:
     if not colon or not host or bare or not (port.isascii() and port.isdecimal()):
         raise ConfigError(name, f"{text!r} is not host:port (for IPv6: [address]:port)", source)
     return host, int(port)
-
-
-def is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 # ---- cluster.yml

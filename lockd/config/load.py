@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from lockd.config.cluster_file import DEFAULT_PORT, PORT_MAX, ClusterFile, is_ip, parse, read_cluster, split_address
+from lockd.config.cluster_file import DEFAULT_PORT, PORT_MAX, ClusterFile, parse, read_cluster, split_address
 from lockd.config.host_memory import memory_bytes
 from lockd.config.hosts import HostLookups
 from lockd.config.secret import checked_secret, read_secret, users_secret
@@ -17,6 +17,7 @@ from lockd.config.validate import exposed, is_loopback, validate
 from lockd.config.values import Auth, Config, ConfigError, Flags, NodeAddress, RoleName, Tls
 from lockd.pki import files as certificates
 from lockd.pki.checks import CertificateError
+from lockd.pki.names import is_ip
 
 DEFAULT_HOST = "127.0.0.1"
 HTTP_OFF = "off"

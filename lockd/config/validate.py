@@ -4,8 +4,9 @@ import ipaddress
 import re
 from collections.abc import Iterator
 
-from lockd.config.cluster_file import PORT_MAX, is_ip
+from lockd.config.cluster_file import PORT_MAX
 from lockd.config.values import Config, ConfigError, NodeAddress, address
+from lockd.pki.names import is_ip
 
 NODES_MAX = 9
 ID_MAX = 2**31

@@ -73,6 +73,15 @@ objects, about 40 ms). With these values, a full collection runs after 100 milli
 
 EXIT_OK, EXIT_DATA, EXIT_UNAVAILABLE, EXIT_SOFTWARE, EXIT_IO, EXIT_CONFIG = 0, 65, 69, 70, 74, 78
 
+_EXIT_CODES = (
+    ((StoreCorrupt, JournalCorrupt), EXIT_DATA),
+    (StoreError, EXIT_IO),
+    ((ConfigError, CertificateError, Removed, VotersDropped), EXIT_CONFIG),
+    (CannotListen, EXIT_UNAVAILABLE),
+    (Fatal, EXIT_SOFTWARE),
+)
+"""Maps the errors that stop a node to exit codes. The first match counts, so subclasses come before their bases."""
+
 
 def serve(config: Config, reload: Callable[[], Config]) -> int:
     """Runs a node until SIGTERM or SIGINT, and returns the process's exit code. Errors are logged.
@@ -82,24 +91,9 @@ def serve(config: Config, reload: Callable[[], Config]) -> int:
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, reload))
-    except (StoreCorrupt, JournalCorrupt) as error:
+    except (StoreError, ConfigError, CertificateError, CannotListen, Fatal) as error:
         log.error(str(error))
-        return EXIT_DATA
-    except StoreError as error:
-        log.error(str(error))
-        return EXIT_IO
-    except (ConfigError, Removed, VotersDropped) as error:
-        log.error(str(error))
-        return EXIT_CONFIG
-    except Fatal as error:
-        log.error(str(error))
-        return EXIT_SOFTWARE
-    except CertificateError as error:
-        log.error(str(error))
-        return EXIT_CONFIG
-    except CannotListen as error:
-        log.error(str(error))
-        return EXIT_UNAVAILABLE
+        return next(code for kinds, code in _EXIT_CODES if isinstance(error, kinds))
     return EXIT_OK
 
 

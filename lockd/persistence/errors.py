@@ -4,6 +4,8 @@ Each message tells the operator which directory is affected, what is wrong and w
 unknown whether the last write happened. The other errors are raised before anything has been acknowledged.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 REMEDY = (
@@ -83,3 +85,12 @@ class StoreClosed(StoreError):
 
     def __init__(self) -> None:
         super().__init__("the store was closed before this call")
+
+
+@contextmanager
+def translate_os_errors(path: Path) -> Iterator[None]:
+    """Turns an OSError in the block into a StoreFailed that names `path`."""
+    try:
+        yield
+    except OSError as error:
+        raise StoreFailed(path, error.strerror or str(error)) from error

@@ -46,7 +46,7 @@ try:
 except ImportError:  # A fork for platforms that have no plyvel wheels (docs/adr/0032).
     import plyvel_next as plyvel
 
-from lockd.persistence.errors import StoreClosed, StoreCorrupt, StoreError, StoreFailed, StoreInUse
+from lockd.persistence.errors import StoreClosed, StoreCorrupt, StoreError, StoreFailed, StoreInUse, translate_os_errors
 from lockd.persistence.store import FIRST_KEY, RESERVED, Store, View, bad_key, checked_prefix
 
 MARK_NAME = "ACKNOWLEDGED"
@@ -127,10 +127,8 @@ class AckFile:
 
         Raises StoreInUse if it is locked, and StoreFailed on I/O errors.
         """
-        try:
+        with translate_os_errors(path / MARK_NAME):
             descriptor = os.open(path / MARK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        except OSError as error:
-            raise StoreFailed(path / MARK_NAME, error.strerror or str(error)) from error
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
@@ -143,10 +141,8 @@ class AckFile:
 
     def read(self) -> int:
         """Returns the number of the last acknowledged batch, or 0 if it is unknown."""
-        try:
+        with translate_os_errors(self._path / MARK_NAME):
             content = os.pread(self._descriptor, _ACK_RECORD.size, 0)
-        except OSError as error:
-            raise StoreFailed(self._path / MARK_NAME, error.strerror or str(error)) from error
         if len(content) < _ACK_RECORD.size:
             return 0
         number, checksum = _ACK_RECORD.unpack(content)
@@ -155,10 +151,8 @@ class AckFile:
     def write(self, number: int) -> None:
         """Records a batch number. This takes a few microseconds, because it does not wait for the disk."""
         encoded = number.to_bytes(8, "big")
-        try:
+        with translate_os_errors(self._path / MARK_NAME):
             os.pwrite(self._descriptor, _ACK_RECORD.pack(number, google_crc32c.value(encoded)), 0)
-        except OSError as error:
-            raise StoreFailed(self._path / MARK_NAME, error.strerror or str(error)) from error
 
     def release(self) -> None:
         """Closes the file, which releases the lock on the directory."""

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from lockd.persistence import leveldb, wal
-from lockd.persistence.errors import REMEDY, StoreCorrupt, StoreFailed, StoreForeign, StoreTooNew
+from lockd.persistence.errors import REMEDY, StoreCorrupt, StoreForeign, StoreTooNew, translate_os_errors
 from lockd.persistence.leveldb import (
     IDENTITY,
     MARK_NAME,
@@ -65,21 +65,17 @@ def open_store(path: Path, *, node_id: int, offload: Offload | None = None) -> L
 def set_aside(path: Path, label: str) -> Path:
     """Renames a closed store's directory, so that the next open_store() creates an empty one. May raise StoreFailed."""
     aside = path.with_name(f"{path.name}.{label}-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}")
-    try:
+    with translate_os_errors(path):
         path.rename(aside)
         sync_directory(path.parent)
-    except OSError as error:
-        raise StoreFailed(path, error.strerror or str(error)) from error
     return aside
 
 
 def _make_directory(path: Path) -> None:
-    try:
+    with translate_os_errors(path):
         if not path.exists():
             path.mkdir(mode=0o700, parents=True)
             sync_directory(path.parent)
-    except OSError as error:
-        raise StoreFailed(path, error.strerror or str(error)) from error
 
 
 def _check_current_file(path: Path, acknowledged: int) -> None:

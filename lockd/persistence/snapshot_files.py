@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from lockd.persistence.errors import StoreFailed
+from lockd.persistence.errors import StoreFailed, translate_os_errors
 
 _NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9._-]*")
 _PART = ".part"
@@ -21,7 +21,7 @@ class DirectoryShelf:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        with _translated(path):
+        with translate_os_errors(path):
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             for part in path.glob(f"*{_PART}"):
                 part.unlink(missing_ok=True)
@@ -37,9 +37,9 @@ class DirectoryShelf:
             with _opened(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) as descriptor:
                 for chunk in chunks:
                     _write(part, descriptor, chunk)
-                with _translated(part):
+                with translate_os_errors(part):
                     os.fsync(descriptor)
-            with _translated(final):
+            with translate_os_errors(final):
                 part.replace(final)
                 sync_directory(self._path)
         except BaseException:
@@ -50,7 +50,7 @@ class DirectoryShelf:
     def size(self, name: str) -> int:
         """Returns the size of a file in bytes, or 0 if it does not exist."""
         file = self._file(name)
-        with _translated(file):
+        with translate_os_errors(file):
             return file.stat().st_size if file.exists() else 0
 
     def read(self, name: str, offset: int, size: int) -> bytes:
@@ -59,7 +59,7 @@ class DirectoryShelf:
         Raises StoreFailed if the file does not exist.
         """
         file = self._file(name)
-        with _opened(file, os.O_RDONLY) as descriptor, _translated(file):
+        with _opened(file, os.O_RDONLY) as descriptor, translate_os_errors(file):
             return os.pread(descriptor, size, offset)
 
     def append(self, name: str, offset: int, data: bytes) -> None:
@@ -70,20 +70,20 @@ class DirectoryShelf:
         check_offset(name, offset, self.size(name))
         file = self._file(name)
         with _opened(file, os.O_WRONLY | os.O_CREAT) as descriptor:
-            with _translated(file):
+            with translate_os_errors(file):
                 os.ftruncate(descriptor, offset)
                 os.lseek(descriptor, offset, os.SEEK_SET)
             _write(file, descriptor, data)
 
     def names(self) -> list[str]:
         """Returns the sorted names of the files, except for those that put() is still writing."""
-        with _translated(self._path):
+        with translate_os_errors(self._path):
             return sorted(file.name for file in self._path.iterdir() if _is_valid_name(file.name) and file.is_file())
 
     def remove(self, name: str) -> None:
         """Deletes a file if it exists."""
         file = self._file(name)
-        with _translated(file):
+        with translate_os_errors(file):
             file.unlink(missing_ok=True)
             sync_directory(self._path)
 
@@ -124,24 +124,16 @@ def _is_valid_name(name: str) -> bool:
 
 def _write(file: Path, descriptor: int, data: bytes) -> None:
     rest = memoryview(data)
-    with _translated(file):
+    with translate_os_errors(file):
         while rest:
             rest = rest[os.write(descriptor, rest) :]
 
 
 @contextmanager
 def _opened(file: Path, flags: int) -> Iterator[int]:
-    with _translated(file):
+    with translate_os_errors(file):
         descriptor = os.open(file, flags | os.O_CLOEXEC, 0o600)
     try:
         yield descriptor
     finally:
         os.close(descriptor)
-
-
-@contextmanager
-def _translated(file: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise StoreFailed(file, error.strerror or str(error)) from error

@@ -27,7 +27,7 @@ from pathlib import Path
 
 import google_crc32c
 
-from lockd.persistence.errors import StoreCorrupt, StoreFailed
+from lockd.persistence.errors import StoreCorrupt, translate_os_errors
 
 BLOCK_SIZE = 32 * 1024
 _HEADER = struct.Struct("<IHB")
@@ -158,11 +158,8 @@ def _masked(crc: int) -> int:
 
 
 def _examine_file(file: Path) -> Damage | TornEnd | None:
-    try:
-        with file.open("rb") as opened:
-            if file.stat().st_size == 0:
-                return None
-            with mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
-                return examine(data)
-    except OSError as error:
-        raise StoreFailed(file, error.strerror or str(error)) from error
+    with translate_os_errors(file), file.open("rb") as opened:
+        if file.stat().st_size == 0:
+            return None
+        with mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            return examine(data)

@@ -1,6 +1,5 @@
 """Checks a node's certificate for common mistakes, each with an error message that says how to fix it."""
 
-import ipaddress
 from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple, TypeVar
@@ -9,7 +8,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from lockd.pki.names import CLIENT, NODE, canonical_host, names_node, node_uri
+from lockd.pki.names import CLIENT, NODE, canonical_host, is_ip, names_node, node_uri
 
 CHAIN_MAX = 10
 NAMES_MAX = 5
@@ -146,10 +145,10 @@ def check_names(own: x509.Certificate, id: int, host: str, cert: str) -> None:
             "tls.cert", f"{cert} does not identify node {id}: its names are {listed}; they must include {needs}"
         )
     wildcard = f"*.{expected_host.partition('.')[2]}"
-    if expected_host not in (addresses if _is_address(expected_host) else names) and (
-        _is_address(expected_host) or wildcard not in names
+    if expected_host not in (addresses if is_ip(expected_host) else names) and (
+        is_ip(expected_host) or wildcard not in names
     ):
-        kind = "IP address" if _is_address(expected_host) else "DNS name"
+        kind = "IP address" if is_ip(expected_host) else "DNS name"
         raise CertificateError(
             "tls.cert",
             f"{cert} does not include the {kind} {host}, at which clients reach node {id}; its names are {listed}",
@@ -166,14 +165,6 @@ def subject_names(certificate: x509.Certificate) -> tuple[frozenset[str], frozen
         frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName)),
         frozenset(str(address) for address in names.get_values_for_type(x509.IPAddress)),
     )
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _extension(certificate: x509.Certificate, kind: type[ExtensionT]) -> ExtensionT | None:

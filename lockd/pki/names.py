@@ -35,3 +35,12 @@ def canonical_host(host: str) -> str:
         return str(ipaddress.ip_address(host.partition("%")[0]))
     except ValueError:
         return host.lower()
+
+
+def is_ip(host: str) -> bool:
+    """Returns whether `host` is an IPv4 or IPv6 address rather than a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
