@@ -49,7 +49,7 @@ class Calls:
     def __init__(self, spans: Spans | None = None) -> None:
         self._spans = spans
         self._counts: defaultdict[tuple[str, int | str], int] = defaultdict(int)
-        self.durations: dict[str, Histogram] = {}
+        self.durations: dict[str, Histogram] = defaultdict(lambda: Histogram(SECONDS))
         """The durations of answered calls, by method. Calls that waited for a lock are left out."""
         self._deferred: list[tuple[float, Iterable[Answered]]] = []
         self.note = self._count_answered if spans else self._deferred.append
@@ -85,29 +85,24 @@ class Calls:
         self._deferred.clear()
 
     def _count_answered(self, answered: tuple[float, Iterable[Answered]]) -> None:
-        """Counts a batch of answered calls. Most calls in a batch are alike, so they are grouped first."""
         now, calls = answered
-        groups: dict[tuple[str, int, float, bool], int] = {}
         for method, fields, started in calls:
-            kind = method, fields.get("outcome", OK), started, not fields.get("waited_ms")
-            groups[kind] = groups.get(kind, 0) + 1
-        for (method, outcome, started, is_prompt), times in groups.items():
-            self.count(method, outcome, now - started, times)
-            if is_prompt and outcome != pb.TIMED_OUT:
-                self.observe_duration(method, now - started, times)
+            outcome = fields.get("outcome", OK)
+            self.count(method, outcome, now - started)
+            if outcome != pb.TIMED_OUT and not fields.get("waited_ms"):
+                self.observe_duration(method, now - started)
 
-    def count(self, method: str, outcome: int | str, seconds: float = 0.0, times: int = 1) -> None:
-        """Counts finished calls. `outcome` is a value of the API's Outcome enum, or a name such as a refusal reason."""
-        self._counts[method, outcome] += times
+    def count(self, method: str, outcome: int | str, seconds: float = 0.0) -> None:
+        """Counts a finished call.
+
+        `outcome` is a value of the API's Outcome enum, or a name such as a refusal reason.
+        """
+        self._counts[method, outcome] += 1
         if self._spans:
-            for _ in range(times):
-                self._spans.add(method, _name(outcome), seconds)
+            self._spans.add(method, _name(outcome), seconds)
 
-    def observe_duration(self, method: str, seconds: float, times: int = 1) -> None:
-        durations = self.durations.get(method)
-        if durations is None:
-            durations = self.durations[method] = Histogram(SECONDS)
-        durations.observe(seconds, times)
+    def observe_duration(self, method: str, seconds: float) -> None:
+        self.durations[method].observe(seconds)
 
     def counts(self) -> Counter[tuple[str, str]]:
         """Returns the number of calls for each method and outcome name."""

@@ -4,6 +4,7 @@ Every node counts the events of the whole cluster. A node that catches up from a
 snapshot covers.
 """
 
+from collections import defaultdict
 from collections.abc import Sequence
 
 from lockd.machine.outcomes import Event, What
@@ -21,31 +22,20 @@ class LockMetrics:
 
     def __init__(self) -> None:
         self._events = dict.fromkeys(What, 0)
-        self.waits: Times = {}
+        self.waits: Times = defaultdict(lambda: Histogram(SECONDS))
         """The times from a request to its grant. An immediate grant counts as 0."""
-        self.holds: Times = {}
+        self.holds: Times = defaultdict(lambda: Histogram(SECONDS))
         """The times from a grant to the end of the hold."""
         self._templates = NameTemplates()
 
     def record(self, events: Sequence[Event]) -> None:
-        """Records the events of one log entry. Most of them are alike, so they are grouped first."""
-        known = self._templates.known
-        groups: dict[tuple[What, str, int], int] = {}
+        """Records the events of one log entry."""
         for event in events:
             self._events[event.what] += 1
             if event.token:
+                times = self.waits if event.what is What.GRANTED else self.holds
                 for name, _ in event.wants:
-                    kind = (
-                        event.what,
-                        known.get(name) or self._templates.for_name(name),
-                        event.clock_ms - event.since_ms,
-                    )
-                    groups[kind] = groups.get(kind, 0) + 1
-        for (what, template, took_ms), count in groups.items():
-            times = self.waits if what is What.GRANTED else self.holds
-            if template not in times:
-                times[template] = Histogram(SECONDS)
-            times[template].observe(took_ms / 1000, count)
+                    times[self._templates.for_name(name)].observe((event.clock_ms - event.since_ms) / 1000)
 
     def events(self) -> dict[str, int]:
         """Returns the number of events of each kind, by its lower-case name."""
