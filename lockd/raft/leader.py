@@ -12,8 +12,7 @@ from lockd.machine.outcomes import Applied
 from lockd.machine.state import State
 from lockd.proto import log_pb2 as pb
 from lockd.raft import codec
-from lockd.raft.leader_term import Reign as Reign  # reexport
-from lockd.raft.leader_term import needs_clock_entry
+from lockd.raft.leader_term import Reign, needs_clock_entry
 from lockd.raft.membership.members import Members
 from lockd.raft.proposal_queue import BATCH_BYTES, BATCH_WEIGHT, Authorizer, ProposalQueue, decode_forwarded
 from lockd.raft.proposals import Proposal

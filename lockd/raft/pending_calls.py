@@ -14,10 +14,7 @@ from lockd.machine.commands import Acquire, Barrier, Call, Command, Key, OpenNod
 from lockd.machine.constants import WAIT_GRACE_MS
 from lockd.machine.outcomes import Answer, Granted, Outcome, Queued, Refusal
 from lockd.raft.errors import NodeStopping, NoLeader, OutcomeUnknown, RaftError
-from lockd.raft.proposals import NODES as NODES  # reexport
-from lockd.raft.proposals import Proposal as Proposal  # reexport
-from lockd.raft.proposals import split_into_proposals
-from lockd.raft.proposals import weight as weight  # reexport
+from lockd.raft.proposals import Proposal, split_into_proposals
 from lockd.raft.withdrawals import Withdrawals, withdrawal_key
 
 RESEND_S = 0.7

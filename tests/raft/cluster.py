@@ -34,7 +34,7 @@ class Disk:
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
-        self.shelf = MemoryShelf()
+        self.snapshot_files = MemoryShelf()
         self.batches: list[dict[bytes, bytes | None]] = []
         self.held = False
 
@@ -106,7 +106,7 @@ class Member:
             self.id,
             self.file or frozenset(self.cluster.members),
             store=self.disk,
-            shelf=self.disk.shelf,
+            shelf=self.disk.snapshot_files,
             link=self,
             clock=self,
             rng=random.Random(self.cluster.world.rng.getrandbits(64)),

@@ -369,7 +369,7 @@ def test_08_a_snapshot_of_ours_holds_the_state_of_its_label(monkeypatch: pytest.
     made = leader.replica.snapshots.newest
     assert made is not None
     name = f"made-{made.index}-{made.term}"
-    body = dict(unpack_records(leader.disk.shelf.read(name, 0, made.size)))
+    body = dict(unpack_records(leader.disk.snapshot_files.read(name, 0, made.size)))
     state = State.restored(codec.decode_records(iter(body.items())))
     assert list(state.all_records()) == leader.states[made.index]
     cluster.settle()

@@ -65,10 +65,10 @@ def test_a_leader_of_an_older_term_learns_of_a_later_one_and_stands_again():
     cluster.settle()
 
 
-def proposed(number: int, encoded: bytes, lane: str = "", *, weight: int = 1) -> Proposal:
+def proposed(number: int, encoded: bytes, queue_key: str = "", *, weight: int = 1) -> Proposal:
     """Returns a proposal of one command with this call number."""
     command = c.IsLocked(call=c.Call(1, 1, number), name="a")
-    return Proposal(queue_key=lane, commands=[command], encoded=[encoded], weight=weight, size=len(encoded))
+    return Proposal(queue_key=queue_key, commands=[command], encoded=[encoded], weight=weight, size=len(encoded))
 
 
 def of_eve(command: c.Command) -> Proposal:
@@ -107,9 +107,9 @@ def test_a_batch_takes_what_stays_within_its_bytes_and_at_least_one():
     assert commands.take(bytes_max=5, weight_max=1000) == []
 
 
-def waiting_for(commands, lane, count, *, first):
+def waiting_for(commands, queue_key, count, *, first):
     for number in range(first, first + count):
-        commands.put(proposed(number, b"%03d" % number, lane=lane))
+        commands.put(proposed(number, b"%03d" % number, queue_key=queue_key))
 
 
 def test_a_caller_with_many_commands_does_not_stand_before_one_with_few():
@@ -236,7 +236,7 @@ def test_what_reads_much_weighs_much(command, expected):
 
 
 @pytest.mark.parametrize(
-    ("command", "lane"),
+    ("command", "queue_key"),
     [
         (c.OpenNode(call=c.Call(1, 1, 1)), PRIORITY_QUEUE),
         (c.Withdraw(call=c.Call(1, 1, 1), key=c.Key("", b"k"), ended=c.Call(1, 1, 0)), NODES),
@@ -244,6 +244,6 @@ def test_what_reads_much_weighs_much(command, expected):
         (c.IsLocked(call=c.Call(1, 1, 1), name="a"), "token:1"),
     ],
 )
-def test_what_a_node_does_for_those_who_left_takes_turns_with_callers(command, lane):
+def test_what_a_node_does_for_those_who_left_takes_turns_with_callers(command, queue_key):
     (proposal,) = split_into_proposals([command], "token:1", "token:1")
-    assert proposal.queue_key == lane
+    assert proposal.queue_key == queue_key

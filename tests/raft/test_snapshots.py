@@ -57,19 +57,19 @@ def records() -> dict[bytes, bytes]:
 
 @pytest.fixture
 def made(records) -> tuple[SnapshotManifest, bytes]:
-    shelf = MemoryShelf()
-    snapshots = Snapshots(shelf, offload)
+    files = MemoryShelf()
+    snapshots = Snapshots(files, offload)
     asyncio.run(snapshots.create(MemoryStore(records).view(), 12, 1))
     assert snapshots.newest
-    return snapshots.newest, shelf.read(shelf.names()[0], 0, snapshots.newest.size)
+    return snapshots.newest, files.read(files.names()[0], 0, snapshots.newest.size)
 
 
 def fetch_each(
     source: Source, manifest: SnapshotManifest, times: int
 ) -> tuple[list[LoadedSnapshot | None], MemoryShelf]:
-    shelf = MemoryShelf()
-    snapshots = Snapshots(shelf, offload)
-    return [asyncio.run(snapshots.fetch(source, 2, manifest)) for _ in range(times)], shelf
+    files = MemoryShelf()
+    snapshots = Snapshots(files, offload)
+    return [asyncio.run(snapshots.fetch(source, 2, manifest)) for _ in range(times)], files
 
 
 def stored_state(records: dict[bytes, bytes]) -> State:
@@ -78,11 +78,11 @@ def stored_state(records: dict[bytes, bytes]) -> State:
 
 def test_a_whole_body_is_the_state_it_was_made_from(records, made: tuple[SnapshotManifest, bytes]):
     manifest, body = made
-    (fetched,), shelf = fetch_each(Source(body), manifest, 1)
+    (fetched,), files = fetch_each(Source(body), manifest, 1)
     assert fetched
     assert list(fetched.state.all_records()) == list(stored_state(records).all_records())
     assert fetched.records == dict(MemoryStore(records).scan(codec.STATE))
-    assert shelf.names() == []
+    assert files.names() == []
 
 
 def garbled(body: bytes) -> bytes:
@@ -111,22 +111,22 @@ def test_a_short_body_is_no_body_and_the_next_fetch_goes_on(made):
 
 def test_a_partial_file_is_removed_when_another_snapshot_is_fetched(made):
     manifest, body = made
-    shelf = MemoryShelf()
-    snapshots = Snapshots(shelf, offload)
+    files = MemoryShelf()
+    snapshots = Snapshots(files, offload)
     for number in range(3):
         superseded = SnapshotManifest(number + 1, 1, manifest.size, hashlib.sha256(bytes(number)).digest())
         assert asyncio.run(snapshots.fetch(Source(body[:130]), 2, superseded)) is None
-        assert shelf.names() == [f"fetched-{superseded.sha256.hex()}"]
+        assert files.names() == [f"fetched-{superseded.sha256.hex()}"]
     assert asyncio.run(snapshots.fetch(Source(body), 2, manifest))
-    assert shelf.names() == []
+    assert files.names() == []
 
 
 def test_a_body_of_another_checksum_is_refused(made):
     manifest, body = made
     lie = SnapshotManifest(manifest.index, manifest.term, manifest.size, hashlib.sha256(b"other").digest())
-    (fetched,), shelf = fetch_each(Source(body), lie, 1)
+    (fetched,), files = fetch_each(Source(body), lie, 1)
     assert fetched is None
-    assert shelf.names() == []
+    assert files.names() == []
 
 
 @pytest.mark.parametrize(
@@ -202,14 +202,14 @@ def test_a_partial_file_is_removed_when_the_node_catches_up_from_the_log(made):
     cluster.run(0.5)
     replica = cluster.followers[0].replica
     ahead = SnapshotManifest(replica.journal.applied + 3, 1, manifest.size, manifest.sha256)
-    shelf = replica.snapshots._files
+    files = replica.snapshots._files
     fetching = replica.snapshots.fetch(Source(body[:130]), 2, ahead)
     cluster.followers[0].process.call(replica._tasks.start, replica.catch_up._finish_fetch(fetching))
     cluster.run(0.1)
-    assert shelf.names() == [f"fetched-{ahead.sha256.hex()}"]
+    assert files.names() == [f"fetched-{ahead.sha256.hex()}"]
     cluster.do(range(3, 8))
     cluster.run(0.5)
-    assert shelf.names() == []
+    assert files.names() == []
 
 
 def test_a_snapshot_that_is_not_ahead_is_not_even_fetched():
